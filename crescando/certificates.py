@@ -30,7 +30,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from crescando.errors import CredentialsError
 from crescando.protocol.authorization import ROLES
-from crescando.transport.causes import words_of
+from crescando.transport.causes import error_message
 from crescando.transport.credentials import REVOKED_FILE, FileCredentials, check_private
 from crescando.transport.handshake import CLUSTER
 from crescando.transport.identity import ADMINISTRATOR, MEMBER, SCHEME, Identity, identity_of, is_name
@@ -55,7 +55,7 @@ AUTHORITY_LIFETIME = datetime.timedelta(days=5 * 365)
 SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, to allow for clock skew between hosts."""
 
-RENEWAL_PART = 0.5
+RENEWAL_FRACTION = 0.5
 """A certificate is due for renewal when less than this fraction of its lifetime remains."""
 
 
@@ -107,8 +107,8 @@ class Authority:
         key_path = self.folder / AUTHORITY_KEY_FILE
         if not key_path.exists():
             raise CredentialsError(str(key_path), "CA key not found; run: crescando certs init")
-        with _alone_in(self.folder):
-            if _step_begun(self.folder) == REPLACED:
+        with _locked(self.folder):
+            if _interrupted_step(self.folder) == REPLACED:
                 write_private(self.folder / STEP_FILE, REPLACED.encode())
                 _replace_authority(self.folder)
             self._load()
@@ -122,7 +122,7 @@ class Authority:
         except (OSError, ValueError, TypeError) as error:
             raise CredentialsError(
                 str(self.folder),
-                f"cannot load the CA ({words_of(error)}); run: crescando certs init",
+                f"cannot load the CA ({error_message(error)}); run: crescando certs init",
             ) from error
         if not _are_pair(key, self._certificate):
             raise CredentialsError(str(key_path), f"the key does not match {AUTHORITY_FILE}")
@@ -272,10 +272,10 @@ class Authority:
             The completed step: ``announced``, ``replaced`` or ``finished``.
         """
         folder = self.folder
-        with _alone_in(folder):
-            step = _step_begun(folder) or _step_due(folder)
+        with _locked(folder):
+            step = _interrupted_step(folder) or _next_step(folder)
             write_private(folder / STEP_FILE, step.encode())
-            if step == ANNOUNCED and not _holds_next(folder):
+            if step == ANNOUNCED and not _has_next_authority(folder):
                 _write_authority(folder / NEXT_FILE, folder / NEXT_KEY_FILE, self.cluster, lifetime)
             elif step == REPLACED:
                 _replace_authority(folder)
@@ -305,7 +305,7 @@ class Authority:
 
 
 @contextlib.contextmanager
-def _alone_in(folder: Path) -> Iterator[None]:
+def _locked(folder: Path) -> Iterator[None]:
     """Hold an exclusive lock on the CA directory."""
     lock = os.open(folder, os.O_RDONLY)
     try:
@@ -315,7 +315,7 @@ def _alone_in(folder: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def _step_begun(folder: Path) -> str:
+def _interrupted_step(folder: Path) -> str:
     """Return the interrupted rotation step, or ""; raise `CredentialsError` if the step file is invalid."""
     path = folder / STEP_FILE
     if path.exists():
@@ -329,13 +329,13 @@ def _step_begun(folder: Path) -> str:
     return REPLACED if (folder / NEXT_FILE).exists() and (has_former or not has_next_key) else ""
 
 
-def _step_due(folder: Path) -> str:
+def _next_step(folder: Path) -> str:
     if (folder / FORMER_FILE).exists():
         return FINISHED
     return REPLACED if (folder / NEXT_FILE).exists() else ANNOUNCED
 
 
-def _holds_next(folder: Path) -> bool:
+def _has_next_authority(folder: Path) -> bool:
     """Return whether the next CA exists with a matching key."""
     try:
         key = _read_key(folder / NEXT_KEY_FILE)
@@ -346,14 +346,14 @@ def _holds_next(folder: Path) -> bool:
 
 def _replace_authority(folder: Path) -> None:
     """Replace the current CA with the next one, or resume doing so."""
-    following, following_key = folder / NEXT_FILE, folder / NEXT_KEY_FILE
+    next_file, next_key = folder / NEXT_FILE, folder / NEXT_KEY_FILE
     try:
-        if following.exists():
+        if next_file.exists():
             # The next certificate is moved last, so while it exists, `AUTHORITY_FILE` is still the old CA.
             write_private(folder / FORMER_FILE, (folder / AUTHORITY_FILE).read_bytes())
-            if following_key.exists():
-                following_key.replace(folder / AUTHORITY_KEY_FILE)
-            following.replace(folder / AUTHORITY_FILE)
+            if next_key.exists():
+                next_key.replace(folder / AUTHORITY_KEY_FILE)
+            next_file.replace(folder / AUTHORITY_FILE)
     except OSError as error:
         raise CredentialsError(
             str(folder), f"cannot resume the interrupted CA rotation: {error.strerror}"
@@ -385,7 +385,7 @@ def check(path: Path) -> Finding:
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
         names = _identities_of(certificate)
     except (OSError, ValueError) as error:
-        return Finding(path, fault=f"cannot read a certificate: {words_of(error)}")
+        return Finding(path, fault=f"cannot read a certificate: {error_message(error)}")
     fault = ""
     try:
         FileCredentials(path)
@@ -400,7 +400,7 @@ def check(path: Path) -> Finding:
         expires=expires,
         serial=f"{certificate.serial_number:x}",
         fault=fault,
-        is_due=left < RENEWAL_PART * (expires - begins),
+        is_due=left < RENEWAL_FRACTION * (expires - begins),
     )
 
 

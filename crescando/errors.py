@@ -32,7 +32,7 @@ class ClosedError(CrescandoError):
     """The store, session or handle has been closed."""
 
 
-_SHOWN_MAX = 4_000
+_MESSAGE_CHARS_MAX = 4_000
 """Maximum length of an error message, which may quote a very long statement."""
 
 
@@ -40,14 +40,14 @@ class StatementError(CrescandoError):
     """The statement is invalid. It was not sent and nothing changed."""
 
     def __str__(self) -> str:
-        return _shown(super().__str__())
+        return _truncated(super().__str__())
 
 
-def _shown(text: str) -> str:
+def _truncated(text: str) -> str:
     """Omit the middle of a long message."""
-    if len(text) <= _SHOWN_MAX:
+    if len(text) <= _MESSAGE_CHARS_MAX:
         return text
-    return f"{text[: _SHOWN_MAX // 2]} … {text[-_SHOWN_MAX // 2 :]}"
+    return f"{text[: _MESSAGE_CHARS_MAX // 2]} … {text[-_MESSAGE_CHARS_MAX // 2 :]}"
 
 
 def counted(n: int, noun: str) -> str:
@@ -136,10 +136,10 @@ class PredicateError(StatementError):
 
     def __str__(self) -> str:
         if self.position is None:
-            return _shown(self.message)
+            return _truncated(self.message)
         start = max(0, self.position - 30)
         excerpt = self.text[start : self.position + 30]
-        return f"{_shown(self.message)} at position {self.position}: …{excerpt}…"
+        return f"{_truncated(self.message)} at position {self.position}: …{excerpt}…"
 
 
 class SqlError(PredicateError):
@@ -148,14 +148,14 @@ class SqlError(PredicateError):
     def __str__(self) -> str:
         text, at = self.text, self.position
         if at is None:
-            return _shown(self.message)
+            return _truncated(self.message)
         before = text[max(text.rfind("\n", 0, at) + 1, at - 61) : at]
         after = text[at : at + 31].partition("\n")[0].rstrip()
         number = text.count("\n", 0, at) + 1
         head = _printable(f"LINE {number}: " + (before if len(before) <= 60 else "…" + before[1:]))
         tail = _printable(after if len(after) <= 30 else after[:30] + "…")
         width = sum(1 + (east_asian_width(each) in "WF") for each in head if not combining(each))
-        return f"{_shown(self.message)}\n{head}{tail}\n{' ' * width}^"
+        return f"{_truncated(self.message)}\n{head}{tail}\n{' ' * width}^"
 
 
 def _printable(text: str) -> str:
@@ -201,7 +201,7 @@ class FileError(CrescandoError):
     def __str__(self) -> str:
         parts = self.path, self.line and f"{self.unit} {self.line}", self.column and f"column {self.column!r}"
         where = ", ".join(part for part in parts if part)
-        return _shown(f"{where}: {self.problem}" if where else self.problem)
+        return _truncated(f"{where}: {self.problem}" if where else self.problem)
 
 
 class OperationError(CrescandoError):

@@ -125,10 +125,10 @@ _INTEGERS = frozenset({DataType.INT8, DataType.INT16, DataType.INT32, DataType.I
 
 def _make_decimal(precision: int, scale: int) -> DataType:
     """Create a decimal member and register it for lookup by value."""
-    made = object.__new__(DataType)
-    made._name_, made._value_ = f"DECIMAL_{precision}_{scale}", f"decimal({precision},{scale})"
-    DataType._value2member_map_[made._value_] = made
-    return made
+    created = object.__new__(DataType)
+    created._name_, created._value_ = f"DECIMAL_{precision}_{scale}", f"decimal({precision},{scale})"
+    DataType._value2member_map_[created._value_] = created
+    return created
 
 
 _DECIMALS = {(p, s): _make_decimal(p, s) for p in range(1, DIGITS_MAX + 1) for s in range(p + 1)}
@@ -242,10 +242,10 @@ def select_partition(choice: Partition | Choice | None) -> Partition:
     if isinstance(choice, Partition):
         return choice
     plugin = select("partitioner", choice)
-    made = plugin.call()
-    if isinstance(made, Partition):
-        return made
-    if not callable(getattr(made, "positions", None)):
+    created = plugin.call()
+    if isinstance(created, Partition):
+        return created
+    if not callable(getattr(created, "positions", None)):
         raise PluginError(f"{plugin} has no method positions(column); add one")
     return CustomPartition(plugin)
 

@@ -59,10 +59,10 @@ def covers(scope: Sequence[KeyRange], ranges: Sequence[KeyRange]) -> bool:
 
 def cut(ranges: Sequence[KeyRange], borders: Sequence[int]) -> Scope:
     """Split ranges so that each of the ascending `borders` that lies in one starts a range."""
-    pieces: list[KeyRange] = []
+    parts: list[KeyRange] = []
     for low, high in ranges:
         for border in borders[bisect_right(borders, low) : bisect_right(borders, high)]:
-            pieces.append(KeyRange(low, border - 1))
+            parts.append(KeyRange(low, border - 1))
             low = border
-        pieces.append(KeyRange(low, high))
-    return tuple(pieces)
+        parts.append(KeyRange(low, high))
+    return tuple(parts)

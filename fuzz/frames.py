@@ -23,18 +23,18 @@ import msgspec
 from crescando.protocol import codec as wire
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
 from crescando.transport.base import Channel, Endpoint
-from crescando.transport.connection import Connection
+from crescando.transport.connection import StreamConnection
 from crescando.transport.framing import FrameKind, header
 from crescando.transport.handshake import (
     PROTOCOL,
     Hello,
     Here,
-    Refusal,
+    Refuse,
     SocketLimits,
     Welcome,
-    encode_word,
+    encode_handshake,
 )
-from crescando.transport.link import Dial, Link
+from crescando.transport.link import Dial, SocketLink
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 from tests.protocol.test_codec import ENCODED, MESSAGES
@@ -117,22 +117,22 @@ class Target:
         for process in LISTENERS:
             self.transport.attach(process, self.listener)
 
-    def connect(self) -> tuple[Connection, Pipe]:
+    def connect(self) -> tuple[StreamConnection, Pipe]:
         """Give a new connection of a stranger's."""
         connection, pipe = self.transport._accept(), Pipe()
         connection.connection_made(pipe)
         return connection, pipe
 
-    def dial(self, speaker: Speaker) -> tuple[Connection, Pipe]:
+    def dial(self, speaker: Speaker) -> tuple[StreamConnection, Pipe]:
         """Give a connection that a process here asked for, to somebody who will answer as he likes."""
         pair = speaker.receiver, speaker.sender
-        link = Link(pair, 1)
+        link = SocketLink(pair, 1)
         self.transport._dials[pair] = Dial(link, self.loop.call_later(60.0, lambda: None))
-        connection, pipe = self.transport._connection(link), Pipe()
+        connection, pipe = self.transport._new_connection(link), Pipe()
         connection.connection_made(pipe)
         return connection, pipe
 
-    def say(self, connection: Connection, pipe: Pipe, data: bytes) -> None:
+    def say(self, connection: StreamConnection, pipe: Pipe, data: bytes) -> None:
         """Let bytes arrive, and what follows from them happen."""
         if not pipe.is_closed:
             connection.data_received(data)
@@ -173,7 +173,7 @@ class Target:
 
 def seeds() -> list[bytes]:
     """Give inputs for `Target.feed` from which a fuzzer may start: every message, from a sender of it."""
-    found = [b"\0\1" + encode_word(Hello(PROTOCOL, "crescando", LISTENERS[-1], LISTENERS[0], 1))]
+    found = [b"\0\1" + encode_handshake(Hello(PROTOCOL, "crescando", LISTENERS[-1], LISTENERS[0], 1))]
     for message, data in zip(MESSAGES, ENCODED, strict=True):
         place = next(place for place, kinds in enumerate(PERMITS.values()) if type(message) in kinds)
         found.append(bytes((2 * place + 1, 1)) + data)
@@ -187,7 +187,7 @@ def framed(kind: FrameKind, body: bytes) -> bytes:
 
 def greeting(sender: ProcessId, receiver: ProcessId) -> bytes:
     """Give what begins a session."""
-    hello = encode_word(Hello(PROTOCOL, "crescando", sender, receiver, 1))
+    hello = encode_handshake(Hello(PROTOCOL, "crescando", sender, receiver, 1))
     return framed(FrameKind.HELLO, hello) + framed(FrameKind.CONFIRM, b"")
 
 
@@ -276,7 +276,7 @@ def message(rng: random.Random, speaker: Speaker) -> bytes:
 
 def welcome_of(speaker: Speaker) -> bytes:
     """Give what the peer of a dial answers."""
-    return encode_word(Welcome(PROTOCOL, "crescando", speaker.sender))
+    return encode_handshake(Welcome(PROTOCOL, "crescando", speaker.sender))
 
 
 def word(rng: random.Random, speaker: Speaker) -> bytes:
@@ -284,10 +284,10 @@ def word(rng: random.Random, speaker: Speaker) -> bytes:
     sender = ProcessId(rng.choice(ROLES), "b", rng.randrange(3))
     said = rng.choice(
         (
-            encode_word(Hello(PROTOCOL, "crescando", sender, rng.choice(LISTENERS), rng.randrange(9))),
+            encode_handshake(Hello(PROTOCOL, "crescando", sender, rng.choice(LISTENERS), rng.randrange(9))),
             welcome_of(speaker),
-            encode_word(Refusal("no", rng.random() < 0.5, rng.random() < 0.5)),
-            encode_word(Here(PROTOCOL, "crescando", LISTENERS)),
+            encode_handshake(Refuse("no", rng.random() < 0.5, rng.random() < 0.5)),
+            encode_handshake(Here(PROTOCOL, "crescando", LISTENERS)),
             b"",
         )
     )

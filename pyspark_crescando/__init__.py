@@ -36,9 +36,9 @@ from crescando.spark.options import (
     stream_options,
     write_options,
 )
-from crescando.spark.reading import Piece, arrow_schema, look_up, pin_frame
+from crescando.spark.reading import ReadPartition, arrow_schema, fetch_schema, pin_frame
 from crescando.spark.streaming import (
-    Epoch,
+    EpochPart,
     abort_epoch,
     begin_stream,
     check_same_cluster,
@@ -46,7 +46,7 @@ from crescando.spark.streaming import (
     stage_epoch,
 )
 from crescando.spark.types import spark_schema
-from crescando.spark.writing import Staged, abort, begin, commit, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 
 __all__ = ["DefaultSource"]
 
@@ -72,7 +72,7 @@ class DefaultSource(DataSource):
         if is_stream(self.options) and not self.is_declaration:
             return stream_schema(stream_options(self.options, defaults=self.defaults))
         options = read_options(self.options, defaults=self.defaults)
-        schema = spark_schema(look_up(options), options.columns)
+        schema = spark_schema(fetch_schema(options), options.columns)
         if self.is_declaration:
             store_options(schema, {**self.defaults, **self.options})
         return schema
@@ -133,25 +133,25 @@ class Reader(DataSourceReader):
 
     def __init__(self, options: ReadOptions, schema: StructType, frame_id: str) -> None:
         self.options = options
-        self.asked = schema
+        self.read_schema = schema
         self.frame_id = frame_id
 
     def partitions(self) -> Sequence[InputPartition]:
         """Pin the table and return one partition per task."""
         # If the session enables filter pushdown, Spark plans again for every query that has a filter.
-        return [InputPartition(piece) for piece in pin_frame(self.options, self.asked, self.frame_id)]
+        return [InputPartition(part) for part in pin_frame(self.options, self.read_schema, self.frame_id)]
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""
-        piece: Piece = partition.value
-        return piece.batches(arrow_schema(self.asked))
+        part: ReadPartition = partition.value
+        return part.batches(arrow_schema(self.read_schema))
 
 
 @dataclass
 class Message(WriterCommitMessage):
     """The result of one task of a batch write."""
 
-    staged: Staged
+    staged: TaskResult
 
 
 class Writer(DataSourceArrowWriter):
@@ -164,7 +164,7 @@ class Writer(DataSourceArrowWriter):
     def write(self, iterator: Iterator[Any]) -> Message:
         """Stage one task's rows."""
         options = self.options
-        return Message(stage(options.place, LoadTicket.decode(self.ticket), iterator, options.timeout_s))
+        return Message(stage(options.target, LoadTicket.decode(self.ticket), iterator, options.timeout_s))
 
     def commit(self, messages: list[Any]) -> None:
         """Commit the rows of the task attempts that Spark kept."""
@@ -179,7 +179,7 @@ class Writer(DataSourceArrowWriter):
 class EpochMessage(WriterCommitMessage):
     """The result of one task of an epoch."""
 
-    epoch: Epoch
+    epoch: EpochPart
 
 
 class StreamWriter(DataSourceStreamArrowWriter):
@@ -191,12 +191,12 @@ class StreamWriter(DataSourceStreamArrowWriter):
 
     def __init__(self, options: WriteOptions, schema: StructType) -> None:
         self.options = options
-        self.asked = schema
+        self.write_schema = schema
         self.ticket = b""
 
     def __getstate__(self) -> dict[str, Any]:
         if not self.ticket:
-            self.ticket = begin_stream(self.options, self.asked).encode()
+            self.ticket = begin_stream(self.options, self.write_schema).encode()
         return self.__dict__
 
     def write(self, iterator: Iterator[Any]) -> EpochMessage:

@@ -14,7 +14,7 @@ import crescando
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
 from crescando.certificates import Authority
-from crescando.nodes.run_directory import FOLDER, find_running
+from crescando.nodes.run_directory import RUN_ROOT, find_running
 from crescando.warming import compiling
 
 ROUTERS = 3
@@ -63,7 +63,7 @@ class Cluster:
         )
 
         def is_ready() -> bool:
-            running = find_running(folder=folder / FOLDER)
+            running = find_running(folder=folder / RUN_ROOT)
             self.pids: dict[str, int] = running.nodes if running else {}
             return running is not None and running.is_ready
 

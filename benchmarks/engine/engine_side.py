@@ -23,9 +23,9 @@ from benchmarks.tickets.work import (
 from crescando.client.binder.arguments import read_template, update_template
 from crescando.client.binder.template import bind_template
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.columns import text_column
+from crescando.client.data.columns import string_column
 from crescando.client.data.inference import schema_from
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import load_requests
 from crescando.engine.base import Results, Rows
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -33,7 +33,7 @@ from crescando.engine.plan import make_plan
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry, Operations
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId, Scope
 
@@ -71,8 +71,8 @@ class EngineSide:
         bounds = [RING_MAX * place // arcs for place in range(arcs + 1)]
         bounds[0] = -1
         self.arcs = tuple(KeyRange(low + 1, high) for low, high in pairwise(bounds))
-        self.engine = ScanEngine(workers=Team(threads))
-        self.engine.set_arcs(self.arcs)
+        self.engine = ScanEngine(workers=HelperPool(threads))
+        self.engine.set_ranges(self.arcs)
         self.engine.create_table(self.schema)
         for piece in slices_of(table, 1 << 20):
             self.load(piece)
@@ -80,7 +80,7 @@ class EngineSide:
     def load(self, table: pa.Table) -> None:
         """Insert rows as a client would have them inserted, and a storage process that finds them waiting."""
         operations = []
-        for request in load_requests(Kind.INSERT, self.schema, take_in(self.schema, table)):
+        for request in load_requests(Kind.INSERT, self.schema, convert_rows(self.schema, table)):
             self._position += 1
             operations.append(
                 Operation(
@@ -168,7 +168,7 @@ class EngineSide:
 
 def _column(kind: DataType, values: Sequence[Any]) -> Column:
     if kind is DataType.STRING:
-        return text_column(kind, values, None)
+        return string_column(kind, values, None)
     return Column(kind, np.array(values, PHYSICAL[kind]))
 
 

@@ -16,9 +16,9 @@ from benchmarks.peers.processes import Group
 from benchmarks.peers.trio import MEMBERS
 from crescando.certificates import Authority
 from crescando.nodes.address_book import AddressBook
-from crescando.protocol.discovery import Place
+from crescando.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
-from crescando.runtime.loop import Agenda
+from crescando.runtime.loop import LoopScheduler
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 
@@ -89,7 +89,7 @@ class Fleet:
 
     def _learn_address(self, process: ProcessId) -> None:
         host, port = self._children[process].read()["listening"]
-        self._book.learn([Place(process.role, process.node, host, port)])
+        self._book.learn([ProcessAddress(process.role, process.node, host, port)])
 
     def _introduce(self) -> None:
         """Tell everybody where everybody listens; those that do not run yet begin."""
@@ -106,7 +106,7 @@ class Fleet:
         if self._authority is not None:
             self._authority.issue(f"{me.role}/{me.node}")
         self._transport = transport_of(self._book, me, self._tls)
-        self._processes = Processes(self._transport, Agenda(asyncio.get_running_loop()))
+        self._processes = Processes(self._transport, LoopScheduler(asyncio.get_running_loop()))
         self.sender = Sender(me, Application(me, self._names.routers))
         self._processes.run(self.sender)
         await until_ready(self.sender)

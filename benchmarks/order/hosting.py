@@ -6,10 +6,10 @@ import asyncio
 from dataclasses import dataclass, field
 
 from benchmarks.order.cores import Sender
-from crescando.composition.assembly import Assembly, Names
+from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.process import ProcessCore
 from crescando.routing.rubberband.config import Rubberband
-from crescando.runtime.loop import Agenda
+from crescando.runtime.loop import LoopScheduler
 from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
 from crescando.transport.base import Transport
@@ -21,7 +21,7 @@ READY_S = 20.0
 def assembly_of(*, routers: int, storages: int, replication: int) -> Assembly:
     """Give the parts list of the ordering path: no supers, since nobody here answers for them."""
     spec = ClusterSpec(routers=routers, storages=storages, replication=replication)
-    config = Rubberband.genesis(storages=Names.of(spec).storages, replication=replication)
+    config = Rubberband.genesis(storages=InitialProcesses.of(spec).storages, replication=replication)
     return Assembly(spec, config=config)
 
 
@@ -30,7 +30,7 @@ class Processes:
     """The pumps that run in this process."""
 
     transport: Transport
-    agenda: Agenda
+    agenda: LoopScheduler
     pumps: dict[ProcessId, Pump] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
 
@@ -42,7 +42,7 @@ class Processes:
 
         pump = self.pumps[core.me] = Pump(core, self.transport, self.agenda, stopped=stopped)
         if isinstance(core, Sender):
-            core.wake = pump.need_turn
+            core.wake = pump.schedule_turn
         pump.start()
         return pump
 

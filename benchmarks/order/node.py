@@ -21,11 +21,11 @@ from benchmarks.order.hosting import Processes, assembly_of
 from crescando.nodes.address_book import AddressBook
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
-from crescando.protocol.discovery import Place
+from crescando.protocol.discovery import ProcessAddress
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.router import Router
 from crescando.runtime.interpreter import tune_interpreter
-from crescando.runtime.loop import Agenda
+from crescando.runtime.loop import LoopScheduler
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
@@ -81,7 +81,7 @@ async def serve(order: dict[str, Any]) -> None:
     book = AddressBook()
     core = _core(order)
     transport = transport_of(book, core.me, order["tls"])
-    processes = Processes(transport, Agenda(asyncio.get_running_loop()))
+    processes = Processes(transport, LoopScheduler(asyncio.get_running_loop()))
     _say(listening=await transport.listen(("127.0.0.1", 0)))
     lines = await _lines()
     tune_interpreter()
@@ -91,7 +91,7 @@ async def serve(order: dict[str, Any]) -> None:
     while line := await lines.readline():
         said = json.loads(line)
         if "places" in said:
-            book.learn(Place(*place) for place in said["places"])
+            book.learn(ProcessAddress(*place) for place in said["places"])
             if not processes.pumps:
                 processes.run(core)
             _say(started=str(core.me))

@@ -11,27 +11,27 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.administration.events import Chronicle, EventStream
-from crescando.administration.moves import Move, Moves
+from crescando.administration.events import EventLog, EventStream
+from crescando.administration.moves import Move, MoveTracker
 from crescando.administration.plans import MovePlan, describe
 from crescando.administration.progress import Progress, progress_of
-from crescando.administration.queries import Questions
-from crescando.administration.requests import Action, Wish
+from crescando.administration.queries import AdminQueries
+from crescando.administration.requests import Action, ChangeRequest
 from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, changes_of, status_of
 from crescando.administration.worker import Worker
 from crescando.backend.loop_backend import LoopBackend
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
-from crescando.composition.naming import Name
+from crescando.composition.naming import ProcessName
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.control import Command, MessageId
-from crescando.routing.rubberband.changes import Change, Changes
+from crescando.routing.rubberband.changes import RingChange, RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
 
-SESSION = "administration"
+CLIENT_NAME = "administration"
 """The name of the client process that sends administrative requests."""
 
 
@@ -55,17 +55,19 @@ class Administration:
         self._connect = connect
         self._timeout_s = timeout_s
         self._opening = threading.Lock()
-        self._desk: Desk | None = None
+        self._dispatcher: Dispatcher | None = None
         self._client: LoopBackend | None = None
-        self._questions = Questions(self._session)
-        self._chronicle = Chronicle(self._present)
-        self._moves = Moves(self._session, self._questions, self._chronicle, lambda: self._denial)
-        self._worker = Worker(self._moves.look, self._moves.end)
-        self._last: StoreConfig | None = None
+        self._queries = AdminQueries(self._connected_client)
+        self._event_log = EventLog(self._current_client)
+        self._moves = MoveTracker(
+            self._connected_client, self._queries, self._event_log, lambda: self._denial
+        )
+        self._worker = Worker(self._moves.poll, self._moves.fail_all)
+        self._last_config: StoreConfig | None = None
 
     # Ring changes.
 
-    def expand(self, process: Name | None = None, *, at: int | None = None) -> Move:
+    def expand(self, process: ProcessName | None = None, *, at: int | None = None) -> Move:
         """Add a standby storage process to the ring.
 
         Parameters
@@ -75,9 +77,9 @@ class Administration:
         at : int, optional
             Its ring position. Defaults to the position that shrinks the largest process most.
         """
-        return self._begin(Wish("expand", process, at))
+        return self._start_move(ChangeRequest("expand", process, at))
 
-    def contract(self, process: Name, *, force: bool = False) -> Move:
+    def contract(self, process: ProcessName, *, force: bool = False) -> Move:
         """Remove a running or failed storage process from the ring. A running one becomes a standby.
 
         Parameters
@@ -88,13 +90,13 @@ class Administration:
             Allow a range to end up with fewer replicas than are configured or currently live. At least
             one always remains, and `expand` restores the configured number.
         """
-        return self._begin(Wish("contract", process, force=force))
+        return self._start_move(ChangeRequest("contract", process, force=force))
 
-    def replace(self, process: Name, *, by: Name | None = None) -> Move:
+    def replace(self, process: ProcessName, *, by: ProcessName | None = None) -> Move:
         """Replace a running or failed storage process with a standby."""
-        return self._begin(Wish("replace", process, by=by))
+        return self._start_move(ChangeRequest("replace", process, by=by))
 
-    def rebalance(self, process: Name | None = None, *, at: int | None = None) -> Move:
+    def rebalance(self, process: ProcessName | None = None, *, at: int | None = None) -> Move:
         """Move a storage process to another ring position.
 
         Parameters
@@ -104,7 +106,7 @@ class Administration:
         at : int, optional
             The new position, as for `expand`.
         """
-        return self._begin(Wish("rebalance", process, at))
+        return self._start_move(ChangeRequest("rebalance", process, at))
 
     def moves(self, *, timeout_s: float | None = None) -> tuple[Move, ...]:
         """Return all ring changes in progress in the cluster, in the order in which they will complete."""
@@ -114,14 +116,14 @@ class Administration:
         """Return an awaitable for the result of `moves`."""
 
         def moves() -> tuple[Move, ...]:
-            _, config = self._questions.config()
-            return self._moves.adopt(self._found) if isinstance(config, Rubberband) else ()
+            _, config = self._queries.config()
+            return self._moves.adopt(self._adopted_move) if isinstance(config, Rubberband) else ()
 
-        return self._ask(moves, "the request for the changes in progress")
+        return self._in_worker(moves, "the request for the changes in progress")
 
-    def _begin(self, wish: Wish) -> Move:
-        move = Move(self._checked_desk(), wish, self._cancel, f"the {wish.action} request")
-        self._worker.submit(partial(self._moves.begin, move))
+    def _start_move(self, request: ChangeRequest) -> Move:
+        move = Move(self._ensure_connected(), request, self._cancel, f"the {request.action} request")
+        self._worker.submit(partial(self._moves.start, move))
         return move
 
     @property
@@ -129,8 +131,8 @@ class Administration:
         """Why this client may not change the cluster; empty if it may."""
         return ""
 
-    def _found(self, change: Change) -> Move:
-        return Move(self._checked_desk(), None, self._cancel, describe(change.transformation))
+    def _adopted_move(self, change: RingChange) -> Move:
+        return Move(self._ensure_connected(), None, self._cancel, describe(change.transformation))
 
     def _cancel(self, move: Move) -> None:
         if self._denial:
@@ -142,10 +144,10 @@ class Administration:
     def plan(
         self,
         action: Action,
-        process: Name | None = None,
+        process: ProcessName | None = None,
         *,
         at: int | None = None,
-        by: Name | None = None,
+        by: ProcessName | None = None,
         force: bool = False,
         timeout_s: float | None = None,
     ) -> MovePlan:
@@ -170,21 +172,21 @@ class Administration:
     def plan_nowait(
         self,
         action: Action,
-        process: Name | None = None,
+        process: ProcessName | None = None,
         *,
         at: int | None = None,
-        by: Name | None = None,
+        by: ProcessName | None = None,
         force: bool = False,
     ) -> ControlHandle[MovePlan]:
         """Return an awaitable for the result of `plan`."""
-        wish = Wish(action, process, at, by, force)
+        request = ChangeRequest(action, process, at, by, force)
 
         def plan() -> MovePlan:
-            _, config = self._questions.layout()
-            plan, _ = self._questions.plan(wish, config)
+            _, config = self._queries.layout()
+            plan, _ = self._queries.plan(request, config)
             return plan
 
-        return self._ask(plan, f"the request for the {action} plan")
+        return self._in_worker(plan, f"the request for the {action} plan")
 
     def command(self, name: str, *arguments: str, timeout_s: float | None = None) -> None:
         """Send a command to the routing plug-in, and wait until it has taken effect.
@@ -206,12 +208,12 @@ class Administration:
         for word in (name, *arguments):
             if not isinstance(word, str) or word.encode(errors="ignore").decode() != word:
                 raise SpecError(f"a command and its arguments must be valid strings, not {word!r}")
-        done = self._session().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
-        return ControlHandle(self._checked_desk(), done, lambda _: None, f"the command {name!r}")
+        done = self._connected_client().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
+        return ControlHandle(self._ensure_connected(), done, lambda _: None, f"the command {name!r}")
 
     # Membership.
 
-    def remove(self, process: Name, *, timeout_s: float | None = None) -> ProcessId:
+    def remove(self, process: ProcessName, *, timeout_s: float | None = None) -> ProcessId:
         """Remove a standby or a supervisor from the cluster. Its process exits and is not restarted.
 
         Parameters
@@ -229,8 +231,8 @@ class Administration:
             administrative rights.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        found: ProcessId = self._ask(
-            lambda: self._questions.retire(process, limit_s), f"the request to remove {process}"
+        found: ProcessId = self._in_worker(
+            lambda: self._queries.retire(process, limit_s), f"the request to remove {process}"
         ).result(limit_s)
         return found
 
@@ -242,46 +244,50 @@ class Administration:
 
     def status_nowait(self) -> ControlHandle[ClusterStatus]:
         """Return an awaitable for the result of `status`."""
-        return self._ask(self._status, "the status request")
+        return self._in_worker(self._status, "the status request")
 
     def _status(self) -> ClusterStatus:
         stale = ""
         position = -1
         try:
-            position, self._last = self._questions.config()
+            position, self._last_config = self._queries.config()
         except ClosedError:
             raise
         except CrescandoError as error:
             stale = str(error)
-        self._look_around()
-        lead = None if stale else self._session().core.multicast.lead
-        if self._last is None:
-            return ClusterStatus(lead, position, self._known_routers(), *by_role(self._known()), stale=stale)
+        self._collect_status()
+        lead = None if stale else self._connected_client().core.multicast.lead
+        if self._last_config is None:
+            return ClusterStatus(
+                lead, position, self._known_routers(), *by_role(self._known_members()), stale=stale
+            )
         return status_of(
-            self._last,
+            self._last_config,
             position=position,
             lead_router=lead,
             routers=self._known_routers(),
-            is_alive={status.process: status for status in self._known()},
-            progress=self._progress(changes_of(self._last)),
+            observed={status.process: status for status in self._known_members()},
+            progress=self._progress(changes_of(self._last_config)),
             stale=stale,
         )
 
-    def _progress(self, changes: Changes) -> dict[MessageId, Progress]:
-        told = self._questions.copies(changes)
+    def _progress(self, changes: RingChanges) -> dict[MessageId, Progress]:
+        reports = self._queries.transfer_reports(changes)
         return {
-            change.id: progress_of(change, place, told, self._moves.planned(change.id))
-            for place, change in enumerate(changes)
+            change.id: progress_of(change, n_ahead, reports, self._moves.planned_sizes(change.id))
+            for n_ahead, change in enumerate(changes)
         }
 
-    def _look_around(self) -> None:
+    def _collect_status(self) -> None:
         """Hook for subclasses: collect what `_known_routers` and `_known_members` return."""
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
         """Return the routers that the administration client knows."""
-        return tuple(ProcessStatus(router, True) for router in sorted(self._session().core.multicast.routers))
+        return tuple(
+            ProcessStatus(router, True) for router in sorted(self._connected_client().core.multicast.routers)
+        )
 
-    def _known(self) -> tuple[ProcessStatus, ...]:
+    def _known_members(self) -> tuple[ProcessStatus, ...]:
         """Return the state of storage processes and supervisors, if known apart from the Config."""
         return ()
 
@@ -301,49 +307,49 @@ class Administration:
         EventStream
             Yields `Occurrence` objects. A `Missed` event marks events that are no longer retained.
         """
-        desk = self._checked_desk()
-        self._chronicle.start()
-        return EventStream(desk, self._chronicle, after, timeout_s)
+        dispatcher = self._ensure_connected()
+        self._event_log.start()
+        return EventStream(dispatcher, self._event_log, after, timeout_s)
 
     # The administration client.
 
-    def _present(self) -> LoopBackend:
+    def _current_client(self) -> LoopBackend:
         """Return the existing client without connecting, which is safe in the event loop."""
         assert self._client is not None
         return self._client
 
-    def _session(self) -> LoopBackend:
-        self._checked_desk()
+    def _connected_client(self) -> LoopBackend:
+        self._ensure_connected()
         assert self._client is not None
         return self._client
 
-    def _checked_desk(self) -> Desk:
+    def _ensure_connected(self) -> Dispatcher:
         with self._opening:
-            if self._desk is not None:
-                self._desk.check_usable()
+            if self._dispatcher is not None:
+                self._dispatcher.check_usable()
             if self._client is None or self._client.is_over:
                 # Connect on first use, and again if the client was disconnected and expelled.
                 if self._client is not None:
                     self._client.abandon(
                         "the administration client was expelled from the cluster; retry the request"
                     )
-                self._client = self._connect(SESSION)
-                self._desk = Desk(self._client, self._timeout_s)
-            assert self._desk is not None
-            return self._desk
+                self._client = self._connect(CLIENT_NAME)
+                self._dispatcher = Dispatcher(self._client, self._timeout_s)
+            assert self._dispatcher is not None
+            return self._dispatcher
 
-    def _ask(self, question: Callable[[], object], what: str) -> ControlHandle[Any]:
-        return ControlHandle(self._checked_desk(), self._worker.submit(question), lambda found: found, what)
+    def _in_worker(self, job: Callable[[], object], what: str) -> ControlHandle[Any]:
+        return ControlHandle(self._ensure_connected(), self._worker.submit(job), lambda found: found, what)
 
     def leave(self, timeout_s: float) -> None:
         """Stop issuing requests and tracking moves. Changes in progress continue."""
         with self._opening:
-            client, desk = self._client, self._desk
-            if desk is not None:
-                desk.refuse_new_work()
+            client, dispatcher = self._client, self._dispatcher
+            if dispatcher is not None:
+                dispatcher.refuse_new_work()
         if client is not None:
             # This also unblocks the worker thread.
             client.abandon("the store was closed before the request completed")
-        self._chronicle.close()
+        self._event_log.close()
         self._worker.close(timeout_s)
-        self._moves.end(ClosedError("the store was closed; the change is not cancelled"))
+        self._moves.fail_all(ClosedError("the store was closed; the change is not cancelled"))

@@ -15,20 +15,20 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.administration.plans import describe, share
+from crescando.administration.plans import describe, ring_share
 from crescando.backend.loop_backend import LoopBackend
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
-from crescando.protocol.messages import Watch, Watched
+from crescando.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId
 from crescando.routing.happenings import (
     Available,
     Began,
     Dropped,
     Ended,
+    EventBody,
     Failed,
-    Happening,
     Joined,
     Left,
     Readied,
@@ -37,10 +37,10 @@ from crescando.routing.happenings import (
 )
 from crescando.types import NO_POSITION, ProcessId
 
-KEPT_MAX = 4096
+RETAINED_MAX = 4096
 """Events retained for readers; supervisors retain the same number."""
 
-ASK_AGAIN_S = 0.25
+POLL_S = 0.25
 """Interval between checks for supervisors without an outstanding request."""
 
 
@@ -59,13 +59,13 @@ class Occurrence:
     """
 
     position: int
-    what: Happening | Missed
+    what: EventBody | Missed
 
     def __str__(self) -> str:
-        return f"{self.position}: {told(self.what)}"
+        return f"{self.position}: {describe_event(self.what)}"
 
 
-def told(what: Happening | Missed) -> str:
+def describe_event(what: EventBody | Missed) -> str:
     """Describe an event in one line."""
     match what:
         case Joined(process):
@@ -75,28 +75,28 @@ def told(what: Happening | Missed) -> str:
         case Failed(process):
             return f"{process} was voted out"
         case Unavailable(process, scope):
-            return f"{process} is not responding and holds the only replica of {share(scope)}"
+            return f"{process} is not responding and holds the only replica of {ring_share(scope)}"
         case Available(process):
             return f"{process} is responding again or is no longer needed"
         case Began(change, transformation, copies):
-            return f"{_named(change)} started: {describe(transformation)}; {len(copies)} transfers"
+            return f"{_change_name(change)} started: {describe(transformation)}; {len(copies)} transfers"
         case Readied(change, copy):
-            return f"{_named(change)}: transfer {copy} completed"
+            return f"{_change_name(change)}: transfer {copy} completed"
         case Ended(change):
-            return f"{_named(change)} completed"
+            return f"{_change_name(change)} completed"
         case Dropped(change, reason):
-            return f"{_named(change)} was dropped: {reason}"
+            return f"{_change_name(change)} was dropped: {reason}"
         case TableChanged(name, how):
             return f"table {name!r} was {how}"
         case Missed(after):
             return f"some events after position {after} are no longer available"
 
 
-def _named(change: MessageId) -> str:
+def _change_name(change: MessageId) -> str:
     return f"change {change.number} of {change.sender}"
 
 
-class Chronicle:
+class EventLog:
     """Polls the supervisors after `start`, and retains the newest events.
 
     `client` returns the current client process. It is called in the event loop, so it must not connect.
@@ -109,8 +109,8 @@ class Chronicle:
         self._events: deque[Occurrence] = deque()
         self._since: int = NO_POSITION
         self._upto: int = NO_POSITION
-        self._asked: set[ProcessId] = set()
-        self._ignorant: dict[ProcessId, int] = {}
+        self._polling: set[ProcessId] = set()
+        self._gaps: dict[ProcessId, int] = {}
         """The supervisors that no longer have the next event, and where their history begins."""
         self._is_started = False
         self._is_closed = False
@@ -126,7 +126,7 @@ class Chronicle:
         """Stop polling and end the streams."""
         with self._lock:
             self._is_closed = True
-        self._tell()
+        self._wake_readers()
 
     # Polling.
 
@@ -136,63 +136,63 @@ class Chronicle:
         try:
             client = self._client()
             for process in () if client.is_over else tuple(client.core.supers):
-                self._ask(client, process)
-            client.call_later(ASK_AGAIN_S, self._tick)
+                self._poll(client, process)
+            client.call_later(POLL_S, self._tick)
         except ClosedError:
             self.close()
 
-    def _ask(self, client: LoopBackend, process: ProcessId) -> None:
+    def _poll(self, client: LoopBackend, process: ProcessId) -> None:
         with self._lock:
-            if self._is_closed or process in self._asked:
+            if self._is_closed or process in self._polling:
                 return
-            self._asked.add(process)
+            self._polling.add(process)
             after = self._upto
-        client.ask(process, partial(Watch, after=after)).add_done_callback(partial(self._answered, process))
+        client.ask(process, partial(Watch, after=after)).add_done_callback(partial(self._on_reply, process))
 
-    def _answered(self, process: ProcessId, future: Future[object]) -> None:
+    def _on_reply(self, process: ProcessId, future: Future[object]) -> None:
         with self._lock:
-            self._asked.discard(process)
+            self._polling.discard(process)
         try:
-            answer = future.result()
+            reply = future.result()
         except CrescandoError:
             # `_tick` retries if the supervisor is still connected.
             return
         client = self._client()
-        if isinstance(answer, Watched):
-            self._take(process, answer, client.core.supers)
-            if process not in self._ignorant and not client.is_over:
-                self._ask(client, process)
+        if isinstance(reply, WatchReply):
+            self._merge(process, reply, client.core.supers)
+            if process not in self._gaps and not client.is_over:
+                self._poll(client, process)
 
-    def _take(self, process: ProcessId, answer: Watched, supers: set[ProcessId]) -> None:
+    def _merge(self, process: ProcessId, reply: WatchReply, supers: set[ProcessId]) -> None:
         """Append the new events of a reply, or a `Missed` event once no supervisor can fill a gap."""
         with self._lock:
-            if answer.since > self._upto:
-                self._ignorant[process] = answer.since
-                others = self._asked | supers
-                if not others <= self._ignorant.keys():
+            if reply.since > self._upto:
+                self._gaps[process] = reply.since
+                others = self._polling | supers
+                if not others <= self._gaps.keys():
                     # Another supervisor may still have the events.
                     return
-                first = min(self._ignorant.values())
+                first = min(self._gaps.values())
                 self._append(Occurrence(first, Missed(self._upto)))
                 self._upto = first
-                self._ignorant.clear()
+                self._gaps.clear()
                 is_new = True
             else:
-                self._ignorant.pop(process, None)
-                new = [Occurrence(e.position, e.what) for e in answer.events if e.position > self._upto]
+                self._gaps.pop(process, None)
+                new = [Occurrence(e.position, e.what) for e in reply.events if e.position > self._upto]
                 for event in new:
                     self._append(event)
-                self._upto = max(self._upto, answer.upto)
+                self._upto = max(self._upto, reply.upto)
                 is_new = bool(new)
         if is_new:
-            self._tell()
+            self._wake_readers()
 
     def _append(self, event: Occurrence) -> None:
         self._events.append(event)
-        if len(self._events) > KEPT_MAX:
+        if len(self._events) > RETAINED_MAX:
             self._since = self._events.popleft().position
 
-    def _tell(self) -> None:
+    def _wake_readers(self) -> None:
         with self._lock:
             changed, self._changed = self._changed, Future()
         changed.set_result(None)
@@ -214,7 +214,7 @@ class Chronicle:
                 raise ClosedError("the store is closed")
             return found, self._changed
 
-    def conclusion(self, change: MessageId) -> Occurrence | None:
+    def outcome_of(self, change: MessageId) -> Occurrence | None:
         """Return the event that completed or dropped a ring change, if it is retained."""
         with self._lock:
             for event in reversed(self._events):
@@ -236,16 +236,16 @@ class EventStream:
         have been consumed, those are repeated.
     """
 
-    def __init__(self, desk: Desk, chronicle: Chronicle, after: int, timeout_s: float | None) -> None:
+    def __init__(self, desk: Dispatcher, chronicle: EventLog, after: int, timeout_s: float | None) -> None:
         self.position = after
-        self._desk = desk
-        self._chronicle = chronicle
+        self._dispatcher = desk
+        self._event_log = chronicle
         self._timeout_s = checked_timeout(timeout_s, TIMEOUT_S_MAX)
         self._ready: deque[Occurrence] = deque()
 
     def _steps(self) -> Steps[Occurrence]:
         while not self._ready:
-            found, changed = self._chronicle.after(self.position)
+            found, changed = self._event_log.after(self.position)
             if not found:
                 yield changed
             self._ready.extend(found)
@@ -258,7 +258,7 @@ class EventStream:
         return self
 
     def __next__(self) -> Occurrence:
-        self._desk.check_process()
+        self._dispatcher.check_process()
         try:
             return wait(self._steps(), self._timeout_s, what="the next event")
         except (DeadlineError, ClosedError):
@@ -268,7 +268,7 @@ class EventStream:
         return self
 
     async def __anext__(self) -> Occurrence:
-        self._desk.check_process()
+        self._dispatcher.check_process()
         try:
             return await Awaited(wait_async(self._steps(), self._timeout_s, what=lambda: "the next event"))
         except (DeadlineError, ClosedError):

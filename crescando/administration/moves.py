@@ -13,18 +13,18 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 
-from crescando.administration.events import Chronicle
+from crescando.administration.events import EventLog
 from crescando.administration.plans import MovePlan, describe, plan_of
-from crescando.administration.progress import Progress, State, progress_of
-from crescando.administration.queries import Questions, Weighed
-from crescando.administration.requests import Wish
+from crescando.administration.progress import MoveState, Progress, progress_of
+from crescando.administration.queries import AdminQueries, SizeEstimate
+from crescando.administration.requests import ChangeRequest
 from crescando.backend.loop_backend import LoopBackend
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.control import DropChange, MessageId
 from crescando.routing.happenings import Dropped, Ended
-from crescando.routing.rubberband.changes import Change
+from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (
     Contract,
@@ -34,7 +34,7 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
 )
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.placement import Weight
+from crescando.routing.rubberband.placement import RangeSize
 from crescando.routing.rubberband.ring import Ring
 
 ATTEMPTS = 5
@@ -42,10 +42,10 @@ ATTEMPTS = 5
 
 POLL_S = 0.1
 
-ORDER_S = 60.0
+SUBMIT_S = 60.0
 """How long to wait for a change to reach the log; longer than the client's own timeout."""
 
-LOOKS = 20
+OUTCOME_POLLS = 20
 """Polls to wait for the event that ends a move, before inferring its outcome from the Config."""
 
 
@@ -84,10 +84,10 @@ class Move(ControlHandle[Moved]):
     """
 
     __slots__ = (
-        "_begun_s",
         "_cancel",
-        "_cancelled",
-        "_looks",
+        "_cancel_reason",
+        "_n_polls",
+        "_started_s",
         "change",
         "outcome",
         "plan",
@@ -95,7 +95,9 @@ class Move(ControlHandle[Moved]):
         "wish",
     )
 
-    def __init__(self, desk: Desk, wish: Wish | None, cancel: Callable[[Move], None], what: str) -> None:
+    def __init__(
+        self, desk: Dispatcher, wish: ChangeRequest | None, cancel: Callable[[Move], None], what: str
+    ) -> None:
         self.outcome: Future[Moved] = Future()
         super().__init__(desk, self.outcome, lambda moved: moved, what)
         self.wish = wish
@@ -106,9 +108,9 @@ class Move(ControlHandle[Moved]):
         self.progress = Progress()
         """The progress at the last poll."""
         self._cancel = cancel
-        self._cancelled = ""
-        self._looks = 0
-        self._begun_s = time.monotonic()
+        self._cancel_reason = ""
+        self._n_polls = 0
+        self._started_s = time.monotonic()
 
     def cancel(self, reason: str = "cancelled by an administrator") -> None:
         """Request that this change and all changes queued behind it be dropped.
@@ -116,7 +118,7 @@ class Move(ControlHandle[Moved]):
         Returns immediately; `result` reports whether the change completed first. A dropped change
         leaves the previous layout in effect.
         """
-        self._cancelled = reason
+        self._cancel_reason = reason
         self._cancel(self)
 
     def _name(self) -> str:
@@ -127,7 +129,7 @@ class Move(ControlHandle[Moved]):
         return f"<move: {self._name()}; {self.progress}>"
 
 
-class Moves:
+class MoveTracker:
     """Starts and tracks one administrator's moves; used only in the worker thread.
 
     `denial` returns why this client may not change the cluster, or an empty string.
@@ -136,52 +138,52 @@ class Moves:
     def __init__(
         self,
         backend: Callable[[], LoopBackend],
-        questions: Questions,
-        chronicle: Chronicle,
+        queries: AdminQueries,
+        event_log: EventLog,
         denial: Callable[[], str],
     ) -> None:
         self._backend = backend
         self._denial = denial
-        self._questions = questions
-        self._chronicle = chronicle
-        self._followed: dict[MessageId, Move] = {}
+        self._queries = queries
+        self._event_log = event_log
+        self._tracked: dict[MessageId, Move] = {}
         self._position = -1
 
     # Starting.
 
-    def begin(self, move: Move) -> None:
+    def start(self, move: Move) -> None:
         """Plan and submit a move; report any error through its handle."""
         try:
-            self._begin(move)
+            self._plan_and_submit(move)
         except Exception as error:  # noqa: BLE001  # Reported through the handle.
             self._fail(move, error)
 
-    def _begin(self, move: Move) -> None:
+    def _plan_and_submit(self, move: Move) -> None:
         assert move.wish is not None
         if denial := self._denial():
             # The routers would refuse too, but only after every planning attempt.
             raise RefusedError(denial)
-        weighed: Weighed | None = None
+        estimate: SizeEstimate | None = None
         for attempt in range(1, ATTEMPTS + 1):
-            _, config = self._questions.layout()
-            plan, weighed = self._questions.plan(move.wish, config, weighed)
-            if move._cancelled:
-                raise MoveDroppedError(move._cancelled)
+            _, config = self._queries.layout()
+            plan, estimate = self._queries.plan(move.wish, config, estimate)
+            if move._cancel_reason:
+                raise MoveDroppedError(move._cancel_reason)
             if plan.refusal or plan.transformation is None:
                 raise SpecError(plan.refusal)
             move.plan = plan
             try:
-                self._order(move, Reconfigure(plan.transformation, plan.instructions, plan.layout))
+                self._submit(move, Reconfigure(plan.transformation, plan.instructions, plan.layout))
             except RefusedError:
                 move.change = None
                 if attempt == ATTEMPTS:
                     raise
                 # The layout has probably changed; plan against the new one.
                 continue
-            self._follow(move, plan)
+            self._track(move, plan)
             return
 
-    def _order(self, move: Move, message: Reconfigure) -> None:
+    def _submit(self, move: Move, message: Reconfigure) -> None:
         """Submit a change and wait until it is in the log; raise `OperationError` if failed or unknown."""
         client = self._backend()
 
@@ -189,62 +191,62 @@ class Moves:
             move.change = MessageId(client.core.me, number)
 
         ordered = client.order(message, numbered)
-        deadline_s = time.monotonic() + ORDER_S
+        deadline_s = time.monotonic() + SUBMIT_S
         while time.monotonic() < deadline_s:
             try:
                 ordered.result(POLL_S)
             except TimeoutError:
                 # Once the Config contains the change, slow confirmations need not be awaited.
-                if self._is_under_way(move):
+                if self._is_in_progress(move):
                     return
             except RefusedError:
                 raise
             except OperationError:
-                if self._is_under_way(move):
+                if self._is_in_progress(move):
                     return
                 raise
             else:
                 return
         raise OperationError(f"could not determine whether {move._name()} has started; check status()")
 
-    def _is_under_way(self, move: Move) -> bool:
+    def _is_in_progress(self, move: Move) -> bool:
         try:
-            _, config = self._questions.layout(1.0)
+            _, config = self._queries.layout(1.0)
         except CrescandoError:
             return False
         return any(change.id == move.change for change in config.changes)
 
     # Tracking.
 
-    def planned(self, change: MessageId) -> tuple[Weight, ...]:
+    def planned_sizes(self, change: MessageId) -> tuple[RangeSize, ...]:
         """Return the estimated size of each transfer of a change; empty if it is not tracked."""
-        move = self._followed.get(change)
+        move = self._tracked.get(change)
         return () if move is None or move.plan is None else move.plan.weights
 
-    def look(self) -> float | None:
+    def poll(self) -> float | None:
         """Update the tracked moves; return the delay until the next poll, or None if none remain."""
-        if not self._followed:
+        if not self._tracked:
             return None
         try:
-            position, config = self._questions.layout(1.0)
+            position, config = self._queries.layout(1.0)
         except CrescandoError as error:
-            for move in self._followed.values():
+            for move in self._tracked.values():
                 move.progress = replace(move.progress, blocker=f"the routers ({error})")
             return POLL_S
         if position < self._position:
             # A new leader is still behind its predecessor.
             return POLL_S
         self._position = position
-        told = self._questions.copies(config.changes)
-        under_way = {change.id: place for place, change in enumerate(config.changes)}
-        for change, move in list(self._followed.items()):
-            place = under_way.get(change)
-            if place is None:
+        reports = self._queries.transfer_reports(config.changes)
+        in_progress = {change.id: index for index, change in enumerate(config.changes)}
+        for change, move in list(self._tracked.items()):
+            index = in_progress.get(change)
+            if index is None:
                 self._conclude(change, move, config)
             else:
                 assert move.plan is not None
-                move.progress = progress_of(config.changes[place], place, told, move.plan.weights)
-        return POLL_S if self._followed else None
+                move.progress = progress_of(config.changes[index], index, reports, move.plan.weights)
+        return POLL_S if self._tracked else None
 
     def _conclude(self, change: MessageId, move: Move, config: Rubberband) -> None:
         """Resolve a move that is absent from the Config's changes in progress."""
@@ -252,18 +254,18 @@ class Moves:
         assert plan is not None
         transformation = plan.transformation
         assert transformation is not None
-        told = self._chronicle.conclusion(change)
-        if told is None and move._looks < LOOKS:
+        event = self._event_log.outcome_of(change)
+        if event is None and move._n_polls < OUTCOME_POLLS:
             # The event may be in flight, or the router may not have learned of the change yet.
-            move._looks += 1
+            move._n_polls += 1
             return
-        if told is None:
+        if event is None:
             is_done = config.ring == plan.after or has_effect(transformation, config.ring)
         else:
-            is_done = isinstance(told.what, Ended)
-        del self._followed[change]
+            is_done = isinstance(event.what, Ended)
+        del self._tracked[change]
         if is_done:
-            took_s = time.monotonic() - move._begun_s
+            took_s = time.monotonic() - move._started_s
             move.progress = replace(
                 move.progress,
                 state="done",
@@ -275,42 +277,42 @@ class Moves:
             )
             move.outcome.set_result(Moved(transformation, change, plan.rows, plan.n_bytes, took_s))
         else:
-            reason = told.what.reason if told and isinstance(told.what, Dropped) else ""
-            self._fail(move, MoveDroppedError(reason or self._reason(move, config)))
+            reason = event.what.reason if event and isinstance(event.what, Dropped) else ""
+            self._fail(move, MoveDroppedError(reason or self._drop_reason(move, config)))
 
     @staticmethod
-    def _reason(move: Move, config: Rubberband) -> str:
+    def _drop_reason(move: Move, config: Rubberband) -> str:
         """Infer from the Config why a move was dropped."""
         assert move.plan is not None
         parties = {party for copy in move.plan.copies for party in (copy.sender, copy.receiver)}
-        out = sorted(parties.difference(config.storages))
-        mute = sorted(parties.intersection(config.pending))
-        if out:
-            return f"participant {', '.join(map(str, out))} has failed"
-        if mute:
-            return f"participant {', '.join(map(str, mute))} is not responding"
-        return move._cancelled or "it was cancelled, or an earlier change was dropped"
+        failed = sorted(parties.difference(config.storages))
+        unresponsive = sorted(parties.intersection(config.pending))
+        if failed:
+            return f"participant {', '.join(map(str, failed))} has failed"
+        if unresponsive:
+            return f"participant {', '.join(map(str, unresponsive))} is not responding"
+        return move._cancel_reason or "it was cancelled, or an earlier change was dropped"
 
     def cancel(self, move: Move) -> None:
         """Request that a move be dropped, if it is in progress."""
         if move.done() or move.change is None:
             return
         # The outcome arrives as an event. The request is refused if the move has already ended.
-        self._backend().order(DropChange(move.change, move._cancelled), _not_numbered)
+        self._backend().order(DropChange(move.change, move._cancel_reason), _ignore_number)
 
-    def adopt(self, make: Callable[[Change], Move]) -> tuple[Move, ...]:
+    def adopt(self, make: Callable[[RingChange], Move]) -> tuple[Move, ...]:
         """Track every change in progress, including other clients', and return them in completion order."""
-        _, config = self._questions.layout()
-        if any(change.id not in self._followed for change in config.changes):
-            weights, _ = self._questions.weights(config)
+        _, config = self._queries.layout()
+        if any(change.id not in self._tracked for change in config.changes):
+            weights, _ = self._queries.estimate_sizes(config)
             for change in config.changes:
-                if change.id not in self._followed:
+                if change.id not in self._tracked:
                     move = make(change)
                     move.change, move.plan = change.id, plan_of(change, config, weights)
-                    self._follow(move, move.plan)
-        return tuple(self._followed[change.id] for change in config.changes)
+                    self._track(move, move.plan)
+        return tuple(self._tracked[change.id] for change in config.changes)
 
-    def _follow(self, move: Move, plan: MovePlan) -> None:
+    def _track(self, move: Move, plan: MovePlan) -> None:
         assert move.change is not None
         move.progress = replace(
             move.progress,
@@ -319,21 +321,21 @@ class Moves:
             rows_total=plan.rows,
             bytes_total=plan.n_bytes,
         )
-        self._chronicle.start()
-        self._followed[move.change] = move
+        self._event_log.start()
+        self._tracked[move.change] = move
 
     def _fail(self, move: Move, error: Exception) -> None:
-        state: State = "dropped" if isinstance(error, MoveDroppedError) else "failed"
+        state: MoveState = "dropped" if isinstance(error, MoveDroppedError) else "failed"
         move.progress = replace(move.progress, state=state, blocker="", eta_s=None)
         if not move.outcome.done():
             move.outcome.set_exception(error)
 
-    def end(self, error: Exception) -> None:
+    def fail_all(self, error: Exception) -> None:
         """Fail all handles and stop tracking; the changes themselves continue."""
-        for move in self._followed.values():
+        for move in self._tracked.values():
             if not move.outcome.done():
                 move.outcome.set_exception(error)
-        self._followed.clear()
+        self._tracked.clear()
 
 
 def has_effect(transformation: Transformation, ring: Ring) -> bool:
@@ -348,5 +350,5 @@ def has_effect(transformation: Transformation, ring: Ring) -> bool:
             return by in at and process not in at
 
 
-def _not_numbered(_: int) -> None:
+def _ignore_number(_: int) -> None:
     """Discard the number assigned to a submitted message."""

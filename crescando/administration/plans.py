@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from crescando.administration.requests import Wish, able
+from crescando.administration.requests import ChangeRequest, available_storages
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import Change, begun, place_of, target_of
+from crescando.routing.rubberband.changes import RingChange, begin_change, index_of, target_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (
     Contract,
@@ -25,12 +25,12 @@ from crescando.routing.rubberband.keyspace import (
     transformed,
 )
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.placement import Weight, Weights
+from crescando.routing.rubberband.placement import RangeSize, RangeSizes
 from crescando.routing.rubberband.planner import Risk, make_plan
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import KeyRange, ProcessId, Scope
 
-NOT_ORDERED = MessageId(ProcessId("client", "plan"), 0)
+PLACEHOLDER_ID = MessageId(ProcessId("client", "plan"), 0)
 """Placeholder for the ID of the message that would start a planned change."""
 
 
@@ -45,7 +45,9 @@ class PlannedCopy:
     n_bytes: int
 
     def __str__(self) -> str:
-        return f"{self.sender} -> {self.receiver}: {_amount(self.rows, self.n_bytes)}, {share(self.scope)}"
+        return (
+            f"{self.sender} -> {self.receiver}: {_amount(self.rows, self.n_bytes)}, {ring_share(self.scope)}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ class PlannedDelete:
     n_bytes: int
 
     def __str__(self) -> str:
-        return f"{self.process} deletes {_amount(self.rows, self.n_bytes)}, {share(self.scope)}"
+        return f"{self.process} deletes {_amount(self.rows, self.n_bytes)}, {ring_share(self.scope)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +111,7 @@ class MovePlan:
         return sum(copy.n_bytes for copy in self.copies)
 
     @property
-    def weights(self) -> tuple[Weight, ...]:
+    def weights(self) -> tuple[RangeSize, ...]:
         """The rows and bytes of each transfer."""
         return tuple((copy.rows, copy.n_bytes) for copy in self.copies)
 
@@ -124,7 +126,7 @@ class MovePlan:
         if not self.risk:
             return "nothing is at risk"
         f = len(self.risk)
-        worst = next((f - place for place, groups in enumerate(self.risk) if groups), 0)
+        worst = next((f - index for index, groups in enumerate(self.risk) if groups), 0)
         if worst == f:
             return (
                 f"in {self.risk[0]} case(s), one more failure that spreads to the receivers of the failed "
@@ -171,7 +173,7 @@ def describe(transformation: Transformation) -> str:
             return f"rebalance: {process} moves to ring position {at:#018x}"
 
 
-def share(scope: Scope) -> str:
+def ring_share(scope: Scope) -> str:
     """Format key ranges as a percentage of the ring."""
     width = sum(high - low + 1 for low, high in scope)
     return f"{width / 2**64:.1%} of the ring"
@@ -181,33 +183,33 @@ def _amount(rows: int, n_bytes: int) -> str:
     return f"{rows:,} {'row' if rows == 1 else 'rows'}, {n_bytes / 2**20:.1f} MiB"
 
 
-def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[str, ...] = ()) -> MovePlan:
+def plan_for(
+    request: ChangeRequest, config: Rubberband, weights: RangeSizes, size_warnings: tuple[str, ...] = ()
+) -> MovePlan:
     """Plan a change that follows all changes in progress. `size_warnings` join the plan's warnings."""
     ring = config.target
     failed = frozenset(ring.processes) - config.storages
     transformation: Transformation | None = None
     try:
-        transformation = wish.resolve(config, weights)
+        transformation = request.resolve(config, weights)
         if problem := config.violation(transformation):
             raise Refusal(problem)
         plan = make_plan(
             ring,
             transformation,
             failed=failed,
-            silent=config.pending,
-            load=_load(config, weights),
+            unresponsive=config.pending,
+            load=_send_load(config, weights),
             # Empty ranges count as one row, so that their transfers are spread too.
-            weight=lambda piece: 1 + weights.rows_in(piece),
+            weight=lambda key_range: 1 + weights.rows_in(key_range),
         )
         message = Reconfigure(transformation, plan.copies, config.layout)
-        begun(message, NOT_ORDERED, config.ring, config.changes, config.membership)
+        begin_change(message, PLACEHOLDER_ID, config.ring, config.changes, config.membership)
     except (SpecError, Refusal) as error:
         return MovePlan(transformation, config.layout, ring, refusal=str(error))
-    copies = tuple(_copy(copy, weights) for copy in plan.copies)
-    deletes = tuple(
-        PlannedDelete(process, scope, *_weight(scope, weights)) for process, scope in plan.deletes
-    )
-    warnings = (*unknown, *_warnings(config, plan.after, weights))
+    copies = tuple(_planned_copy(copy, weights) for copy in plan.copies)
+    deletes = tuple(PlannedDelete(process, scope, *_size(scope, weights)) for process, scope in plan.deletes)
+    warnings = (*size_warnings, *_warnings(config, plan.after, weights))
     return MovePlan(
         transformation,
         config.layout,
@@ -221,45 +223,45 @@ def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[st
     )
 
 
-def plan_of(change: Change, config: Rubberband, weights: Weights) -> MovePlan:
+def plan_of(change: RingChange, config: Rubberband, weights: RangeSizes) -> MovePlan:
     """Reconstruct the plan of a change in progress."""
-    place = place_of(config.changes, change.id)
-    before = target_of(config.ring, config.changes[:place])
-    copies = tuple(_copy(copy, weights) for copy in change.copies)
+    index = index_of(config.changes, change.id)
+    before = target_of(config.ring, config.changes[:index])
+    copies = tuple(_planned_copy(copy, weights) for copy in change.copies)
     after = transformed(before, change.transformation)
     return MovePlan(change.transformation, config.layout, before, after, copies)
 
 
-def heavy_ranges(config: Rubberband, weights: Weights) -> tuple[KeyRange, ...]:
+def heavy_ranges(config: Rubberband, weights: RangeSizes) -> tuple[KeyRange, ...]:
     """Return the ranges with more than 1/(2n) of all rows, where n is the number of ring members."""
     if not weights.n_rows:
         return ()
-    return weights.heavier_than(weights.n_rows / (2 * len(config.target.processes)))
+    return weights.larger_than(weights.n_rows / (2 * len(config.target.processes)))
 
 
-def _copy(copy: Copy, weights: Weights) -> PlannedCopy:
-    return PlannedCopy(copy.sender, copy.receiver, copy.scope, *_weight(copy.scope, weights))
+def _planned_copy(copy: Copy, weights: RangeSizes) -> PlannedCopy:
+    return PlannedCopy(copy.sender, copy.receiver, copy.scope, *_size(copy.scope, weights))
 
 
 def _failed(config: Rubberband, ring: Ring) -> frozenset[ProcessId]:
-    return frozenset(ring.processes) - able(config)
+    return frozenset(ring.processes) - available_storages(config)
 
 
-def _load(config: Rubberband, weights: Weights) -> dict[ProcessId, int]:
+def _send_load(config: Rubberband, weights: RangeSizes) -> dict[ProcessId, int]:
     """Return the rows that each process has yet to send for the changes in progress."""
     load: dict[ProcessId, int] = {}
     for change in config.changes:
         for index, copy in enumerate(change.copies):
             if index not in change.ready:
-                load[copy.sender] = load.get(copy.sender, 0) + _weight(copy.scope, weights)[0]
+                load[copy.sender] = load.get(copy.sender, 0) + _size(copy.scope, weights)[0]
     return load
 
 
-def _weight(scope: Scope, weights: Weights) -> Weight:
+def _size(scope: Scope, weights: RangeSizes) -> RangeSize:
     return sum(map(weights.rows_in, scope)), sum(map(weights.bytes_in, scope))
 
 
-def _warnings(config: Rubberband, after: Ring, weights: Weights) -> Iterator[str]:
+def _warnings(config: Rubberband, after: Ring, weights: RangeSizes) -> Iterator[str]:
     n = len(after.processes)
     for low, high in heavy_ranges(config, weights):
         if low == high:
@@ -268,10 +270,10 @@ def _warnings(config: Rubberband, after: Ring, weights: Weights) -> Iterator[str
                 f"ring position {low:#018x} alone holds {rows:,} rows, more than 1/{2 * n} of the total, "
                 "and cannot be split; partition the table by a key with more distinct values"
             )
-    behind = len(config.changes)
-    if behind:
+    n_ahead = len(config.changes)
+    if n_ahead:
         yield (
-            f"the change is queued behind {behind} {'change' if behind == 1 else 'changes'} and is dropped "
+            f"the change is queued behind {n_ahead} {'change' if n_ahead == 1 else 'changes'} and is dropped "
             "if an earlier one is dropped"
         )
     if after.replication < after.promised:

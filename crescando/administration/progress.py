@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.protocol.migration import CopyId, CopyProgress
-from crescando.routing.rubberband.changes import Change
-from crescando.routing.rubberband.placement import Weight
+from crescando.protocol.migration import CopyProgress, TransferId
+from crescando.routing.rubberband.changes import RingChange
+from crescando.routing.rubberband.placement import RangeSize
 from crescando.types import ProcessId
 
-State = Literal["planning", "queued", "copying", "done", "dropped", "failed"]
+MoveState = Literal["planning", "queued", "copying", "done", "dropped", "failed"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Progress:
         What the change is waiting for.
     """
 
-    state: State = "planning"
+    state: MoveState = "planning"
     copies: int = 0
     ready: int = 0
     rows: int = 0
@@ -55,27 +55,27 @@ class Progress:
         return min(99.9, 100.0 * self.ready / self.copies) if self.copies else 0.0
 
     def __str__(self) -> str:
-        told = f"{self.state}, {self.percent:.0f} %"
+        text = f"{self.state}, {self.percent:.0f} %"
         if self.rows_total:
-            told += f", {self.rows:,} of {self.rows_total:,} rows"
+            text += f", {self.rows:,} of {self.rows_total:,} rows"
         if self.eta_s is not None and self.state == "copying":
-            told += f", {self.eta_s:.0f} s left"
-        return told + (f"; blocked by: {self.blocker}" if self.blocker else "")
+            text += f", {self.eta_s:.0f} s left"
+        return text + (f"; blocked by: {self.blocker}" if self.blocker else "")
 
 
 @dataclass(frozen=True, slots=True)
-class Copying:
+class TransferReports:
     """The progress of unfinished range transfers, and the receivers that did not reply in time."""
 
-    copies: Mapping[CopyId, CopyProgress]
+    copies: Mapping[TransferId, CopyProgress]
     silent: frozenset[ProcessId] = frozenset()
 
 
 def progress_of(
-    change: Change,
-    place: int,
-    told: Copying,
-    planned: tuple[Weight, ...] = (),
+    change: RingChange,
+    n_ahead: int,
+    reports: TransferReports,
+    planned: tuple[RangeSize, ...] = (),
 ) -> Progress:
     """Sum the progress of a change's transfers.
 
@@ -86,28 +86,28 @@ def progress_of(
     eta_s: float | None = 0.0
     blocker = ""
     for index, copy in enumerate(change.copies):
-        here = told.copies.get(CopyId(change.id, index))
+        report = reports.copies.get(TransferId(change.id, index))
         all_rows, all_bytes = planned[index] if planned else (0, 0)
-        if here is not None and here.n_rows:
-            all_rows, all_bytes = here.n_rows, here.n_bytes
+        if report is not None and report.n_rows:
+            all_rows, all_bytes = report.n_rows, report.n_bytes
         rows_total, bytes_total = rows_total + all_rows, bytes_total + all_bytes
         if index in change.ready:
             rows, n_bytes = rows + all_rows, n_bytes + all_bytes
             continue
-        if here is None:
-            if copy.receiver in told.silent:
+        if report is None:
+            if copy.receiver in reports.silent:
                 blocker = blocker or f"{copy.receiver} is not responding"
             eta_s = None
             continue
-        rows, n_bytes = rows + here.rows, n_bytes + here.bytes
-        blocker = blocker or here.blocker
-        left = all_rows - here.rows
+        rows, n_bytes = rows + report.rows, n_bytes + report.bytes
+        blocker = blocker or report.blocker
+        left = all_rows - report.rows
         if eta_s is not None and left > 0:
-            eta_s = max(eta_s, left / here.rows_s) if here.rows_s > 0 else None
-    if place and change.is_complete:
+            eta_s = max(eta_s, left / report.rows_s) if report.rows_s > 0 else None
+    if n_ahead and change.is_complete:
         blocker = "the previous change"
     return Progress(
-        "queued" if place else "copying",
+        "queued" if n_ahead else "copying",
         len(change.copies),
         len(change.ready),
         rows,

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal, get_args
 
-from crescando.composition.naming import Name, identify
+from crescando.composition.naming import ProcessName, identify
 from crescando.errors import SpecError
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (
@@ -22,13 +22,13 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.placement import Weights, best_position, loads
+from crescando.routing.rubberband.placement import RangeSizes, best_position, rows_per_process
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import RING_MAX, ProcessId
 
 Action = Literal["expand", "contract", "replace", "rebalance"]
 
-MEANT = {
+ARGUMENTS = {
     "expand": ("process", "at"),
     "contract": ("process", "force"),
     "replace": ("process", "by"),
@@ -43,7 +43,7 @@ GAIN_MIN = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class ChangeRequest:
     """A requested ring change; raises `SpecError` for invalid arguments.
 
     Parameters
@@ -59,9 +59,9 @@ class Wish:
     """
 
     action: Action
-    process: Name | None = None
+    process: ProcessName | None = None
     at: int | None = None
-    by: Name | None = None
+    by: ProcessName | None = None
     force: bool = False
 
     def __post_init__(self) -> None:
@@ -74,8 +74,8 @@ class Wish:
         if not isinstance(self.force, bool):
             raise SpecError(f"force must be True or False, not {self.force!r}")
         for name in ("at", "by", "force"):
-            is_said = getattr(self, name) is not None and getattr(self, name) is not False
-            if is_said and name not in MEANT[self.action]:
+            is_given = getattr(self, name) is not None and getattr(self, name) is not False
+            if is_given and name not in ARGUMENTS[self.action]:
                 raise SpecError(f"{self.action} does not accept the argument {name!r}")
         if self.at is not None:
             if isinstance(self.at, bool) or not isinstance(self.at, int):
@@ -86,34 +86,34 @@ class Wish:
             raise SpecError(f"{self.action} requires a process; status() lists the processes")
 
     @property
-    def needs_weights(self) -> bool:
+    def needs_sizes(self) -> bool:
         """Whether the request's validity depends on data sizes."""
         return self.action == "rebalance" and self.at is None
 
-    def resolve(self, config: Rubberband, weights: Weights) -> Transformation:
+    def resolve(self, config: Rubberband, weights: RangeSizes) -> Transformation:
         """Return the transformation to apply after the changes in progress, or raise `SpecError`."""
         ring = config.target
         match self.action:
             case "expand":
-                newcomers = self._newcomers(self.process, config)
-                return _preferred(config, (self._expand(each, config, weights) for each in newcomers))
+                candidates = self._candidates(self.process, config)
+                return _preferred(config, (self._expand(each, config, weights) for each in candidates))
             case "contract":
-                return Contract(self._placed(self.process, config, ring), self.force)
+                return Contract(self._ring_member(self.process, config, ring), self.force)
             case "replace":
-                process = self._placed(self.process, config, ring)
-                return _preferred(config, (Replace(process, by) for by in self._newcomers(self.by, config)))
+                process = self._ring_member(self.process, config, ring)
+                return _preferred(config, (Replace(process, by) for by in self._candidates(self.by, config)))
             case "rebalance":
                 return self._rebalance(config, ring, weights)
 
-    def _expand(self, process: ProcessId, config: Rubberband, weights: Weights) -> Expand:
+    def _expand(self, process: ProcessId, config: Rubberband, weights: RangeSizes) -> Expand:
         if self.at is not None:
             return Expand(process, self.at)
         return Expand(process, best_position(config.target, process, weights, permits=config.permits))
 
-    def _rebalance(self, config: Rubberband, ring: Ring, weights: Weights) -> Rebalance:
-        weights = weights.or_widths()
+    def _rebalance(self, config: Rubberband, ring: Ring, weights: RangeSizes) -> Rebalance:
+        weights = weights.or_uniform()
         if self.process is not None:
-            process = self._placed(self.process, config, ring)
+            process = self._ring_member(self.process, config, ring)
             if self.at is not None:
                 return Rebalance(process, self.at)
             movable = [process]
@@ -122,15 +122,15 @@ class Wish:
                 "rebalance requires a process when a position is given; use rebalance(process, at=...)"
             )
         else:
-            movable = sorted(able(config) & set(ring.processes))
-        before = max(loads(ring, weights).values())
+            movable = sorted(available_storages(config) & set(ring.processes))
+        before = max(rows_per_process(ring, weights).values())
         if not movable:
             raise SpecError("no process on the ring is responding; retry later")
         moves = [
             Rebalance(each, best_position(ring, each, weights, permits=config.permits)) for each in movable
         ]
         found = [
-            (max(loads(transformed(ring, move), weights).values()), move.process, move)
+            (max(rows_per_process(transformed(ring, move), weights).values()), move.process, move)
             for move in filter(config.permits, moves)
         ]
         if not found:
@@ -144,7 +144,7 @@ class Wish:
         return change
 
     @staticmethod
-    def _newcomers(name: Name | None, config: Rubberband) -> tuple[ProcessId, ...]:
+    def _candidates(name: ProcessName | None, config: Rubberband) -> tuple[ProcessId, ...]:
         if name is None:
             waiting = standbys(config)
             if not waiting:
@@ -158,12 +158,12 @@ class Wish:
         return (process,)
 
     @staticmethod
-    def _placed(name: Name | None, config: Rubberband, ring: Ring) -> ProcessId:
+    def _ring_member(name: ProcessName | None, config: Rubberband, ring: Ring) -> ProcessId:
         assert name is not None
         process = identify(name, known_storages(config), ON_RING)
         if process not in ring.processes:
-            behind = " after the changes in progress complete" if process in config.ring.processes else ""
-            raise SpecError(f"{process} has no ring position{behind}: it was replaced or is on standby")
+            suffix = " after the changes in progress complete" if process in config.ring.processes else ""
+            raise SpecError(f"{process} has no ring position{suffix}: it was replaced or is on standby")
         return process
 
 
@@ -173,7 +173,7 @@ def _preferred(config: Rubberband, options: Iterator[Transformation]) -> Transfo
     return first if config.permits(first) else next(filter(config.permits, options), first)
 
 
-def able(config: Rubberband) -> frozenset[ProcessId]:
+def available_storages(config: Rubberband) -> frozenset[ProcessId]:
     """Return the storage processes that can take part in a change."""
     return config.storages.difference(config.pending)
 
@@ -181,7 +181,7 @@ def able(config: Rubberband) -> frozenset[ProcessId]:
 def standbys(config: Rubberband) -> tuple[ProcessId, ...]:
     """Return the available storage processes without a current or planned ring position, sorted."""
     taken = {*config.ring.processes, *config.target.processes}
-    return tuple(sorted(able(config) - taken))
+    return tuple(sorted(available_storages(config) - taken))
 
 
 def known_storages(config: Rubberband) -> tuple[ProcessId, ...]:

@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from crescando.administration.plans import describe, share
+from crescando.administration.plans import describe, ring_share
 from crescando.administration.progress import Progress
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import Changes
+from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import obstacle
 from crescando.routing.rubberband.keyspace import Transformation
@@ -40,7 +40,7 @@ class ProcessStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class RingMember:
     """A process on the ring.
 
     Attributes
@@ -107,8 +107,8 @@ class ChangeStatus:
     progress: Progress | None = None
 
     def __str__(self) -> str:
-        told = self.progress or f"{self.ready} of {self.copies} transfers completed"
-        return f"{describe(self.transformation)}: {told}"
+        detail = self.progress or f"{self.ready} of {self.copies} transfers completed"
+        return f"{describe(self.transformation)}: {detail}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,7 @@ class ClusterStatus:
     storages: tuple[ProcessStatus, ...] = ()
     supers: tuple[ProcessStatus, ...] = ()
     replication: int = 0
-    ring: tuple[Place, ...] = ()
+    ring: tuple[RingMember, ...] = ()
     ranges: tuple[RangeStatus, ...] = ()
     standbys: tuple[ProcessId, ...] = ()
     changes: tuple[ChangeStatus, ...] = ()
@@ -167,7 +167,7 @@ class ClusterStatus:
     @property
     def failed(self) -> tuple[ProcessId, ...]:
         """Processes that were declared failed and have not been replaced."""
-        return self.lost + tuple(place.process for place in self.ring if place.state == "failed")
+        return self.lost + tuple(member.process for member in self.ring if member.state == "failed")
 
     @property
     def unavailable(self) -> tuple[KeyRange, ...]:
@@ -188,22 +188,22 @@ class ClusterStatus:
             yield f"  this status may be stale: {self.stale}"
         for title, processes in (("routers", self.routers), ("supers", self.supers)):
             if processes:
-                yield f"  {title}: {', '.join(map(_named, processes))}"
+                yield f"  {title}: {', '.join(map(_format_process, processes))}"
         down = {status.process: status.reason for status in self.storages if not status.is_alive}
         if self.routing == "rubberband":
             yield f"  ring of {len(self.ring)}, replication {self.replication}"
         else:
-            yield f"  routing {self.routing}, storages: {', '.join(map(_named, self.storages))}"
+            yield f"  routing {self.routing}, storages: {', '.join(map(_format_process, self.storages))}"
             for each in self.ranges:
-                yield f"    {extent([each])}: {', '.join(map(str, each.owners))}"
-        for place in self.ring:
-            reason = f" ({down[place.process]})" if down.get(place.process) else ""
-            yield f"    {place.at:#018x}  {place.process}  {place.state}{reason}"
+                yield f"    {describe_data([each])}: {', '.join(map(str, each.owners))}"
+        for member in self.ring:
+            reason = f" ({down[member.process]})" if down.get(member.process) else ""
+            yield f"    {member.at:#018x}  {member.process}  {member.state}{reason}"
         yield f"  on standby: {', '.join(map(str, self.standbys)) or 'none'}"
         if short := [each for each in self.ranges if len(each.owners) < each.replication]:
-            yield f"  under-replicated: {extent(short)}"
+            yield f"  under-replicated: {describe_data(short)}"
         if silent := [each for each in self.ranges if not each.is_available]:
-            yield f"  unavailable: {extent(silent)}, until a replica responds"
+            yield f"  unavailable: {describe_data(silent)}, until a replica responds"
         if self.obstacle:
             yield f"  {self.obstacle}"
         for accused, voters in sorted(self.suspicions.items()):
@@ -212,15 +212,15 @@ class ClusterStatus:
             yield f"  {change}"
 
 
-def extent(parts: Collection[RangeStatus | ReplicaSet]) -> str:
+def describe_data(parts: Collection[RangeStatus | ReplicaSet]) -> str:
     """Describe data by its tables, or by its share of the ring if all tables share one placement."""
     names = sorted({repr(each.table) for each in parts if each.table})
     if not names:
-        return share(tuple(each.key_range for each in parts))
+        return ring_share(tuple(each.key_range for each in parts))
     return f"{'table' if len(names) == 1 else 'tables'} {', '.join(names)}"
 
 
-def changes_of(config: StoreConfig) -> Changes:
+def changes_of(config: StoreConfig) -> RingChanges:
     """Return the ring changes in progress."""
     return config.changes if isinstance(config, Rubberband) else ()
 
@@ -242,7 +242,7 @@ def healing_obstacle(config: StoreConfig) -> str:
     )
 
 
-def _named(status: ProcessStatus) -> str:
+def _format_process(status: ProcessStatus) -> str:
     return str(status.process) if status.is_alive else f"{status.process} (down: {status.reason})"
 
 
@@ -263,16 +263,16 @@ def status_of(
     position: int,
     lead_router: ProcessId | None,
     routers: Sequence[ProcessStatus],
-    is_alive: Mapping[ProcessId, ProcessStatus],
+    observed: Mapping[ProcessId, ProcessStatus],
     progress: Mapping[MessageId, Progress],
     stale: str = "",
 ) -> ClusterStatus:
     """Build the status from a Config. Entries in `observed` override the liveness that it implies."""
     pending, failed = config.pending, config.failed
 
-    def of(process: ProcessId) -> ProcessStatus:
-        if process in is_alive:
-            return is_alive[process]
+    def process_status(process: ProcessId) -> ProcessStatus:
+        if process in observed:
+            return observed[process]
         if not config.is_member(process):
             return ProcessStatus(process, is_alive=False, reason="declared failed")
         return ProcessStatus(process, process not in pending, "silent" if process in pending else "")
@@ -280,8 +280,8 @@ def status_of(
     def state(process: ProcessId) -> str:
         return "failed" if process in failed else "silent" if process in pending else "serving"
 
-    known = [*is_alive, *sorted({*config.storages, *failed, *config.supers}.difference(is_alive))]
-    storages, supers = by_role(map(of, known))
+    known = [*observed, *sorted({*config.storages, *failed, *config.supers}.difference(observed))]
+    storages, supers = by_role(map(process_status, known))
     votes: dict[ProcessId, tuple[ProcessId, ...]] = {}
     for accused, voter in sorted(config.membership.votes):
         votes[accused] = (*votes.get(accused, ()), voter)
@@ -289,9 +289,9 @@ def status_of(
         RangeStatus(x.key_range, x.owners, x.replication, not pending.issuperset(x.owners), x.table)
         for x in config.replica_sets()
     ]
-    places, layout = [], None
+    positions, layout = [], None
     if isinstance(config, Rubberband):
-        places, layout = list(zip(config.ring.ids, config.ring.processes, strict=True)), config.layout
+        positions, layout = list(zip(config.ring.ids, config.ring.processes, strict=True)), config.layout
     return ClusterStatus(
         lead_router=lead_router,
         position=position,
@@ -299,7 +299,7 @@ def status_of(
         storages=storages,
         supers=supers,
         replication=replication_of(config),
-        ring=tuple(Place(at, process, state(process)) for at, process in places),
+        ring=tuple(RingMember(at, process, state(process)) for at, process in positions),
         ranges=tuple(ranges),
         standbys=config.standbys,
         changes=tuple(
@@ -317,5 +317,5 @@ def status_of(
         stale=stale,
         routing=config.plugin.name,
         obstacle=healing_obstacle(config),
-        lost=() if places else tuple(sorted(failed)),
+        lost=() if positions else tuple(sorted(failed)),
     )

@@ -26,9 +26,9 @@ class Worker:
     `on_error` receives its exceptions, so that waiting callers can be failed.
     """
 
-    def __init__(self, look: Callable[[], float | None], failed: Callable[[Exception], object]) -> None:
-        self._look = look
-        self._failed = failed
+    def __init__(self, poll: Callable[[], float | None], on_error: Callable[[Exception], object]) -> None:
+        self._poll = poll
+        self._on_error = on_error
         self._jobs: deque[tuple[Job, Future[Any]]] = deque()
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
@@ -59,11 +59,11 @@ class Worker:
             thread.join(timeout_s)
 
     def _run(self) -> None:
-        pause_s: float | None = None
+        delay_s: float | None = None
         while True:
             with self._changed:
                 if not self._jobs and not self._is_closed:
-                    self._changed.wait(pause_s)
+                    self._changed.wait(delay_s)
                 if self._is_closed:
                     left, self._jobs = self._jobs, deque()
                     break
@@ -74,10 +74,10 @@ class Worker:
                 except BaseException as error:  # noqa: BLE001  # Re-raised in the caller.
                     future.set_exception(error)
             try:
-                pause_s = self._look()
+                delay_s = self._poll()
             except Exception as error:  # The thread must survive any error.
                 logger.error("could not poll the changes in progress: %r", error, exc_info=error)
-                self._failed(error)
-                pause_s = None
+                self._on_error(error)
+                delay_s = None
         for _, future in left:
             future.set_exception(ClosedError("the store was closed before the request completed"))

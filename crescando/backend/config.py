@@ -74,10 +74,10 @@ class ConfigRequests(ClientDriver):
     def _configure(
         self, message: ConfigMessage, callback: Callback, numbered: Callable[[int], object] | None = None
     ) -> None:
-        number = self.core.configure(self._register(callback), encode_message(message))
+        number = self.core.submit_config(self._register(callback), encode_message(message))
         if number is not None and numbered is not None:
             numbered(number)
-        self._pump.need_turn()
+        self._pump.schedule_turn()
 
     def _fetch_config(self, done: Future[Any], on_config: Callable[[int, StoreConfig], None]) -> None:
         """Pass the leader's log position and configuration to `on_config`, or fail `done`."""
@@ -88,8 +88,8 @@ class ConfigRequests(ClientDriver):
             else:
                 fail(done, reply.error or ClosedError("no response was received"))
 
-        self.core.ask_config(self._register(on_reply))
-        self._pump.need_turn()
+        self.core.query_config(self._register(on_reply))
+        self._pump.schedule_turn()
 
     def _poll_config(self, done: Future[Any], check: PollCheck[StoreConfig], attempt: int = 1) -> None:
         """Fetch the configuration until `check` accepts it, because a new leader may lag behind.
@@ -99,7 +99,7 @@ class ConfigRequests(ClientDriver):
 
         def on_config(_position: int, config: StoreConfig) -> None:
             if not check(config, is_last=attempt >= POLL_ATTEMPTS):
-                agenda = self._loop.agenda
+                agenda = self._loop.scheduler
                 retry = partial(self._poll_config, done, check, attempt + 1)
                 agenda.call_at(agenda.now_s() + POLL_INTERVAL_S, retry)
 

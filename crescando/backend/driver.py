@@ -24,9 +24,9 @@ from crescando.client.futures.promise import fail, resolve
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
-from crescando.protocol.requests import Alike, Request
+from crescando.protocol.requests import Request, RequestBatch
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable
+from crescando.roles.client.tracking.records import Completion, ExecutedBatch, StableBatch, TokenBatch
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
@@ -46,9 +46,9 @@ class PendingOperations(dict[int, Pending]):
         # One call that allocates nothing, so that no other thread changes the dict meanwhile.
         return self.get(min(self, default=0))
 
-    def settle(self, executed: Executed) -> list[Pending]:
+    def settle(self, executed: ExecutedBatch) -> list[Pending]:
         """Store outcomes, and return the operations that have waiters to notify."""
-        return Pending.keep_all(map(self.pop, executed.tokens, repeat(None)), executed.outcomes)
+        return Pending.fulfil_all(map(self.pop, executed.tokens, repeat(None)), executed.outcomes)
 
     def settle_stable(self, tokens: Sequence[int]) -> None:
         """Mark operations as stable."""
@@ -66,7 +66,7 @@ class PendingOperations(dict[int, Pending]):
         """Fail every operation and notify its waiters."""
         for token in list(self):
             for pending in self.fail(token, error):
-                pending.tell()
+                pending.notify()
 
 
 class ClientDriver:
@@ -104,7 +104,7 @@ class ClientDriver:
     @property
     def is_over(self) -> bool:
         """Whether the session has been closed, stopped or expelled."""
-        return bool(self._closed) or self.core.is_over
+        return bool(self._closed) or self.core.is_closed
 
     @property
     def request_bytes_max(self) -> int:
@@ -136,54 +136,54 @@ class ClientDriver:
             for pending in pendings:
                 pending.number = token = self._last_token = self._last_token + 1
                 operations[token] = pending
-            batch = Asked(range(first, self._last_token + 1), requests)
+            batch = TokenBatch(range(first, self._last_token + 1), requests)
             must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
         if must_schedule and is_burst:
             queue.linger()
         elif must_schedule:
             queue.schedule(caller_loop)
 
-    def make_room(self) -> None:
+    def throttle(self) -> None:
         """Block a thread that is far ahead of the loop."""
         if _get_running_loop() is None:
-            self._queue.make_room()
+            self._queue.throttle()
 
-    def hurry(self, number: int = 0) -> None:
+    def flush(self, number: int = 0) -> None:
         """Send the queued operations now, unless operation `number` has already left the queue."""
         if not 0 < number <= self._last_dequeued or _get_running_loop() is not None:
-            self._queue.hurry()
+            self._queue.flush()
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """Cancel the reads among some operations."""
         with suppress(ClosedError):
             self._queue.call_after_queued(partial(self._cancel, [pending.number for pending in pendings]))
 
-    def _on_dequeued(self, batches: Sequence[Asked]) -> None:
+    def _on_dequeued(self, batches: Sequence[TokenBatch]) -> None:
         self._is_pipelining = len(batches) > 1
         for batch in _merge_singles(batches) if self._is_pipelining else batches:
             self._last_dequeued = batch.tokens[-1]
-            if type(batch.requests) is not Alike or batch.requests.shape.kind is not Kind.READ:
+            if type(batch.requests) is not RequestBatch or batch.requests.shape.kind is not Kind.READ:
                 self._last_write = self._last_dequeued
             self._request(batch)
-        self._pump.need_turn()
+        self._pump.schedule_turn()
 
-    def _request(self, batch: Asked) -> None:
+    def _request(self, batch: TokenBatch) -> None:
         self.core.request_batch(batch)
 
     def _cancel(self, tokens: Sequence[int]) -> None:
         self.core.cancel(tokens)
-        self._pump.need_turn()
+        self._pump.schedule_turn()
 
     # Control requests.
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Run a callback in the loop's thread after a delay; raise `ClosedError` if the store is closed."""
-        agenda = self._loop.agenda
+        agenda = self._loop.scheduler
 
         def start_timer() -> None:
             agenda.call_at(agenda.now_s() + seconds, callback)
 
-        self._loop.hand_over(start_timer)
+        self._loop.call_threadsafe(start_timer)
 
     def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
         """Call `start` in the loop's thread, after the operations submitted so far.
@@ -212,22 +212,24 @@ class ClientDriver:
 
     def _pump_for(self, core: Client) -> Pump:
         after_turn = partial(self._after_turn, core)
-        return Pump(core, self._transport, self._loop.agenda, after_turn=after_turn, stopped=self._on_stopped)
+        return Pump(
+            core, self._transport, self._loop.scheduler, after_turn=after_turn, stopped=self._on_stopped
+        )
 
     def _after_turn(self, core: Client) -> None:
         """Deliver what the core has reported."""
         settled: list[Pending] = []
-        for event in core.take_told():
-            if isinstance(event, Executed):
+        for event in core.take_events():
+            if isinstance(event, ExecutedBatch):
                 settled += self._operations.settle(event)
-            elif isinstance(event, Stable):
+            elif isinstance(event, StableBatch):
                 if min(event.tokens) <= self._last_write:  # Read handles do not report stability.
                     self._operations.settle_stable(event.tokens)
             else:
                 settled += self._complete(event)
         # Waiters are notified last, so that a woken thread finds every result of this turn.
         if settled:
-            Pending.tell_all(settled)
+            Pending.notify_all(settled)
         while core.changed:
             if callback := self.on_change.get(core.changed.pop()):
                 callback()
@@ -277,9 +279,9 @@ def resolving(done: Future[Any]) -> Callback:
     return lambda reply: fail(done, reply.error) if reply.error else resolve(done, reply.outcome)
 
 
-def _merge_singles(batches: Sequence[Asked]) -> list[Asked]:
+def _merge_singles(batches: Sequence[TokenBatch]) -> list[TokenBatch]:
     """Merge consecutive batches of one; the core's cost per batch would add 10% to a pipelined statement."""
-    merged: list[Asked] = []
+    merged: list[TokenBatch] = []
     tokens: list[int] = []
     requests: list[Request] = []
     for batch in batches:
@@ -288,7 +290,7 @@ def _merge_singles(batches: Sequence[Asked]) -> list[Asked]:
             tokens, requests = [], []
             continue
         if not tokens:
-            merged.append(Asked(tokens, requests))  # The lists grow in place.
+            merged.append(TokenBatch(tokens, requests))  # The lists grow in place.
         tokens.append(batch.tokens[0])
         requests.append(batch.requests[0])
     return merged

@@ -60,5 +60,5 @@ class LoadRequests(CatalogRequests):
 
     def borders(self) -> tuple[int, ...]:
         """Return where the ring's key ranges begin, according to the cached configuration, if any."""
-        config = self.core.layout.config
+        config = self.core.config_cache.config
         return () if config is None else cast("StoreConfig", config).borders()

@@ -24,7 +24,7 @@ class LoopBackend(LoadRequests, OutOfBandRequests):
             if self._closed:
                 return
             self._closed = "the session is closed"
-        self.hurry()
+        self.flush()
         deadline_s = time.monotonic() + timeout_s
         while self._has_work() and time.monotonic() < deadline_s:
             self._wait_for_work(deadline_s)

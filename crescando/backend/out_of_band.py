@@ -12,8 +12,8 @@ from crescando.backend.driver import Callback, resolving
 from crescando.client.futures.promise import resolve, then
 from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import UnknownTableError
-from crescando.protocol.messages import AskPinned, Explain, ReadReplica
-from crescando.protocol.pins import PinAnswer, PinQuestion
+from crescando.protocol.messages import Explain, PinRequest, ReadReplica
+from crescando.protocol.pins import PinCommand, PinResponse
 from crescando.protocol.requests import Explanation, ReadOutcome, Request
 from crescando.roles.client.tracking.records import Completion
 from crescando.types import KeyRange, ProcessId
@@ -29,9 +29,9 @@ class OutOfBandRequests(CatalogRequests):
         self._schedule(start, done, needs_leader=False)
         return done
 
-    def ask_pinned(self, process: ProcessId, question: PinQuestion) -> Future[PinAnswer]:
+    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process a request about a pinned snapshot."""
-        return then(self.ask(process, lambda number: AskPinned(number, question)), lambda reply: reply.answer)
+        return then(self.ask(process, lambda number: PinRequest(number, request)), lambda reply: reply.answer)
 
     def read_replica(self, process: ProcessId, key_range: KeyRange, table: str) -> Future[ReadOutcome]:
         """Read one replica's rows of a key range, with all columns."""
@@ -73,5 +73,5 @@ class OutOfBandRequests(CatalogRequests):
         return done
 
     def _send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
-        self.core.ask(self._register(callback), process, make_message)
-        self._pump.need_turn()
+        self.core.send_request(self._register(callback), process, make_message)
+        self._pump.schedule_turn()

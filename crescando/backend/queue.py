@@ -24,7 +24,7 @@ from contextlib import suppress
 from threading import Lock
 
 from crescando.errors import ClosedError
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.runtime.loop import LoopThread
 
 DRAIN_MAX = 1 << 11
@@ -52,7 +52,7 @@ class SubmissionQueue:
     def __init__(
         self,
         loop: LoopThread,
-        consume: Callable[[deque[Asked]], object],
+        consume: Callable[[deque[TokenBatch]], object],
         drain_max: int = DRAIN_MAX,
         backlog_max: int = BACKLOG_MAX,
     ) -> None:
@@ -60,14 +60,14 @@ class SubmissionQueue:
         self._consume = consume
         self._drain_max = drain_max
         self._backlog_max = backlog_max
-        self._batches: deque[Asked] = deque()
+        self._batches: deque[TokenBatch] = deque()
         self._n_added = self._n_taken = 0
         self._is_scheduled = self._has_timer = self._is_lingering = False
         self._linger: TimerHandle | None = None
         self._caller_loop: AbstractEventLoop | None = None
         """The application's event loop whose current iteration ends with a call of `flush`."""
 
-    def add(self, batch: Asked, caller_loop: AbstractEventLoop | None) -> bool:
+    def add(self, batch: TokenBatch, caller_loop: AbstractEventLoop | None) -> bool:
         """Queue a batch, under the lock; return whether to call `schedule` after releasing it."""
         self._batches.append(batch)
         self._n_added += len(batch.tokens)
@@ -83,9 +83,9 @@ class SubmissionQueue:
         Raises `ClosedError` if the store's loop has stopped.
         """
         if caller_loop is None:
-            self._loop.hand_over(self._drain)
+            self._loop.call_threadsafe(self._drain)
         else:
-            caller_loop.call_soon(self.hurry)
+            caller_loop.call_soon(self.flush)
             if not self._has_timer:
                 self._has_timer = True
                 self._call_soon(self._start_timer)
@@ -95,9 +95,9 @@ class SubmissionQueue:
 
     def _on_timer(self) -> None:
         self._has_timer = False
-        self.hurry()
+        self.flush()
 
-    def hold(self, batch: Asked) -> bool:
+    def hold(self, batch: TokenBatch) -> bool:
         """Like `add`, expecting more batches; return whether to call `linger`."""
         self._batches.append(batch)
         self._n_added += len(batch.tokens)
@@ -107,7 +107,7 @@ class SubmissionQueue:
         """Drain the queue when the burst of held operations ends."""
         self._is_lingering = True
         try:
-            self._loop.hand_over(self._start_lingering)
+            self._loop.call_threadsafe(self._start_lingering)
         except BaseException:
             self._is_lingering = False
             raise
@@ -126,7 +126,7 @@ class SubmissionQueue:
         else:
             self._drain()
 
-    def hurry(self) -> None:
+    def flush(self) -> None:
         """Drain the queue without further delay."""
         if self._caller_loop is None and (self._is_scheduled or not self._batches):
             return
@@ -137,7 +137,7 @@ class SubmissionQueue:
             self._is_scheduled = True
         self._call_soon(self._drain)
 
-    def make_room(self) -> None:
+    def throttle(self) -> None:
         """If the backlog is large, block until the loop has taken it. Must not be called in an event loop.
 
         Without this backpressure, a thread that submits a million operations would keep the GIL from the
@@ -172,7 +172,7 @@ class SubmissionQueue:
                 else:
                     self._call_soon(drain_then_call)
 
-        self._loop.hand_over(drain_then_call)
+        self._loop.call_threadsafe(drain_then_call)
 
     def _drain(self) -> None:
         """Consume one iteration's share of the queue, and schedule the rest."""
@@ -188,12 +188,12 @@ class SubmissionQueue:
         if batches:
             self._consume(batches)
 
-    def _pop_batches(self) -> deque[Asked]:
+    def _pop_batches(self) -> deque[TokenBatch]:
         queued = self._batches
         if self._n_added - self._n_taken <= self._drain_max:
             self._n_taken, self._batches = self._n_added, deque()
             return queued
-        batches: deque[Asked] = deque()
+        batches: deque[TokenBatch] = deque()
         stop = self._n_taken + self._drain_max
         while self._n_taken < stop:
             batches.append(queued.popleft())
@@ -203,4 +203,4 @@ class SubmissionQueue:
     def _call_soon(self, callback: Callable[[], None]) -> None:
         # The thread that stops the loop fails the operations that are still queued.
         with suppress(ClosedError):
-            self._loop.hand_over(callback)
+            self._loop.call_threadsafe(callback)

@@ -30,9 +30,9 @@ from crescando.errors import (
     ReadCancelledError,
     RefusedError,
 )
-from crescando.protocol.requests import LOAD_REPEAT, Alike, LoadBegin, LoadEnd, Request, SchemaChanged
+from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
 from crescando.roles.client.fenced import FencedClient
-from crescando.roles.client.tracking.records import Asked, Completion
+from crescando.roles.client.tracking.records import Completion, TokenBatch
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
@@ -64,7 +64,7 @@ class _Control:
     done: Future[Any]
 
 
-_Work = Asked | _Control
+_Work = TokenBatch | _Control
 
 
 class ReconnectingBackend(LoopBackend):
@@ -102,7 +102,7 @@ class ReconnectingBackend(LoopBackend):
         self._is_successor = self._is_ticking = self._is_searching = False
         self._absences = self._join_token = 0
         super().__init__(make_core(), loop, transport, ended)
-        loop.hand_over(partial(self._await_join, self.core))
+        loop.call_threadsafe(partial(self._await_join, self.core))
 
     @property
     def is_over(self) -> bool:
@@ -112,16 +112,16 @@ class ReconnectingBackend(LoopBackend):
     @property
     def _is_connected(self) -> bool:
         core = self.core
-        return core.is_joined and core.multicast.lead is not None and not core.is_over
+        return core.is_joined and core.multicast.lead is not None and not core.is_closed
 
     @property
     def _reaches_replicas(self) -> bool:
         core = self.core
-        return core.is_joined and bool(core.reachable) and not (core.is_over or core.is_disowned)
+        return core.is_joined and bool(core.reachable) and not (core.is_closed or core.is_disowned)
 
     # Holding and sending.
 
-    def _request(self, batch: Asked) -> None:
+    def _request(self, batch: TokenBatch) -> None:
         # Basic reads need no leader.
         if not self._held and (
             self._is_connected
@@ -136,11 +136,11 @@ class ReconnectingBackend(LoopBackend):
 
     def _hold(self, work: _Work) -> None:
         self._held.append((self._deadline_s(), work))
-        self._pump.need_turn()
+        self._pump.schedule_turn()
 
     def _deadline_s(self) -> float:
         # Slightly early, so that a wait with the default timeout reports "no" rather than "unknown".
-        return self._loop.agenda.now_s() + max(HOLD_S_MIN, self.timeout_s - 3 * TICK_S)
+        return self._loop.scheduler.now_s() + max(HOLD_S_MIN, self.timeout_s - 3 * TICK_S)
 
     def _send(self, work: _Work) -> None:
         if isinstance(work, _Control):
@@ -150,11 +150,11 @@ class ReconnectingBackend(LoopBackend):
             return
         requests = work.requests
         if self._is_successor and any(
-            map(self._stale_error, requests[:1] if isinstance(requests, Alike) else requests)
+            map(self._stale_error, requests[:1] if isinstance(requests, RequestBatch) else requests)
         ):
-            for token, request in work.each():
+            for token, request in work.pairs():
                 if error := self._stale_error(request):
-                    self._reject(Asked.of_one(token, request), error)
+                    self._reject(TokenBatch.of_one(token, request), error)
                 else:
                     self.core.request(token, request)
         else:
@@ -172,7 +172,7 @@ class ReconnectingBackend(LoopBackend):
             return LoadGoneError(
                 "the cluster restarted, or the load ended, while the session was disconnected"
             )
-        if self._is_current(request.schema) and all(self._is_current(each.schema) for each in request.then):
+        if self._is_current(request.schema) and all(self._is_current(each.schema) for each in request.steps):
             return None
         return (SchemaChanged if step is None else LoadGoneError)("the table was dropped or recreated")
 
@@ -180,7 +180,9 @@ class ReconnectingBackend(LoopBackend):
         if isinstance(work, _Control):
             fail(work.done, error)
         else:
-            Pending.tell_all([each for token in work.tokens for each in self._operations.fail(token, error)])
+            Pending.notify_all(
+                [each for token in work.tokens for each in self._operations.fail(token, error)]
+            )
 
     def _take_held(self) -> list[_Work]:
         held, self._held = self._held, deque()
@@ -192,15 +194,15 @@ class ReconnectingBackend(LoopBackend):
             if isinstance(work, _Control) or not any(token in work.tokens for token in tokens):
                 self._held.append((deadline_s, work))
                 continue
-            for token, request in work.each():
-                one = Asked.of_one(token, request)
+            for token, request in work.pairs():
+                one = TokenBatch.of_one(token, request)
                 if token in tokens and request.shape.kind is Kind.READ:
                     self._reject(one, ReadCancelledError("the read was cancelled"))
                 else:
                     self._held.append((deadline_s, one))
         for core, pump in self._draining.items():
             core.cancel(tokens)
-            pump.need_turn()
+            pump.schedule_turn()
         super()._cancel(tokens)
 
     def _register(self, callback: Callback) -> int:
@@ -234,12 +236,12 @@ class ReconnectingBackend(LoopBackend):
     # Replacing the client process.
 
     def _after_turn(self, core: Any) -> None:
-        if core.is_over:
+        if core.is_closed:
             self._hold_unsent(core)
         super()._after_turn(core)
         if core is not self.core:
             if core.is_idle:
-                core.end("the session has reconnected")
+                core.close("the session has reconnected")
                 super()._after_turn(core)
                 self._draining.pop(core).stop()
         elif self._is_connected:
@@ -247,7 +249,7 @@ class ReconnectingBackend(LoopBackend):
             if self._held:
                 for work in self._take_held():
                     self._send(work)
-                self._pump.need_turn()
+                self._pump.schedule_turn()
         else:
             if self._held and (error := core.quorum_error(if_unreachable=bool(self._closed))):
                 for work in self._take_held():
@@ -260,7 +262,7 @@ class ReconnectingBackend(LoopBackend):
         deadline_s = self._held[0][0] if self._held else self._deadline_s()
         for token, request in reversed(core.take_unsent()):
             if request is not None:
-                self._held.appendleft((deadline_s, Asked.of_one(token, request)))
+                self._held.appendleft((deadline_s, TokenBatch.of_one(token, request)))
             elif token in self._controls:
                 del self._callbacks[token]
                 self._held.appendleft((deadline_s, self._controls.pop(token)))
@@ -271,13 +273,13 @@ class ReconnectingBackend(LoopBackend):
         self._is_ticking = False
         if self._is_connected or not self._pump.is_running:
             return
-        while self._held and self._held[0][0] <= self._loop.agenda.now_s():
+        while self._held and self._held[0][0] <= self._loop.scheduler.now_s():
             error = NoQuorumError("the session could not reach the cluster within its timeout", "no")
             self._reject(self._held.popleft()[1], error)
-        if not self._is_searching and (self.core.is_over or self.core.multicast.lead is None):
+        if not self._is_searching and (self.core.is_closed or self.core.multicast.lead is None):
             self._is_searching = True
             self._discover().add_done_callback(self._on_discovered)
-        self._pump.need_turn()
+        self._pump.schedule_turn()
 
     def _on_discovered(self, found: asyncio.Future[StoreConfig | None]) -> None:
         self._is_searching = False
@@ -285,15 +287,15 @@ class ReconnectingBackend(LoopBackend):
             return
         config, core = found.result(), self.core
         if config is None or not (
-            core.is_over or (core.multicast.lead is None and not config.is_member(core.me))
+            core.is_closed or (core.multicast.lead is None and not config.is_member(core.me))
         ):
             self._absences = 0
             return
-        if not core.is_over:
+        if not core.is_closed:
             self._absences += 1
             if self._absences < (ABSENCES_DISOWNED if core.is_disowned else ABSENCES):
                 return
-            core.end("the cluster has restarted or no longer knows this session")
+            core.close("the cluster has restarted or no longer knows this session")
         # An expelled client can still collect the outcomes of what it got into the log.
         self._draining[core] = self._pump
         self._absences, self._is_successor = 0, True
@@ -320,10 +322,10 @@ class ReconnectingBackend(LoopBackend):
                 with self._loop.lock:
                     self._loads = {load: config.loads.find(load) is None for load in self._loads}
 
-        if not core.is_over and self._pump.is_running:
+        if not core.is_closed and self._pump.is_running:
             self._join_token = self._register(on_reply)
-            core.ask_config(self._join_token)
-            self._pump.need_turn()
+            core.query_config(self._join_token)
+            self._pump.schedule_turn()
 
     # Closing.
 

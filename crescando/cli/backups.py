@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import crescando
-from crescando.cli.clusters import ADMIN, add_file, connected, find_file, url_of
+from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, url_of
 from crescando.errors import SpecError
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the commands."""
     for name, summary in (
         ("backup", "copy all tables, as of one log position, into a new directory"),
@@ -23,7 +23,7 @@ def add_to(commands: Any) -> None:
         command = commands.add_parser(name, help=summary, description=f"{summary.capitalize()}.")
         command.add_argument("directory", help="the directory of the backup")
         command.add_argument("--db", help="the data directory of an embedded store, instead of a cluster")
-        add_file(command)
+        add_cluster_options(command)
         command.set_defaults(run=_run)
     summary = "recover a cluster without data_dir that has lost a majority of its routers"
     command = commands.add_parser("recover", help=summary, description=f"{summary.capitalize()}.")
@@ -36,17 +36,17 @@ def add_to(commands: Any) -> None:
     command.add_argument(
         "--force", action="store_true", help="continue although a key range has no replica left"
     )
-    add_file(command)
+    add_cluster_options(command)
     command.set_defaults(run=_recover)
 
 
-def _recover(parsed: argparse.Namespace) -> int:
+def _recover(args: argparse.Namespace) -> int:
     from crescando.nodes.files import client_credentials
     from crescando.nodes.recover import recover
 
-    file, folder = find_file(parsed.file)
+    file, folder = find_file(args.file)
     with chdir(folder):
-        done = recover(file, client_credentials(file.certificates, ADMIN), force=parsed.force)
+        done = recover(file, client_credentials(file.certificates, ADMIN), force=args.force)
     with crescando.connect(
         url_of(file),
         tls=folder / file.certificates,
@@ -55,7 +55,7 @@ def _recover(parsed: argparse.Namespace) -> int:
         connect_s=120,
     ) as store:
         rows = {name: store.table(name).count() for name in store.tables()}
-    if parsed.json:
+    if args.json:
         print(json.dumps(asdict(done) | {"rows": rows}))
     else:
         _print_rows(rows)
@@ -72,21 +72,21 @@ def _print_rows(rows: dict[str, int]) -> None:
         print(f"{table}: {n_rows:,} {'row' if n_rows == 1 else 'rows'}")
 
 
-def _run(parsed: argparse.Namespace) -> int:
-    is_backup = parsed.command == "backup"
-    if parsed.db is not None and parsed.file:
+def _run(args: argparse.Namespace) -> int:
+    is_backup = args.command == "backup"
+    if args.db is not None and args.file:
         raise SpecError("--db and --file name two stores; pass only one")
-    if is_backup and parsed.db is not None and not Path(parsed.db).is_dir():
-        raise SpecError(f"--db {parsed.db} is not a directory; specify the data directory of a store")
+    if is_backup and args.db is not None and not Path(args.db).is_dir():
+        raise SpecError(f"--db {args.db} is not a directory; specify the data directory of a store")
     if not is_backup:
         from crescando.durability.backup import open_backup
 
-        open_backup(parsed.directory)  # Validate before --db creates a store.
-    with connected(*find_file(parsed.file)) if parsed.db is None else crescando.open(parsed.db) as store:
-        done = (crescando.backup if is_backup else crescando.restore)(store, parsed.directory)
-    if parsed.json:
+        open_backup(args.directory)  # Validate before --db creates a store.
+    with connected(*find_file(args.file)) if args.db is None else crescando.open(args.db) as store:
+        done = (crescando.backup if is_backup else crescando.restore)(store, args.directory)
+    if args.json:
         print(json.dumps(asdict(done)))
         return 0
     _print_rows(done.rows)
-    print(f"{parsed.command} complete, as of log position {done.position}")
+    print(f"{args.command} complete, as of log position {done.position}")
     return 0

@@ -13,13 +13,13 @@ from crescando.errors import SpecError
 if TYPE_CHECKING:
     from crescando.certificates import Finding
 
-FOLDER = Path("certs")
+DEFAULT_DIR = Path("certs")
 
-FIRST_NODE = "client/admin"
+ADMIN_NODE = "client/admin"
 """The administrator certificate that is issued with a new authority."""
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the command."""
     certs = commands.add_parser(
         "certs",
@@ -30,7 +30,9 @@ def add_to(commands: Any) -> None:
     )
     actions = certs.add_subparsers(dest="action", required=True, title="commands")
     common = argparse.ArgumentParser(add_help=False)
-    common.add_argument("--dir", type=Path, default=FOLDER, help=f"certificate directory (default: {FOLDER})")
+    common.add_argument(
+        "--dir", type=Path, default=DEFAULT_DIR, help=f"certificate directory (default: {DEFAULT_DIR})"
+    )
     common.add_argument("--json", action="store_true", help="print the result as one JSON object")
 
     init = actions.add_parser(
@@ -85,33 +87,33 @@ def _certificates() -> Any:
     return certificates
 
 
-def _init(parsed: argparse.Namespace) -> int:
+def _init(args: argparse.Namespace) -> int:
     certificates = _certificates()
-    given = {} if parsed.cluster is None else {"cluster": parsed.cluster}
-    authority = certificates.Authority.create(parsed.dir, **given)
-    first = authority.issue(*certificates.with_right(FIRST_NODE))
-    _say(
-        parsed,
-        {"cluster": authority.cluster, "folder": str(parsed.dir), "issued": [str(first)]},
-        f"created a certificate authority for cluster {authority.cluster!r} in {parsed.dir}; keep this "
+    options = {} if args.cluster is None else {"cluster": args.cluster}
+    authority = certificates.Authority.create(args.dir, **options)
+    first = authority.issue(*certificates.with_right(ADMIN_NODE))
+    _print_result(
+        args,
+        {"cluster": authority.cluster, "folder": str(args.dir), "issued": [str(first)]},
+        f"created a certificate authority for cluster {authority.cluster!r} in {args.dir}; keep this "
         "directory private",
-        f"{first}: {FIRST_NODE} (cluster administrator)",
+        f"{first}: {ADMIN_NODE} (cluster administrator)",
     )
     return 0
 
 
-def _issue(parsed: argparse.Namespace) -> int:
+def _issue(args: argparse.Namespace) -> int:
     certificates = _certificates()
-    authority = certificates.Authority(parsed.dir)
-    given = {} if parsed.days is None else {"lifetime": datetime.timedelta(days=_days(parsed.days))}
-    names = [certificates.with_right(name) if parsed.admin else (name,) for name in parsed.names]
-    if parsed.together is not None:
+    authority = certificates.Authority(args.dir)
+    options = {} if args.days is None else {"lifetime": datetime.timedelta(days=_days(args.days))}
+    names = [certificates.with_right(name) if args.admin else (name,) for name in args.names]
+    if args.together is not None:
         together = [name for each in names for name in each]
-        issued = {authority.issue(*together, path=parsed.together, **given): ", ".join(together)}
+        issued = {authority.issue(*together, path=args.together, **options): ", ".join(together)}
     else:
-        issued = {authority.issue(*each, **given): ", ".join(each) for each in names}
-    _say(
-        parsed,
+        issued = {authority.issue(*each, **options): ", ".join(each) for each in names}
+    _print_result(
+        args,
         {"issued": list(map(str, issued))},
         *(f"{path}: {names}" for path, names in issued.items()),
     )
@@ -124,17 +126,17 @@ def _days(days: float) -> float:
     return days
 
 
-def _check(parsed: argparse.Namespace) -> int:
+def _check(args: argparse.Namespace) -> int:
     certificates = _certificates()
-    files: list[Path] = parsed.files or certificates.node_files(parsed.dir)
+    files: list[Path] = args.files or certificates.node_files(args.dir)
     if not files:
-        raise SpecError(f"no certificate files found in {parsed.dir}; run: crescando certs issue ROLE/NODE")
+        raise SpecError(f"no certificate files found in {args.dir}; run: crescando certs issue ROLE/NODE")
     findings: list[Finding] = [certificates.check(path) for path in files]
-    _say(parsed, {"files": [_object_of(finding) for finding in findings]}, *map(_line_of, findings))
+    _print_result(args, {"files": [_to_json(finding) for finding in findings]}, *map(_to_line, findings))
     return 1 if any(finding.fault for finding in findings) else 0
 
 
-def _object_of(finding: Finding) -> dict[str, object]:
+def _to_json(finding: Finding) -> dict[str, object]:
     return {
         "file": str(finding.path),
         "names": list(finding.names),
@@ -145,7 +147,7 @@ def _object_of(finding: Finding) -> dict[str, object]:
     }
 
 
-def _line_of(finding: Finding) -> str:
+def _to_line(finding: Finding) -> str:
     names = ", ".join(finding.names) or "unknown"
     if finding.fault:
         return f"{finding.path}: {names}: {finding.fault}"
@@ -162,22 +164,22 @@ _STEPS = {
 }
 
 
-def _rotate(parsed: argparse.Namespace) -> int:
+def _rotate(args: argparse.Namespace) -> int:
     certificates = _certificates()
-    authority = certificates.Authority(parsed.dir)
-    if parsed.authority:
+    authority = certificates.Authority(args.dir)
+    if args.authority:
         step = authority.rotate_authority()
-        _say(parsed, {"step": step}, _STEPS[step])
+        _print_result(args, {"step": step}, _STEPS[step])
         return 0
-    renewed = authority.rotate(is_forced=parsed.all)
-    _say(
-        parsed,
+    renewed = authority.rotate(is_forced=args.all)
+    _print_result(
+        args,
         {"renewed": list(map(str, renewed))},
         *(map(str, renewed) if renewed else ["no certificates are due for renewal"]),
     )
     return 0
 
 
-def _say(parsed: argparse.Namespace, told: dict[str, object], *lines: str) -> None:
-    for line in [json.dumps(told)] if parsed.json else lines:
+def _print_result(args: argparse.Namespace, record: dict[str, object], *lines: str) -> None:
+    for line in [json.dumps(record)] if args.json else lines:
         print(line)

@@ -27,19 +27,19 @@ if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile
     from crescando.types import ProcessId
 
-FILE = Path("cluster.toml")
+DEFAULT_FILE = Path("cluster.toml")
 
 ADMIN = "admin"
 """The client name used by administrative commands. ``crescando certs init`` issues its certificate."""
 
 WATCH_S = 2.0
 WAIT_S = 120.0
-LOOK_S = 0.05
+POLL_S = 0.05
 
 _CLEAR = "\x1b[H\x1b[2J"
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the commands."""
     up = commands.add_parser(
         "up",
@@ -47,7 +47,9 @@ def add_to(commands: Any) -> None:
         description="Start each node in the cluster file as a separate process on this host and report "
         "when the cluster is ready. Ctrl-C stops it. With --node, run a single node.",
     )
-    up.add_argument("-f", "--file", type=Path, default=FILE, help=f"cluster file (default: {FILE})")
+    up.add_argument(
+        "-f", "--file", type=Path, default=DEFAULT_FILE, help=f"cluster file (default: {DEFAULT_FILE})"
+    )
     up.add_argument(
         "-d",
         "--detach",
@@ -94,7 +96,7 @@ def add_to(commands: Any) -> None:
     status = commands.add_parser(
         "status", help="show the health of the cluster and its nodes; exit with status 1 if unhealthy"
     )
-    add_file(status)
+    add_cluster_options(status)
     repeat = status.add_mutually_exclusive_group()
     repeat.add_argument(
         "--wait",
@@ -117,7 +119,7 @@ def add_to(commands: Any) -> None:
 
     consensus = commands.add_parser("consensus", help="send a command to the consensus plug-in")
     consensus.add_argument("words", nargs="+", metavar="WORD", help="the command and its arguments")
-    add_file(consensus)
+    add_cluster_options(consensus)
     consensus.set_defaults(run=_consensus)
 
     doctor = commands.add_parser(
@@ -131,42 +133,40 @@ def add_to(commands: Any) -> None:
         default="cluster",
         help="check the cluster or the Spark installation (default: cluster)",
     )
-    add_file(doctor)
+    add_cluster_options(doctor)
     doctor.set_defaults(run=_doctor)
 
 
-def _consensus(parsed: argparse.Namespace) -> int:
+def _consensus(args: argparse.Namespace) -> int:
     from crescando.nodes.discovery import command_consensus
     from crescando.nodes.files import client_credentials
 
-    file, folder = find_file(parsed.file)
+    file, folder = find_file(args.file)
     with chdir(folder):
         credentials = client_credentials(file.certificates, ADMIN)
-    node = command_consensus(file, credentials, tuple(parsed.words))
-    print(json.dumps({"accepted_by": node}) if parsed.json else f"{node} accepted the command")
+    node = command_consensus(file, credentials, tuple(args.words))
+    print(json.dumps({"accepted_by": node}) if args.json else f"{node} accepted the command")
     return 0
 
 
-def _doctor(parsed: argparse.Namespace) -> int:
-    from crescando.nodes.doctor import examine
+def _doctor(args: argparse.Namespace) -> int:
+    from crescando.nodes.doctor import run_checks
 
-    if parsed.what == "spark":
+    if args.what == "spark":
         from crescando.spark.doctor import examine_spark
 
         findings = examine_spark()
     else:
-        file, folder = find_file(parsed.file)
+        file, folder = find_file(args.file)
         with chdir(folder):
-            findings = examine(file, client=ADMIN)
-    is_well = all(finding.grade != "fault" for finding in findings)
-    if parsed.json:
-        told = [
-            {name: getattr(each, name) for name in ("what", "grade", "text", "mend")} for each in findings
-        ]
-        print(json.dumps({"is_well": is_well, "findings": told}))
+            findings = run_checks(file, client=ADMIN)
+    is_healthy = all(finding.grade != "fault" for finding in findings)
+    if args.json:
+        records = [{"what": x.what, "grade": x.grade, "text": x.text, "mend": x.fix} for x in findings]
+        print(json.dumps({"is_well": is_healthy, "findings": records}))
     else:
         print("\n".join(map(str, findings)))
-    return 0 if is_well else 1
+    return 0 if is_healthy else 1
 
 
 def seconds(text: str) -> float:
@@ -177,14 +177,14 @@ def seconds(text: str) -> float:
     return value
 
 
-def add_file(command: argparse.ArgumentParser) -> None:
+def add_cluster_options(command: argparse.ArgumentParser) -> None:
     """Add the ``--file`` and ``--json`` options."""
     command.add_argument(
         "-f",
         "--file",
         type=Path,
         default=None,
-        help=f"cluster file (default: that of the cluster started from this directory, or {FILE})",
+        help=f"cluster file (default: that of the cluster started from this directory, or {DEFAULT_FILE})",
     )
     command.add_argument("--json", action="store_true", help="print JSON, one object per line")
 
@@ -192,43 +192,44 @@ def add_file(command: argparse.ArgumentParser) -> None:
 # Starting and stopping.
 
 
-def _up(parsed: argparse.Namespace) -> int:
+def _up(args: argparse.Namespace) -> int:
     from crescando.nodes.clusterfile import read_cluster_file
     from crescando.nodes.launcher import Launcher
     from crescando.nodes.lifecycle import READY_S
 
-    file = read_cluster_file(parsed.file).leaving_out(parsed.without)
-    timeout_s = READY_S if parsed.timeout is None else parsed.timeout
-    if parsed.node is not None:
-        if parsed.detach:
+    file = read_cluster_file(args.file).leaving_out(args.without)
+    timeout_s = READY_S if args.timeout is None else args.timeout
+    if args.node is not None:
+        if args.detach:
             raise SpecError("--node cannot be combined with --detach; omit -d, or use a service manager")
-        return _one_node(file, parsed, timeout_s)
-    if parsed.found:
+        return _run_node(file, args, timeout_s)
+    if args.found:
         raise SpecError("--found requires --node; omit it to start the whole cluster")
-    if parsed.detach:
-        return _detached(file, timeout_s)
-    launcher = Launcher(file, _say)
-    began_s = time.monotonic()
+    if args.detach:
+        return _up_detached(file, timeout_s)
+    launcher = Launcher(file, _print)
+    started_s = time.monotonic()
     with launcher.running():
         if launcher.wait_ready(timeout_s):
             _report_set_aside(file)
             _report_ready(
-                f"the cluster {file.name!r} is ready after {time.monotonic() - began_s:.1f} s: {url_of(file)}"
+                f"the cluster {file.name!r} is ready after {time.monotonic() - started_s:.1f} s: "
+                f"{url_of(file)}"
             )
             launcher.watch()
-    _say(f"the cluster {file.name!r} has stopped")
+    _print(f"the cluster {file.name!r} has stopped")
     return 0
 
 
-def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -> int:
+def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> int:
     from crescando.nodes.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
     # Earlier incarnation numbers are unknown here; the wall clock provides a higher one.
-    node = make_node(file, parsed.node, 1 if parsed.found else time.time_ns() // 1_000_000)
+    node = make_node(file, args.node, 1 if args.found else time.time_ns() // 1_000_000)
     return run_node(
         node,
-        ready=lambda: _report_ready(f"{node.me} takes part, at {file.seat(parsed.node).address}"),
+        ready=lambda: _report_ready(f"{node.me} takes part, at {file.seat(args.node).address}"),
         failed=lambda why: print(f"crescando: {node.me}: {why}", file=sys.stderr),
         ready_s=timeout_s,
     )
@@ -239,22 +240,22 @@ def _report_set_aside(file: ClusterFile) -> None:
     from crescando.nodes.doctor import set_aside_here
 
     if paths := set_aside_here(file):
-        _say(f"warning: {describe_set_aside(paths)}; {HINT}")
+        _print(f"warning: {describe_set_aside(paths)}; {HINT}")
 
 
 def _report_ready(line: str) -> None:
     from crescando.nodes.systemd import notify
 
-    _say(line)
+    _print(line)
     notify("READY=1")
 
 
-def _detached(file: ClusterFile, timeout_s: float) -> int:
+def _up_detached(file: ClusterFile, timeout_s: float) -> int:
     """Start a launcher in the background, and return once the cluster is ready or the launcher has failed."""
     from crescando.nodes.launcher import launcher_command
-    from crescando.nodes.run_directory import FOLDER, find_running, make_folder
+    from crescando.nodes.run_directory import RUN_ROOT, find_running, make_folder
 
-    folder = make_folder(FOLDER, file.name)
+    folder = make_folder(RUN_ROOT, file.name)
     # Append mode, because the log may be truncated while the launcher writes to it.
     with (folder / "launcher.log").open("a+b") as log:
         log.truncate(0)
@@ -267,12 +268,12 @@ def _detached(file: ClusterFile, timeout_s: float) -> int:
                 running = find_running(file.name)
                 if running is not None and running.pid == launcher.pid and running.is_ready:
                     _report_set_aside(file)
-                    _say(f"the cluster {file.name!r} is ready: {url_of(file)}")
+                    _print(f"the cluster {file.name!r} is ready: {url_of(file)}")
                     return 0
-                time.sleep(LOOK_S)
+                time.sleep(POLL_S)
         except BaseException:
             # An interrupted start must not leave a cluster running.
-            _end(launcher, folder)
+            _stop_launcher(launcher, folder)
             raise
         # The failed launcher has removed its directory, but its log is still open here.
         log.seek(0)
@@ -280,39 +281,39 @@ def _detached(file: ClusterFile, timeout_s: float) -> int:
     return max(launcher.returncode, 0) or 2
 
 
-def _end(launcher: subprocess.Popen[bytes], folder: Path) -> None:
+def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
     """Stop a launcher and its nodes, and remove the run directory in case the launcher did not."""
-    from crescando.nodes.lifecycle import END_S
-    from crescando.nodes.run_directory import is_held, remove
+    from crescando.nodes.lifecycle import STOP_TIMEOUT_S
+    from crescando.nodes.run_directory import is_locked, remove
 
     launcher.terminate()
     try:
-        launcher.wait(2 * END_S)
+        launcher.wait(2 * STOP_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         # The nodes exit when their launcher dies.
         launcher.kill()
         launcher.wait()
-    if not is_held(folder):
+    if not is_locked(folder):
         remove(folder)
 
 
-def _down(parsed: argparse.Namespace) -> int:
+def _down(args: argparse.Namespace) -> int:
     from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.run_directory import end_running, find_running
+    from crescando.nodes.run_directory import find_running, stop_cluster
 
-    name = None if parsed.file is None else read_cluster_file(parsed.file).name
+    name = None if args.file is None else read_cluster_file(args.file).name
     running = find_running(name)
     if running is None:
         raise SpecError(
             "no cluster is running in this directory; change to the directory it was started from"
         )
-    end_running(running)
-    _say(f"the cluster {running.name!r} has stopped")
+    stop_cluster(running)
+    _print(f"the cluster {running.name!r} has stopped")
     return 0
 
 
 @contextmanager
-def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[ProcessId], None]]]:
+def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[ProcessId], None]]]:
     """Connect the demo to the cluster started from this directory, and drop `table` afterwards.
 
     Yields the store, its replication factor and a function that kills a process. Raises `SpecError` if no
@@ -327,10 +328,10 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 
     def kill(process: ProcessId) -> None:
         # Look up the PID again, since it changes when a node restarts.
-        present = find_running(running.name)
-        if present is None or process.node not in present.nodes:
+        current = find_running(running.name)
+        if current is None or process.node not in current.nodes:
             raise SpecError(f"{process} is not running on this host")
-        os.kill(present.nodes[process.node], signal.SIGKILL)
+        os.kill(current.nodes[process.node], signal.SIGKILL)
 
     with connected(file, Path(running.folder)) as store:
         if table in store.tables():
@@ -361,47 +362,48 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
 # Status and lookup.
 
 
-def _status(parsed: argparse.Namespace) -> int:
+def _status(args: argparse.Namespace) -> int:
     from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import look
+    from crescando.nodes.health import fetch_health
     from crescando.nodes.rolling import wait_for
 
-    file, folder = find_file(parsed.file)
+    file, folder = find_file(args.file)
     with chdir(folder):
         credentials = client_credentials(file.certificates, ADMIN)
-    if parsed.wait is not None:
-        health, reason = wait_for(lambda: look(file, credentials), parsed.wait)
-        print(json.dumps(health.to_json()) if parsed.json else health)
+    if args.wait is not None:
+        health, reason = wait_for(lambda: fetch_health(file, credentials), args.wait)
+        print(json.dumps(health.to_json()) if args.json else health)
         if reason:
-            print(f"crescando: not ready after {parsed.wait:g} s: {reason}", file=sys.stderr)
+            print(f"crescando: not ready after {args.wait:g} s: {reason}", file=sys.stderr)
         return 1 if reason else 0
     while True:
-        health = look(file, credentials)
-        text = json.dumps(health.to_json()) if parsed.json else str(health)
-        if parsed.watch is None:
+        health = fetch_health(file, credentials)
+        text = json.dumps(health.to_json()) if args.json else str(health)
+        if args.watch is None:
             print(text)
-            return 0 if health.is_well else 1
-        print(text if parsed.json else _CLEAR + text, flush=True)
-        time.sleep(parsed.watch)
+            return 0 if health.is_healthy else 1
+        print(text if args.json else _CLEAR + text, flush=True)
+        time.sleep(args.watch)
 
 
-def find_file(given: Path | None) -> tuple[ClusterFile, Path]:
+def find_file(path: Path | None) -> tuple[ClusterFile, Path]:
     """Return the cluster file and the directory to which its paths are relative.
 
-    Without an explicit path, use the file of the cluster started from this directory, or else `FILE`.
+    Without an explicit path, use the file of the cluster started from this directory, or else `DEFAULT_FILE`.
     """
     from crescando.nodes.clusterfile import read_cluster_file
     from crescando.nodes.run_directory import find_running
 
-    if given is not None:
-        return read_cluster_file(given), Path.cwd()
+    if path is not None:
+        return read_cluster_file(path), Path.cwd()
     running = find_running()
     if running is not None:
         return read_cluster_file(running.file), Path(running.folder)
-    if FILE.exists():
-        return read_cluster_file(FILE), Path.cwd()
+    if DEFAULT_FILE.exists():
+        return read_cluster_file(DEFAULT_FILE), Path.cwd()
     raise SpecError(
-        f"no cluster is running in this directory and {FILE} does not exist; specify a cluster file with -f"
+        f"no cluster is running in this directory and {DEFAULT_FILE} does not exist; "
+        "specify a cluster file with -f"
     )
 
 
@@ -411,5 +413,5 @@ def url_of(file: ClusterFile) -> str:
     return f"crescando://{','.join(routers)}"
 
 
-def _say(line: str) -> None:
+def _print(line: str) -> None:
     print(line, flush=True)

@@ -10,20 +10,20 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TextIO
 
-from crescando.cli.clusters import ADMIN, FILE, WATCH_S, find_file
+from crescando.cli.clusters import ADMIN, DEFAULT_FILE, WATCH_S, find_file
 from crescando.dashboard import PORT
 
 HOST = "127.0.0.1"
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the command."""
     command = commands.add_parser("dashboard", help="serve a read-only web page with the cluster's status")
     command.add_argument(
         "-f",
         "--file",
         type=Path,
-        help=f"cluster file (default: that of the cluster started from this directory, or {FILE})",
+        help=f"cluster file (default: that of the cluster started from this directory, or {DEFAULT_FILE})",
     )
     command.add_argument(
         "--host", default=HOST, help=f"address to listen on; the page is unauthenticated (default: {HOST})"
@@ -34,8 +34,8 @@ def add_to(commands: Any) -> None:
     command.set_defaults(run=_dashboard)
 
 
-def _dashboard(parsed: argparse.Namespace) -> int:
-    with serving(parsed.file, parsed.port, parsed.host) as url:
+def _dashboard(args: argparse.Namespace) -> int:
+    with serving(args.file, args.port, args.host) as url:
         wait_for_interrupt(url, sys.stdout)
     return 0
 
@@ -46,7 +46,7 @@ def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
     from crescando.dashboard.server import Dashboard
     from crescando.nodes.clusterfile import read_cluster_file
     from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import Health, look
+    from crescando.nodes.health import Health, fetch_health
 
     file, folder = find_file(path)
     certificates = folder / file.certificates
@@ -54,7 +54,7 @@ def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
 
     def health() -> Health:
         # Nodes may be added and certificates renewed while the dashboard runs.
-        return look(read_cluster_file(file.path), client_credentials(certificates, ADMIN))
+        return fetch_health(read_cluster_file(file.path), client_credentials(certificates, ADMIN))
 
     dashboard = Dashboard(health, WATCH_S)
     try:

@@ -21,7 +21,7 @@ _FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _LOADED = (*_FORMATS, "json", "xlsx", "arrow", "feather")
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the commands."""
     summary = "CSV, TSV, JSON, xlsx, Parquet or Arrow files into a table, atomically"
     load = commands.add_parser("load", help=f"load {summary}", description=f"Load {summary}.")
@@ -89,25 +89,25 @@ def _pair(argument: str) -> tuple[str, str]:
     return name, value
 
 
-def _load(parsed: argparse.Namespace) -> int:
+def _load(args: argparse.Namespace) -> int:
     # The report includes the warnings.
     logging.getLogger("crescando.files").addHandler(logging.NullHandler())
-    with _interruptible(), open_target(parsed, create=True) as store, _progress("loading") as progress:
+    with _interruptible(), open_target(args, create=True) as store, _progress("loading") as progress:
         report = crescando.load_file(
             store,
-            parsed.file,
-            parsed.table,
-            types=dict(parsed.type),
-            date_formats=dict(parsed.date_format),
+            args.file,
+            args.table,
+            types=dict(args.type),
+            date_formats=dict(args.date_format),
             progress=progress,
-            **{name: getattr(parsed, name) for name in parsed.options},
+            **{name: getattr(args, name) for name in args.options},
         )
-    if parsed.json:
+    if args.json:
         fields = {
             name: getattr(report, name) for name in ("rows", "created", "position", "notes", "warnings")
         }
         columns = {column.name: column.type.value for column in report.schema.columns}
-        print(json.dumps({"table": parsed.table, "columns": columns, **fields}))
+        print(json.dumps({"table": args.table, "columns": columns, **fields}))
     else:
         _print(str(replace(report, warnings=())), sys.stdout)
     for warning in report.warnings:
@@ -115,16 +115,16 @@ def _load(parsed: argparse.Namespace) -> int:
     return 0
 
 
-def _export(parsed: argparse.Namespace) -> int:
-    with _interruptible(), open_target(parsed, create=False) as store:
-        with _progress("exporting", is_wanted=parsed.file != "-") as bar:
-            total = store.table(parsed.table).count() if bar else 0
+def _export(args: argparse.Namespace) -> int:
+    with _interruptible(), open_target(args, create=False) as store:
+        with _progress("exporting", is_wanted=args.file != "-") as bar:
+            total = store.table(args.table).count() if bar else 0
             progress = (lambda n_rows: bar(n_rows, total)) if bar else None
             report = crescando.export_file(
-                store, parsed.table, parsed.file, format=parsed.format, raw=parsed.raw, progress=progress
+                store, args.table, args.file, format=args.format, raw=args.raw, progress=progress
             )
         summary = f"exported {count_rows(report.rows)}, as of log position {report.position}"
-        _print(summary, sys.stderr if parsed.file in ("-", "/dev/stdout") else sys.stdout)
+        _print(summary, sys.stderr if args.file in ("-", "/dev/stdout") else sys.stdout)
     return 0
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli.output import count_rows, print_data, print_table, printable
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
-from crescando.client.data.columns import text_column
+from crescando.client.data.columns import string_column
 from crescando.client.sql.ddl import create_table_statement
 from crescando.errors import CrescandoError, StatementError, UnknownTableError
 from crescando.types import Position
@@ -127,7 +127,7 @@ class Interpreter:
             for name in names:
                 print(printable(name))
         else:
-            self._print(Answer.of(Position(0), ("name",), [text_column(DataType.STRING, names, None)]))
+            self._print(Answer.of(Position(0), ("name",), [string_column(DataType.STRING, names, None)]))
 
     def _dot_command(self, command: str) -> None:
         name, *arguments = command.rstrip("; \t").split()

@@ -35,9 +35,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         Exit status: 0 on success, 1 if a check failed, 2 if the command could not run.
         ``docs/reference/cli.md`` lists the others.
     """
-    parsed = _parser().parse_args(arguments)
+    args = _parser().parse_args(arguments)
     try:
-        status: int = parsed.run(parsed)
+        status: int = args.run(args)
         sys.stdout.flush()
         return status
     except BrokenPipeError:
@@ -58,8 +58,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"crescando {__version__}")
     commands = parser.add_subparsers(dest="command", required=True, title="commands", metavar="COMMAND")
-    sql.add_to(commands)
-    files.add_to(commands)
+    sql.register(commands)
+    files.register(commands)
     demo = commands.add_parser(
         "demo",
         help="run a workload on flight data, kill two processes and verify every result",
@@ -91,14 +91,14 @@ def _parser() -> argparse.ArgumentParser:
         help=f"serve the dashboard during the run and until Ctrl-C (port {PORT} if no value is given)",
     )
     demo.set_defaults(run=_demo)
-    starter.add_to(commands)
-    certs.add_to(commands)
-    clusters.add_to(commands)
-    dashboard.add_to(commands)
-    restart.add_to(commands)
-    elastic.add_to(commands)
-    backups.add_to(commands)
-    plugins.add_to(commands)
+    starter.register(commands)
+    certs.register(commands)
+    clusters.register(commands)
+    dashboard.register(commands)
+    restart.register(commands)
+    elastic.register(commands)
+    backups.register(commands)
+    plugins.register(commands)
     return parser
 
 
@@ -109,37 +109,37 @@ def _positive(text: str) -> int:
     return value
 
 
-def _demo(parsed: argparse.Namespace) -> int:
-    from crescando.demo.progress import Silence, bars
+def _demo(args: argparse.Namespace) -> int:
+    from crescando.demo.progress import NoProgress, bars
     from crescando.demo.report import print_report
-    from crescando.demo.story import Plan, open_embedded, run
+    from crescando.demo.story import DemoPlan, open_embedded, run
     from crescando.demo.verbs import TABLE
 
-    standard = Plan(seed=parsed.seed)
-    quick: bool = parsed.quick
-    plan = Plan(
-        seed=parsed.seed,
-        operations=parsed.operations or (QUICK_OPERATIONS if quick else standard.operations),
+    standard = DemoPlan(seed=args.seed)
+    quick: bool = args.quick
+    plan = DemoPlan(
+        seed=args.seed,
+        operations=args.operations or (QUICK_OPERATIONS if quick else standard.operations),
         rows=QUICK_ROWS if quick else None,
     )
     with ExitStack() as stack:
         store, kill = None, None
-        if parsed.cluster:
-            store, replication, kill = stack.enter_context(clusters.demonstrated(TABLE))
+        if args.cluster:
+            store, replication, kill = stack.enter_context(clusters.demo_cluster(TABLE))
             plan = replace(plan, replication=replication)
-        if parsed.dashboard is not None:
-            if parsed.cluster:
-                url = stack.enter_context(dashboard.serving(None, parsed.dashboard))
+        if args.dashboard is not None:
+            if args.cluster:
+                url = stack.enter_context(dashboard.serving(None, args.dashboard))
             else:
                 store = stack.enter_context(open_embedded())
-                url = store.cluster.serve_dashboard(parsed.dashboard)
+                url = store.cluster.serve_dashboard(args.dashboard)
             print(f"dashboard: {url}", file=sys.stderr)
-        with nullcontext(Silence()) if parsed.json else bars() as progress:
+        with nullcontext(NoProgress()) if args.json else bars() as progress:
             report = run(plan, progress, None if store is None else lambda **_: nullcontext(store), kill)
-        if parsed.json:
+        if args.json:
             print(report.to_json(), flush=True)
         else:
             print_report(report)
-        if parsed.dashboard is not None:
+        if args.dashboard is not None:
             dashboard.wait_for_interrupt(url, sys.stderr)
     return 1 if report.failures() else 0

@@ -52,7 +52,7 @@ def print_data(answer: Answer, mode: str, *, raw: bool = False) -> None:
         sys.stdout.write(printable(data.decode().replace("\r\n", "\n")))
 
 
-class _Column(NamedTuple):
+class _TableColumn(NamedTuple):
     cells: list[str]  # The name comes first.
     width: int
     is_number: bool
@@ -71,13 +71,13 @@ def table_lines(answer: Answer, n_rows: int, width: int | None) -> Iterator[str]
     columns, head = [], answer.to_arrow().slice(0, n_rows)
     for name, kind, values in zip(answer.names, answer.types, head.columns, strict=True):
         cells = [_cell(name, DataType.STRING), *(_cell(value, kind) for value in values.to_pylist())]
-        columns.append(_Column(cells, max(map(cell_len, set(cells))), kind.is_number))
+        columns.append(_TableColumn(cells, max(map(cell_len, set(cells))), kind.is_number))
     if width is None:
         yield from _block([x._replace(width=min(x.width, _PADDING_MAX)) for x in columns], wrap=False)
     elif _width(columns) <= width:
         yield from _block(columns, wrap=False)
     else:
-        numbers = _Column(["#", *map(str, range(1, len(head) + 1))], len(str(len(head))), True)
+        numbers = _TableColumn(["#", *map(str, range(1, len(head) + 1))], len(str(len(head))), True)
         block, room = [numbers], max(2, width - numbers.width - len(_GAP))
         for column in columns:
             if len(block) > 1 and _width([*block, column]) > width:
@@ -88,14 +88,14 @@ def table_lines(answer: Answer, n_rows: int, width: int | None) -> Iterator[str]
         yield from _block(block, wrap=True)
 
 
-def _width(columns: list[_Column]) -> int:
+def _width(columns: list[_TableColumn]) -> int:
     return sum(column.width + len(_GAP) for column in columns) - len(_GAP)
 
 
-def _block(columns: list[_Column], *, wrap: bool) -> Iterator[str]:
+def _block(columns: list[_TableColumn], *, wrap: bool) -> Iterator[str]:
     from rich.cells import cell_len, chop_cells
 
-    def pad(cell: str, column: _Column) -> str:
+    def pad(cell: str, column: _TableColumn) -> str:
         padding = " " * (column.width - (len(cell) if cell.isascii() else cell_len(cell)))
         return padding + cell if column.is_number else cell + padding
 

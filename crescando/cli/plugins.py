@@ -13,7 +13,7 @@ from crescando.registry import KINDS, installed, select
 _COLUMNS = ("kind", "name", "version", "distribution")
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the command."""
     command = commands.add_parser(
         "plugins",
@@ -24,9 +24,9 @@ def add_to(commands: Any) -> None:
     command.set_defaults(run=_run)
 
 
-def _run(parsed: argparse.Namespace) -> int:
+def _run(args: argparse.Namespace) -> int:
     found = [_describe(kind, entry) for kind in KINDS for entry in installed(kind)]
-    if parsed.json:
+    if args.json:
         print(json.dumps(found))
     else:
         rows = [{column: column.upper() for column in _COLUMNS}, *found]

@@ -11,17 +11,17 @@ import subprocess
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from crescando.cli.clusters import ADMIN, add_file, connected, find_file, seconds
+from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, seconds
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import ClusterFile, Seat
+    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
     from crescando.types import ProcessId
 
 TIMEOUT_S = 600.0
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the command."""
     restart = commands.add_parser(
         "restart",
@@ -44,33 +44,35 @@ def add_to(commands: Any) -> None:
         default=TIMEOUT_S,
         help=f"seconds to wait for each node (default: {TIMEOUT_S:g})",
     )
-    add_file(restart)
+    add_cluster_options(restart)
     restart.set_defaults(run=_restart)
 
 
-def _restart(parsed: argparse.Namespace) -> int:
+def _restart(args: argparse.Namespace) -> int:
     from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import look
+    from crescando.nodes.health import fetch_health
     from crescando.nodes.rolling import RollingRestart
 
-    file, folder = find_file(parsed.file)
-    seats = [file.seat(node) for node in parsed.nodes]
-    restart = _by_launcher(file) if parsed.exec is None else _by_command(parsed.exec, parsed.timeout)
+    file, folder = find_file(args.file)
+    entries = [file.seat(node) for node in args.nodes]
+    restart = _by_launcher(file) if args.exec is None else _by_command(args.exec, args.timeout)
     credentials = client_credentials(folder / file.certificates, ADMIN)
 
     def replace(process: ProcessId) -> None:
         with connected(file, folder) as store:
-            store.cluster.replace(process).result(parsed.timeout)
+            store.cluster.replace(process).result(args.timeout)
 
     def report(process: ProcessId) -> None:
         record = {"node": process.node, "process": str(process)}
-        print(json.dumps(record) if parsed.json else f"{process.node} restarted as {process}", flush=True)
+        print(json.dumps(record) if args.json else f"{process.node} restarted as {process}", flush=True)
 
-    RollingRestart(file, lambda: look(file, credentials), restart, replace, report, parsed.timeout).run(seats)
+    RollingRestart(file, lambda: fetch_health(file, credentials), restart, replace, report, args.timeout).run(
+        entries
+    )
     return 0
 
 
-def _by_launcher(file: ClusterFile) -> Callable[[Seat], None]:
+def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
     from crescando.nodes.run_directory import find_running
 
     running = find_running(file.name)
@@ -85,16 +87,16 @@ def _by_launcher(file: ClusterFile) -> Callable[[Seat], None]:
             f"{file.path} sets restart = false, so the launcher would not start a node again; use --exec"
         )
 
-    def restart(seat: Seat) -> None:
+    def restart(entry: NodeEntry) -> None:
         current = find_running(file.name)
-        if current is None or seat.node not in current.nodes:
-            raise SpecError(f"{seat.node} is not run by the launcher in this directory; use --exec")
-        os.kill(current.nodes[seat.node], signal.SIGTERM)
+        if current is None or entry.node not in current.nodes:
+            raise SpecError(f"{entry.node} is not run by the launcher in this directory; use --exec")
+        os.kill(current.nodes[entry.node], signal.SIGTERM)
 
     return restart
 
 
-def _by_command(template: str, timeout_s: float) -> Callable[[Seat], None]:
+def _by_command(template: str, timeout_s: float) -> Callable[[NodeEntry], None]:
     try:
         words = shlex.split(template)
     except ValueError as error:
@@ -102,8 +104,8 @@ def _by_command(template: str, timeout_s: float) -> Callable[[Seat], None]:
     if "{node}" not in template:
         raise SpecError("--exec must contain {node}, so that it restarts only that node")
 
-    def restart(seat: Seat) -> None:
-        command = [word.replace("{node}", seat.node).replace("{host}", seat.host) for word in words]
+    def restart(entry: NodeEntry) -> None:
+        command = [word.replace("{node}", entry.node).replace("{host}", entry.host) for word in words]
         try:
             # Its output goes to standard error, to keep --json parseable.
             status = subprocess.run(command, stdout=2, timeout=timeout_s, check=False).returncode
@@ -111,7 +113,7 @@ def _by_command(template: str, timeout_s: float) -> Callable[[Seat], None]:
             raise DeadlineError(f"'{shlex.join(command)}' did not finish within {timeout_s:g} s") from None
         if status:
             raise CrescandoError(
-                f"the rolling restart stopped at {seat.node}: '{shlex.join(command)}' exited "
+                f"the rolling restart stopped at {entry.node}: '{shlex.join(command)}' exited "
                 f"with status {status}"
             )
 

@@ -64,7 +64,7 @@ def creates_table(command: str, seen: set[str]) -> bool:
 
 def _unnested(script: str) -> str:
     """Replace the marks of inner comments with spaces. Block comments nest, as in standard SQL."""
-    pieces, copied, at = [], 0, 0
+    parts, copied, at = [], 0, 0
     while found := _OPAQUE.search(script, at):
         at, depth = found.end(), int(found[0] == "/*")
         while depth:
@@ -73,9 +73,9 @@ def _unnested(script: str) -> str:
                 break
             at, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
             if depth:
-                pieces.append(script[copied : mark.start()])
+                parts.append(script[copied : mark.start()])
                 copied = at
-    return "  ".join([*pieces, script[copied:]])
+    return "  ".join([*parts, script[copied:]])
 
 
 def _sections(script: str) -> Iterator[tuple[str, str]]:

@@ -72,7 +72,7 @@ class SqlCompleter(Completer):
         return [quote_name(name) for schema in schemas for name in schema.column_names]
 
 
-class _History(FileHistory):
+class _ShellHistory(FileHistory):
     def store_string(self, string: str) -> None:
         with suppress(OSError, UnicodeError):  # A full disk must not block the statement.
             super().store_string(string)
@@ -84,7 +84,7 @@ def _history() -> History:
         try:
             Path(path).parent.mkdir(parents=True, exist_ok=True)
             os.close(os.open(path, os.O_CREAT | os.O_RDWR, 0o600))  # Statements may contain secrets.
-            return _History(path)
+            return _ShellHistory(path)
         except OSError as error:
             report(f"History is not saved: {error}")
     return InMemoryHistory()

@@ -17,7 +17,7 @@ SHORT_SCRIPT = 20
 """Up to this many statements, loading the compiled kernels would cost more time than it saves."""
 
 
-def add_to(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the commands."""
     sql = commands.add_parser(
         "sql",
@@ -72,9 +72,9 @@ def _row_count(argument: str) -> int:
     return int(argument)
 
 
-def _prepare_output(parsed: argparse.Namespace) -> None:
-    if parsed.max_rows is None:
-        parsed.max_rows = TERMINAL_ROWS if sys.stdout.isatty() else 0
+def _prepare_output(args: argparse.Namespace) -> None:
+    if args.max_rows is None:
+        args.max_rows = TERMINAL_ROWS if sys.stdout.isatty() else 0
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
 
@@ -86,49 +86,49 @@ def _is_file_name(argument: str) -> bool:
     return re.fullmatch(r"(?i)(?!--)[^\s;'\"]+\.sql", argument) is not None
 
 
-def _commands(parsed: argparse.Namespace) -> list[tuple[str, str]]:
+def _commands(args: argparse.Namespace) -> list[tuple[str, str]]:
     """Return ``(location, command)`` pairs, where the location is a prefix for error messages."""
     from crescando.cli.scripts import read_script, split_commands
 
-    inputs = [(each, True) for each in parsed.file]
-    inputs += [(each, each == "-" or _is_file_name(each)) for each in parsed.statements]
+    inputs = [(each, True) for each in args.file]
+    inputs += [(each, each == "-" or _is_file_name(each)) for each in args.statements]
     found = [
-        (given if is_file and given != "-" else "", line, command)
-        for given, is_file in inputs or [("-", True)]
-        for line, command in split_commands(read_script(given) if is_file else given)
+        (source if is_file and source != "-" else "", line, command)
+        for source, is_file in inputs or [("-", True)]
+        for line, command in split_commands(read_script(source) if is_file else source)
     ]
     commands = []
     for number, (path, line, command) in enumerate(found, 1):
-        place = f"statement {number} (line {line}): " if len(found) > 1 else ""
-        commands.append((f"{path}, line {line}: " if path else place, command))
+        location = f"statement {number} (line {line}): " if len(found) > 1 else ""
+        commands.append((f"{path}, line {line}: " if path else location, command))
     return commands
 
 
-def _sql(parsed: argparse.Namespace) -> int:
+def _sql(args: argparse.Namespace) -> int:
     from crescando.cli.interpreter import Interpreter, report
     from crescando.cli.scripts import creates_table
     from crescando.warming import VARIABLE
 
-    if not (parsed.statements or parsed.file) and sys.stdin.isatty():
+    if not (args.statements or args.file) and sys.stdin.isatty():
         raise SpecError(
             "no SQL was given; pass it as an argument, with --file or on standard input, "
             "or use 'crescando shell'"
         )
-    commands = _commands(parsed)
-    _prepare_output(parsed)
+    commands = _commands(args)
+    _prepare_output(args)
     creates = any(creates_table(command, set()) for _, command in commands)
     with ExitStack() as stack:
         if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
             os.environ[VARIABLE] = "numpy"
             stack.callback(os.environ.pop, VARIABLE)
-        store = stack.enter_context(open_target(parsed, create=creates))
-        interpreter = Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows)
+        store = stack.enter_context(open_target(args, create=creates))
+        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows)
         status = 0
-        for place, command in commands:
+        for location, command in commands:
             try:
                 interpreter.execute(command)
             except CrescandoError as error:
-                report(f"crescando: {place}{error}")
+                report(f"crescando: {location}{error}")
                 status = 2
             if status or interpreter.has_quit:
                 break
@@ -139,23 +139,21 @@ def _sql(parsed: argparse.Namespace) -> int:
     return status
 
 
-def _shell(parsed: argparse.Namespace) -> int:
-    parsed.file = [*parsed.file, *parsed.scripts]
+def _shell(args: argparse.Namespace) -> int:
+    args.file = [*args.file, *args.scripts]
     if not sys.stdin.isatty():
-        parsed.statements = ["-"]
-        return _sql(parsed)
+        args.statements = ["-"]
+        return _sql(args)
     from crescando.cli.interpreter import Interpreter
     from crescando.cli.shell import interact
 
-    if parsed.db == MEMORY:
+    if args.db == MEMORY:
         banner = "Using a temporary store in memory; pass --db to keep your data."
-    elif is_missing(parsed.db):
-        banner = f"There is no store at {parsed.db!r} yet; a new one is kept if you create a table."
+    elif is_missing(args.db):
+        banner = f"There is no store at {args.db!r} yet; a new one is kept if you create a table."
     else:
-        banner = f"Connected to {parsed.db}."
-    _prepare_output(parsed)
-    with open_target(parsed, create=True) as store:
-        interact(
-            Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows, timer=True), banner, parsed.file
-        )
+        banner = f"Connected to {args.db}."
+    _prepare_output(args)
+    with open_target(args, create=True) as store:
+        interact(Interpreter(store, args.mode, args.raw, args.max_rows, timer=True), banner, args.file)
     return 0

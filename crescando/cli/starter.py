@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from crescando.cli.clusters import FILE
+from crescando.cli.clusters import DEFAULT_FILE
 from crescando.errors import SpecError
 
 STARTER = """\
@@ -43,15 +43,17 @@ enabled = false
 """
 
 
-def add_to(commands: Any) -> None:
+def register(commands: Any) -> None:
     """Register the command."""
     init = commands.add_parser("init", help="write a starter cluster file; never overwrites one")
-    init.add_argument("-f", "--file", type=Path, default=FILE, help=f"file to create (default: {FILE})")
+    init.add_argument(
+        "-f", "--file", type=Path, default=DEFAULT_FILE, help=f"file to create (default: {DEFAULT_FILE})"
+    )
     init.set_defaults(run=_init)
 
 
-def _init(parsed: argparse.Namespace) -> int:
-    path: Path = parsed.file
+def _init(args: argparse.Namespace) -> int:
+    path: Path = args.file
     try:
         with path.open("x", encoding="utf-8") as stream:
             stream.write(STARTER)
@@ -59,6 +61,6 @@ def _init(parsed: argparse.Namespace) -> int:
         raise SpecError(f"{path} already exists; edit it, or choose another file with -f") from None
     except OSError as error:
         raise SpecError(f"{path} cannot be written: {error.strerror}; choose another file with -f") from error
-    option = "" if path == FILE else f" -f {shlex.quote(str(path))}"
+    option = "" if path == DEFAULT_FILE else f" -f {shlex.quote(str(path))}"
     print(f"wrote {path}; start the cluster with:\n  crescando certs init\n  crescando up -d{option}")
     return 0

@@ -54,7 +54,7 @@ def is_missing(target: str) -> bool:
 
 
 @contextmanager
-def open_target(parsed: argparse.Namespace, *, create: bool) -> Iterator[crescando.Store[Any]]:
+def open_target(args: argparse.Namespace, *, create: bool) -> Iterator[crescando.Store[Any]]:
     """Open the store named by ``--db``. A store created here is removed if it ends without tables.
 
     Raises
@@ -62,11 +62,11 @@ def open_target(parsed: argparse.Namespace, *, create: bool) -> Iterator[crescan
     SpecError
         If the store does not exist and `create` is false.
     """
-    target, timeout_s = parsed.db, checked_timeout(parsed.timeout, TIMEOUT_S)
+    target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S)
     opened: Any
     if "://" in target:
         opened = crescando.connect(
-            target, tls=parsed.tls, client=parsed.client, transport=parsed.transport, timeout_s=timeout_s
+            target, tls=args.tls, client=args.client, transport=args.transport, timeout_s=timeout_s
         )
     elif not is_missing(target):
         opened = crescando.open(target, timeout_s=timeout_s)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Self
 
 from crescando.client.binder.template import Params
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
-from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.desk import TransactionDispatcher
 from crescando.client.serializable.retry import finish, finish_async
 from crescando.client.table import Table
 from crescando.errors import StatementError
@@ -25,14 +25,14 @@ class SerializableTransaction:
     raises it. A ``with`` or ``async with`` block commits, or rolls back after an exception.
     """
 
-    def __init__(self, desk: TransactionDesk, find: Callable[[str], Table]) -> None:
-        self._desk, self._find = desk, find
+    def __init__(self, desk: TransactionDispatcher, find: Callable[[str], Table]) -> None:
+        self._dispatcher, self._find = desk, find
         self._executor: Executor | None = None
 
     def table(self, name: str) -> Table:
         """Return a table whose reads and writes belong to this transaction."""
         self._find(name)
-        return Table(self._desk, name)
+        return Table(self._dispatcher, name)
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute a statement in this transaction; see `Session.sql`."""
@@ -52,8 +52,8 @@ class SerializableTransaction:
         if self._executor is None:
             from crescando.client.sql.executor import Executor
 
-            with self._desk.lock:
-                self._executor = self._executor or Executor(self._desk)
+            with self._dispatcher.lock:
+                self._executor = self._executor or Executor(self._dispatcher)
         return self._executor
 
     def commit(self) -> int | None:
@@ -70,29 +70,31 @@ class SerializableTransaction:
         OperationError
             For other failures. If ``applied`` is ``"unknown"``, it may have committed.
         """
-        return finish(self._owned(), self._desk.commit_steps(), self._desk.timeout_s)
+        return finish(self._caller_managed(), self._dispatcher.commit_steps(), self._dispatcher.timeout_s)
 
     async def commit_async(self) -> int | None:
         """Like `commit`, but awaitable."""
-        return await finish_async(self._owned(), self._desk.commit_steps(), self._desk.timeout_s)
+        return await finish_async(
+            self._caller_managed(), self._dispatcher.commit_steps(), self._dispatcher.timeout_s
+        )
 
     def rollback(self) -> None:
         """Discard the transaction. After its end, this has no effect."""
-        self._owned().rollback()
+        self._caller_managed().rollback()
 
-    def _owned(self) -> TransactionDesk:
-        if self._desk.is_retried:
+    def _caller_managed(self) -> TransactionDispatcher:
+        if self._dispatcher.is_retried:
             raise StatementError("run_transaction ends its transaction itself; return to commit, or raise")
-        return self._desk
+        return self._dispatcher
 
     def __enter__(self) -> Self:
-        self._owned().check_usable()
+        self._caller_managed().check_usable()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is None and not self._desk.is_ended:
+        if error is None and not self._dispatcher.is_ended:
             self.commit()
         self.rollback()
 
@@ -102,9 +104,9 @@ class SerializableTransaction:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is None and not self._desk.is_ended:
+        if error is None and not self._dispatcher.is_ended:
             await self.commit_async()
         self.rollback()
 
     def __repr__(self) -> str:
-        return f"<serializable transaction, {'ended' if self._desk.is_ended else 'open'}>"
+        return f"<serializable transaction, {'ended' if self._dispatcher.is_ended else 'open'}>"

@@ -18,17 +18,17 @@ from crescando.client.binder.normalize import (
     call_key,
     call_without_constants,
     constant_key,
-    form_of,
     is_short,
+    template_key,
     without_constants,
 )
 from crescando.client.binder.template import Params, Prepared, Template, bind_returning
-from crescando.client.execution.backend import Flight
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
 from crescando.client.expressions.parameters import Value
-from crescando.client.futures.slices import stretches
+from crescando.client.futures.slices import yielding_slices
 from crescando.errors import (
     KeyUpdateError,
     PredicateError,
@@ -46,7 +46,7 @@ SCHEMA_ERRORS = (KeyUpdateError, TypeMismatchError, UnknownColumnError, UnknownT
 """Errors that an outdated catalog can cause."""
 
 
-class Statement(msgspec.Struct, frozen=True, gc=False):
+class ResolvedStatement(msgspec.Struct, frozen=True, gc=False):
     """A call's arguments, resolved for one schema."""
 
     template: Template
@@ -54,26 +54,26 @@ class Statement(msgspec.Struct, frozen=True, gc=False):
     """Turns a read's outcome into its result; None for writes."""
 
 
-Build = Callable[[TableSchema], Statement]
+Build = Callable[[TableSchema], ResolvedStatement]
 """Resolves a call's arguments. Names, ``*`` and sort keys depend on the schema, so it runs for each one."""
 
 
 class _Origin(msgspec.Struct, frozen=True):
     """The `Rebindable` of an operation: its statement, the schema it was built for, and how to rebuild it."""
 
-    desk: Desk
+    dispatcher: Dispatcher
     build: Build
     schema: TableSchema
-    statement: Statement
+    statement: ResolvedStatement
 
     def handle_maker(self) -> Callable[[Any], Any]:
         if self.statement.finish is not None:
-            return partial(ReadHandle, self.desk, self.statement.finish)
+            return partial(ReadHandle, self.dispatcher, self.statement.finish)
         returning = bind_returning(self.statement.template.returning, self.schema)
-        return partial(WriteHandle.of_one, self.desk, self.schema, returning)
+        return partial(WriteHandle.of_one, self.dispatcher, self.schema, returning)
 
     def prepare(self, template: Template) -> Prepared:
-        return Prepared(template, self.schema, self.desk.backend.request_bytes_max)
+        return Prepared(template, self.schema, self.dispatcher.backend.request_bytes_max)
 
     @property
     def schemas(self) -> tuple[TableSchema, ...]:
@@ -83,7 +83,7 @@ class _Origin(msgspec.Struct, frozen=True):
         name = self.schema.name
         if name not in catalog:
             raise UnknownTableError(name, tuple(catalog))
-        new = _origin(self.desk, self.build, catalog[name])
+        new = _origin(self.dispatcher, self.build, catalog[name])
         template = new.statement.template
         # The write's handle already holds the names of the returned columns.
         if template.returning != self.statement.template.returning:
@@ -93,11 +93,11 @@ class _Origin(msgspec.Struct, frozen=True):
         return new.prepare(template).request(params), new.statement.finish
 
 
-def _origin(desk: Desk, build: Build, schema: TableSchema) -> _Origin:
-    return _Origin(desk, build, schema, build(schema))
+def _origin(dispatcher: Dispatcher, build: Build, schema: TableSchema) -> _Origin:
+    return _Origin(dispatcher, build, schema, build(schema))
 
 
-def builder(build: Callable[..., Statement], *arguments: object) -> Build:
+def builder(build: Callable[..., ResolvedStatement], *arguments: object) -> Build:
     """Bind a call's arguments, copying collections, since they are read again if the table is recreated."""
     return partial(build, *map(copied, arguments))
 
@@ -113,7 +113,7 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
     """A prepared statement with its values, for `Session.submit_many` or a write batch."""
 
     request: Request
-    handle: Callable[[Flight], H]
+    handle: Callable[[OperationFuture], H]
     """Creates the handle once the operation is submitted."""
     statement: PreparedStatement[H]
     params: Params
@@ -124,13 +124,13 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
         return self.statement.again(self.params, catalog)
 
 
-class _Current(msgspec.Struct, Generic[H], frozen=True):
+class _CurrentPlan(msgspec.Struct, Generic[H], frozen=True):
     """A prepared statement's plan, valid for one version of the catalog."""
 
     catalog: Catalog
     origin: _Origin
     prepared: Prepared
-    handle: Callable[[Flight], H]
+    handle: Callable[[OperationFuture], H]
 
 
 class PreparedStatement(Generic[H]):
@@ -141,20 +141,20 @@ class PreparedStatement(Generic[H]):
     statement is prepared, and again if the table's schema changes.
     """
 
-    def __init__(self, desk: Desk, table: str, build: Build) -> None:
-        self._desk = desk
+    def __init__(self, desk: Dispatcher, table: str, build: Build) -> None:
+        self._dispatcher = desk
         self._table = table
         self._build = build
         try:
-            self._now = self._prepare(desk.backend.catalog(), desk.schema(table))
+            self._plan = self._prepare(desk.backend.catalog(), desk.schema(table))
         except SCHEMA_ERRORS:
             desk.recheck_catalog()
             raise
 
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation with these parameter values and return its handle."""
-        now = self._current()
-        return now.handle(self._desk.send_one(now.prepared.request(params), now.origin, params))
+        plan = self._current()
+        return plan.handle(self._dispatcher.send_one(plan.prepared.request(params), plan.origin, params))
 
     def many(self, params_list: Sequence[Params]) -> list[H]:
         """Submit one operation per set of values, in order, as a batch.
@@ -185,18 +185,18 @@ class PreparedStatement(Generic[H]):
         params_list = _rows(params_list)
         if not params_list:
             return []
-        now = self._current()
-        requests = now.prepared.requests(params_list)
-        flights = self._desk.send(requests, [now.origin] * len(params_list), params_list)
+        plan = self._current()
+        requests = plan.prepared.requests(params_list)
+        futures = self._dispatcher.send(requests, [plan.origin] * len(params_list), params_list)
         handles: list[H] = []
-        for some in stretches(len(flights)):
-            handles += map(now.handle, flights[some])
+        for span in yielding_slices(len(futures)):
+            handles += map(plan.handle, futures[span])
         return handles
 
     def bind(self, params: Params = ()) -> BoundOperation[H]:
         """Bind values without submitting, for `Session.submit_many` or a write batch."""
-        now = self._current()
-        return BoundOperation(now.prepared.request(params), now.handle, self, params, now.origin)
+        plan = self._current()
+        return BoundOperation(plan.prepared.request(params), plan.handle, self, params, plan.origin)
 
     def explain(self, params: Params = (), *, timeout_s: float | None = None) -> tuple[Explanation, ...]:
         """Return each storage process's plan for one operation, without executing it.
@@ -207,37 +207,37 @@ class PreparedStatement(Generic[H]):
             One per reachable process. Print one for a readable plan.
         """
         request = self._current().prepared.request(params)
-        self._desk.check_usable()
-        future = self._desk.backend.explain(request)
+        self._dispatcher.check_usable()
+        future = self._dispatcher.backend.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
-            self._desk, future, Explanations, f"explain() on table {self._table!r}"
+            self._dispatcher, future, Explanations, f"explain() on table {self._table!r}"
         )
         return handle.result(timeout_s)
 
-    def _current(self) -> _Current[H]:
-        now = self._now
-        catalog = self._desk.backend.catalog()
-        if catalog is not now.catalog:
+    def _current(self) -> _CurrentPlan[H]:
+        plan = self._plan
+        catalog = self._dispatcher.backend.catalog()
+        if catalog is not plan.catalog:
             if self._table not in catalog:
-                self._desk.recheck_catalog()
-            schema = self._desk.schema(self._table)
-            if schema is now.origin.schema or schema == now.origin.schema:
-                now = msgspec.structs.replace(now, catalog=catalog)
+                self._dispatcher.recheck_catalog()
+            schema = self._dispatcher.schema(self._table)
+            if schema is plan.origin.schema or schema == plan.origin.schema:
+                plan = msgspec.structs.replace(plan, catalog=catalog)
             else:
-                now = self._prepare(catalog, schema)
-            self._now = now
-        return now
+                plan = self._prepare(catalog, schema)
+            self._plan = plan
+        return plan
 
-    def _prepare(self, catalog: Catalog, schema: TableSchema) -> _Current[H]:
-        origin = _origin(self._desk, self._build, schema)
-        return _Current(catalog, origin, origin.prepare(origin.statement.template), origin.handle_maker())
+    def _prepare(self, catalog: Catalog, schema: TableSchema) -> _CurrentPlan[H]:
+        origin = _origin(self._dispatcher, self._build, schema)
+        return _CurrentPlan(catalog, origin, origin.prepare(origin.statement.template), origin.handle_maker())
 
     def again(self, params: Params, catalog: Catalog) -> Request:
         """Rebuild the request for one set of values after a catalog change."""
-        return self._now.origin.rebind(params, catalog)[0]
+        return self._plan.origin.rebind(params, catalog)[0]
 
     def __repr__(self) -> str:
-        return f"<prepared {self._now.prepared.template.kind.value} on {self._table!r}>"
+        return f"<prepared {self._plan.prepared.template.kind.value} on {self._table!r}>"
 
 
 def _rows(params_list: Any) -> list[Params]:
@@ -255,7 +255,7 @@ def _rows(params_list: Any) -> list[Params]:
     return list(map(tuple, array.tolist() if array.dtype.kind in "biufSU" else array))
 
 
-class _Cached(msgspec.Struct, frozen=True):
+class _CachedPlan(msgspec.Struct, frozen=True):
     """Everything about an unprepared call that does not depend on its values."""
 
     origin: _Origin
@@ -263,67 +263,69 @@ class _Cached(msgspec.Struct, frozen=True):
     constants: tuple[Value, ...]
     """The literals in its SQL strings and options."""
     options: tuple[Any, ...]
-    handle: Callable[[Flight], Any]
+    handle: Callable[[OperationFuture], Any]
 
 
 def submit_once(
-    desk: Desk,
+    dispatcher: Dispatcher,
     table: str,
     params: Params,
-    build: Callable[..., Statement],
+    build: Callable[..., ResolvedStatement],
     where: Any,
     assignments: Any,
     *options: Any,
 ) -> Any:
     """Submit the statement ``build(where, assignments, *options, schema)`` and return its handle."""
-    found: list[Value] = []
+    literals: list[Value] = []
     try:
-        schema = desk.schema(table)
+        schema = dispatcher.schema(table)
         # By identity, since a new cluster reuses table ids; the entry keeps its schema alive.
-        key = (id(schema), build, call_key(where, assignments, options, found))
-        cached = desk.statements.get(key)
+        key = (id(schema), build, call_key(where, assignments, options, literals))
+        cached = dispatcher.statements.get(key)
         if cached is None:
             options = tuple(map(copied, options))
             general = partial(build, *call_without_constants(where, assignments), *options)
-            cached = _plan(_origin(desk.home, general, schema), len(found), options)
+            cached = _plan(_origin(dispatcher.home, general, schema), len(literals), options)
             if is_short(key):
-                desk.remember(key, cached)
+                dispatcher.cache(key, cached)
         origin, constants = cached.origin, cached.constants
-        if found:
-            constants = (*found, *constants)
+        if literals:
+            constants = (*literals, *constants)
             written = partial(build, where, copied(assignments), *cached.options)
-            origin = _Origin(origin.desk, written, schema, origin.statement)
+            origin = _Origin(origin.dispatcher, written, schema, origin.statement)
         request, handle = cached.prepared.request(params, constants), cached.handle
     except (StatementError, Uncacheable):
         request = None
     if request is None:
         try:
-            origin = _origin(desk.home, builder(build, where, assignments, *options), desk.schema(table))
+            origin = _origin(
+                dispatcher.home, builder(build, where, assignments, *options), dispatcher.schema(table)
+            )
             request, handle = _request(origin, params), origin.handle_maker()
         except SCHEMA_ERRORS:
-            desk.recheck_catalog()
+            dispatcher.recheck_catalog()
             raise
-    return desk.hand_out(handle(desk.send_one(request, origin, params)))
+    return dispatcher.track(handle(dispatcher.send_one(request, origin, params)))
 
 
-def _plan(origin: _Origin, n_found: int = 0, options: tuple[Any, ...] = ()) -> _Cached:
-    prepared, constants = shared_plan(origin.desk, origin.statement.template, origin.schema, n_found)
-    return _Cached(origin, prepared, constants, options, origin.handle_maker())
+def _plan(origin: _Origin, n_literals: int = 0, options: tuple[Any, ...] = ()) -> _CachedPlan:
+    prepared, constants = shared_plan(origin.dispatcher, origin.statement.template, origin.schema, n_literals)
+    return _CachedPlan(origin, prepared, constants, options, origin.handle_maker())
 
 
 def shared_plan(
-    desk: Desk, template: Template, schema: TableSchema, n_found: int = 0
+    dispatcher: Dispatcher, template: Template, schema: TableSchema, n_literals: int = 0
 ) -> tuple[Prepared, tuple[Value, ...]]:
     """Return the plan shared by templates that differ only in constants, and this template's constants."""
-    form, constants = form_of(template)
-    key = (id(schema), form)
-    prepared = desk.statements.get(key)
+    normalised, constants = template_key(template)
+    key = (id(schema), normalised)
+    prepared = dispatcher.statements.get(key)
     if prepared is None:
-        keys = tuple(map(constant_key, range(n_found + len(constants))))
+        keys = tuple(map(constant_key, range(n_literals + len(constants))))
         prepared = Prepared(
-            without_constants(template, n_found), schema, desk.backend.request_bytes_max, keys
+            without_constants(template, n_literals), schema, dispatcher.backend.request_bytes_max, keys
         )
-        desk.remember(key, prepared)
+        dispatcher.cache(key, prepared)
     return prepared, constants
 
 
@@ -335,13 +337,13 @@ def _request(origin: _Origin, params: Params) -> Request:
     return origin.prepare(origin.statement.template).request(params)
 
 
-def submit_many(desk: Desk, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
+def submit_many(dispatcher: Dispatcher, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
     """Submit operations of any prepared statements, in order; see `PreparedStatement.many`."""
     if not operations:
         return []
-    flights = desk.send(
+    futures = dispatcher.send(
         [each.request for each in operations],
         [each.origin for each in operations],
         [each.params for each in operations],
     )
-    return [desk.hand_out(each.handle(flight)) for each, flight in zip(operations, flights, strict=True)]
+    return [dispatcher.track(each.handle(sent)) for each, sent in zip(operations, futures, strict=True)]

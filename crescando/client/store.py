@@ -28,21 +28,21 @@ from crescando.client.bulk.tickets import (
     LoadRuleName,
     LoadTicket,
     LoadWriteName,
-    begin_of,
     check_ticket,
-    named,
+    make_begin,
+    with_job,
 )
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.prepared import BoundOperation, submit_many
-from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.desk import TransactionDispatcher
 from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
 from crescando.client.transaction import WriteBatch
@@ -79,8 +79,8 @@ class Session:
     """
 
     def __init__(self, backend: Backend, name: str = "default", timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
-        self._desk = Desk(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
-        backend.timeout_s = self._desk.timeout_s
+        self._dispatcher = Dispatcher(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
+        backend.timeout_s = self._dispatcher.timeout_s
         self.name = name
         self._executor: Executor | None = None
         self._on_close: Callable[[], None] | None = None
@@ -148,9 +148,9 @@ class Session:
     def _new_executor(self) -> Executor:
         from crescando.client.sql.executor import Executor
 
-        self._desk.check_usable()
-        with self._desk.lock:
-            self._executor = self._executor or Executor(self._desk)
+        self._dispatcher.check_usable()
+        with self._dispatcher.lock:
+            self._executor = self._executor or Executor(self._dispatcher)
             return self._executor
 
     def _drain_sql(self, end_s: float) -> None:
@@ -166,9 +166,9 @@ class Session:
         UnknownTableError
             If the table does not exist.
         """
-        self._desk.check_usable()
-        if name in self._desk.backend.catalog():
-            return Table(self._desk, name)
+        self._dispatcher.check_usable()
+        if name in self._dispatcher.backend.catalog():
+            return Table(self._dispatcher, name)
         return self.table_nowait(name).result(timeout_s)
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:
@@ -177,9 +177,9 @@ class Session:
         def found(catalog: Catalog) -> Table:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))
-            return Table(self._desk, name)
+            return Table(self._dispatcher, name)
 
-        return self._ask_catalog(found, f"the lookup of table {name!r}")
+        return self._fetch_catalog(found, f"the lookup of table {name!r}")
 
     def tables(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """Return the names of all tables, sorted."""
@@ -187,7 +187,7 @@ class Session:
 
     def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
         """Like `tables`, but return a handle."""
-        return self._ask_catalog(lambda catalog: tuple(sorted(catalog)), "the request to list tables")
+        return self._fetch_catalog(lambda catalog: tuple(sorted(catalog)), "the request to list tables")
 
     def create_table(
         self,
@@ -244,7 +244,7 @@ class Session:
         partition: Partition | Choice | None = None,
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
-        self._desk.check_usable()
+        self._dispatcher.check_usable()
         if isinstance(schema, str):
             if like is None:
                 raise SpecError("pass a TableSchema, or a name and like=frame")
@@ -257,11 +257,11 @@ class Session:
                 "omit them, or pass a table name"
             )
         schema.validate()
-        future = self._desk.backend.create_table(with_fingerprint(schema))
+        future = self._dispatcher.backend.create_table(with_fingerprint(schema))
         return ControlHandle(
-            self._desk,
+            self._dispatcher,
             future,
-            lambda made: Table(self._desk, made.name),
+            lambda made: Table(self._dispatcher, made.name),
             f"the creation of table {schema.name!r}",
         )
 
@@ -273,15 +273,15 @@ class Session:
         UnknownTableError
             If the table does not exist.
         """
-        if name not in self._desk.backend.catalog():
+        if name not in self._dispatcher.backend.catalog():
             self.table(name, timeout_s=timeout_s)
         self.drop_table_nowait(name).result(timeout_s)
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_table`, but return a handle."""
-        self._desk.check_usable()
-        future = self._desk.backend.drop_table(name)
-        return ControlHandle(self._desk, future, lambda _: None, f"the removal of table {name!r}")
+        self._dispatcher.check_usable()
+        future = self._dispatcher.backend.drop_table(name)
+        return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
 
     # Operations.
     def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
@@ -299,7 +299,7 @@ class Session:
         list of ReadHandle or WriteHandle
             One handle per operation, in the same order.
         """
-        return submit_many(self._desk, operations)
+        return submit_many(self._dispatcher, operations)
 
     def run_transaction(
         self, function: Callable[[SerializableTransaction], T], *, timeout_s: float | None = None
@@ -337,8 +337,8 @@ class Session:
         (1, False)
         """
 
-        def call(desk: TransactionDesk) -> T:
-            value = function(SerializableTransaction(desk, self.table))
+        def call(dispatcher: TransactionDispatcher) -> T:
+            value = function(SerializableTransaction(dispatcher, self.table))
             if inspect.iscoroutine(value):
                 value.close()
                 raise StatementError(
@@ -346,32 +346,34 @@ class Session:
                 )
             return value
 
-        self._desk.check_usable()
-        return retrying(self._desk, call, checked_timeout(timeout_s, self._desk.timeout_s))
+        self._dispatcher.check_usable()
+        return retrying(self._dispatcher, call, checked_timeout(timeout_s, self._dispatcher.timeout_s))
 
     async def run_transaction_async(
         self, function: Callable[[SerializableTransaction], Awaitable[T]], *, timeout_s: float | None = None
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
-        self._desk.check_usable()
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        self._dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
-        def call(desk: TransactionDesk) -> Awaitable[T]:
-            value = function(SerializableTransaction(desk, self.table))
+        def call(dispatcher: TransactionDispatcher) -> Awaitable[T]:
+            value = function(SerializableTransaction(dispatcher, self.table))
             if not inspect.isawaitable(value):
                 raise StatementError("the function is not asynchronous; use run_transaction(function)")
             return value
 
-        return await retrying_async(self._desk, call, seconds)
+        return await retrying_async(self._dispatcher, call, seconds)
 
     def begin(self, *, timeout_s: float | None = None) -> SerializableTransaction:
         """Begin a serializable transaction that the caller commits, and retries after `ConflictError`.
 
         `timeout_s` applies to each statement and to the commit; the transaction itself has no deadline.
         """
-        self._desk.check_usable()
-        desk = TransactionDesk(self._desk, checked_timeout(timeout_s, self._desk.timeout_s))
-        return SerializableTransaction(desk, self.table)
+        self._dispatcher.check_usable()
+        dispatcher = TransactionDispatcher(
+            self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        )
+        return SerializableTransaction(dispatcher, self.table)
 
     def write_batch(self) -> WriteBatch:
         """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
@@ -400,7 +402,7 @@ class Session:
         [1, 1]
         (1, 0)
         """
-        return WriteBatch(self._desk, self.table)
+        return WriteBatch(self._dispatcher, self.table)
 
     def submit_write_batch(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
         """Submit prepared writes as one write batch and return its handle; see `write_batch`.
@@ -486,7 +488,7 @@ class Session:
     ) -> ControlHandle[Load]:
         """Like `begin_load`, but return a handle."""
         schema = self.table(table).schema
-        begin, names = begin_of(
+        begin, names = make_begin(
             schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
         )
 
@@ -496,10 +498,12 @@ class Session:
             ticket = LoadTicket(
                 load, table, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
-            return Load(self._desk, msgspec.structs.replace(ticket, schema=schema), schema)
+            return Load(self._dispatcher, msgspec.structs.replace(ticket, schema=schema), schema)
 
-        future = self._desk.backend.begin_load(begin)
-        return ControlHandle(self._desk, future, begun, f"the request to begin a load into table {table!r}")
+        future = self._dispatcher.backend.begin_load(begin)
+        return ControlHandle(
+            self._dispatcher, future, begun, f"the request to begin a load into table {table!r}"
+        )
 
     def resume_load(self, ticket: LoadTicket, *, job: str | None = None, epoch: int | None = None) -> Load:
         """Return a `Load` begun in another session or process, in order to commit or abort it.
@@ -518,9 +522,9 @@ class Session:
         StatementError
             If the ticket is invalid, or a job or epoch is passed for a load that already has them.
         """
-        self._desk.check_usable()
-        whole = named(ticket, job, epoch)
-        return Load(self._desk, whole, self._schema_of(whole))
+        self._dispatcher.check_usable()
+        completed = with_job(ticket, job, epoch)
+        return Load(self._dispatcher, completed, self._schema_of(completed))
 
     def stage(self, ticket: LoadTicket, partition: int, attempt: int) -> StagedPart:
         """Begin staging one partition of a load. Any session of the cluster may do so.
@@ -544,12 +548,12 @@ class Session:
         StatementError
             If an argument is invalid, the job has already committed, or the table was recreated.
         """
-        self._desk.check_usable()
+        self._dispatcher.check_usable()
         if not isinstance(ticket, LoadTicket):
             raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
         schema = self._schema_of(ticket)
         check_ticket(ticket, schema, partition, attempt)
-        return StagedPart(self._desk, ticket, schema, partition, attempt)
+        return StagedPart(self._dispatcher, ticket, schema, partition, attempt)
 
     def _schema_of(self, ticket: LoadTicket) -> TableSchema:
         schema = self.table(ticket.table).schema
@@ -599,7 +603,7 @@ class Session:
         ...                 print(piece.rows())
         [(8, '9F')]
         """
-        return pin(self._desk, tables, lease_s, timeout_s)
+        return pin(self._dispatcher, tables, lease_s, timeout_s)
 
     def read_pinned(
         self,
@@ -638,11 +642,11 @@ class Session:
         StatementError
             If the statement is invalid. Nothing is sent.
         """
-        return read_pinned(self._desk, ticket, part, columns, where, params, timeout_s)
+        return read_pinned(self._dispatcher, ticket, part, columns, where, params, timeout_s)
 
     def in_flight(self) -> int:
         """Return the number of submitted operations that have not completed."""
-        return self._desk.in_flight
+        return self._dispatcher.in_flight
 
     # Closing.
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
@@ -651,31 +655,31 @@ class Session:
         Closing again, or in a forked child process, has no effect.
         """
         end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
-        if self._desk.is_forked:
+        if self._dispatcher.is_forked:
             return
         self._drain_sql(end)
-        if self._desk.refuse_new_work():
-            self._desk.backend.close(max(0.0, end - time.monotonic()))
-            self._desk.unread.close()
+        if self._dispatcher.refuse_new_work():
+            self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+            self._dispatcher.unread.close()
             if self._on_close is not None:
                 self._on_close()
 
     def _finish_writes(self, stall_s: float) -> None:
         """Wait for the writes submitted so far, unless none of them completes for `stall_s` seconds."""
-        desk = self._desk
-        if desk.is_closed or desk.is_forked:
+        dispatcher = self._dispatcher
+        if dispatcher.is_closed or dispatcher.is_forked:
             return
         if self._executor is not None:
             self._executor.wait_for_queue(None)
         listed: Future[list[Callable[[], bool]]] = Future()
 
         def list_writes() -> None:
-            changes = [each.done for each in desk.backend.catalog_changes.copy()]
-            listed.set_result([*changes, *(each.is_done for each in desk.unread.in_flight())])
+            changes = [each.done for each in dispatcher.backend.catalog_changes.copy()]
+            listed.set_result([*changes, *(each.is_done for each in dispatcher.unread.in_flight())])
 
         with suppress(ClosedError, TimeoutError):
-            desk.backend.hurry()
-            desk.backend.call_later(0.0, list_writes)
+            dispatcher.backend.flush()
+            dispatcher.backend.call_later(0.0, list_writes)
             for is_done in listed.result(stall_s):
                 end_s = time.monotonic() + stall_s
                 while not is_done():
@@ -686,7 +690,7 @@ class Session:
     @property
     def is_closed(self) -> bool:
         """Whether the session is closed."""
-        return self._desk.is_closed
+        return self._dispatcher.is_closed
 
     def __enter__(self) -> Self:
         return self
@@ -708,9 +712,9 @@ class Session:
         state = "closed" if self.is_closed else f"{self.in_flight()} in flight"
         return f"<session {self.name!r}, {state}>"
 
-    def _ask_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
-        self._desk.check_usable()
-        return ControlHandle(self._desk, self._desk.backend.refresh_catalog(), finish, what)
+    def _fetch_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
+        self._dispatcher.check_usable()
+        return ControlHandle(self._dispatcher, self._dispatcher.backend.refresh_catalog(), finish, what)
 
 
 class Store(Session, Generic[C]):
@@ -741,12 +745,12 @@ class Store(Session, Generic[C]):
         self._serve = serve
         self._description = description
         self._sessions: dict[str, Session] = {}
-        self._making = threading.Lock()
+        self._sessions_lock = threading.Lock()
 
     @property
     def cluster(self) -> C:
         """The administration interface of the underlying cluster."""
-        self._desk.check_process()
+        self._dispatcher.check_process()
         return self._cluster
 
     def session(self, name: str, *, timeout_s: float | None = None) -> Session:
@@ -764,18 +768,18 @@ class Store(Session, Generic[C]):
         ClosedError
             If the store is closed.
         """
-        with self._making:
-            self._desk.check_usable()
+        with self._sessions_lock:
+            self._dispatcher.check_usable()
             found = self._sessions.get(name)
             if found is None or found.is_closed:
-                seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+                seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
                 found = self._sessions[name] = Session(self._connect(name), name, seconds)
                 found._on_close = partial(self._forget, name, found)
             return found
 
     def _forget(self, name: str, session: Session) -> None:
         session._on_close = None
-        with self._making:
+        with self._sessions_lock:
             if self._sessions.get(name) is session:
                 del self._sessions[name]
 
@@ -807,7 +811,7 @@ class Store(Session, Generic[C]):
         CredentialsError
             If the certificates cannot be used.
         """
-        self._desk.check_usable()
+        self._dispatcher.check_usable()
         if self._serve is None:
             raise SpecError(
                 "only an embedded store can serve, and this one is a client of a cluster; "
@@ -818,17 +822,17 @@ class Store(Session, Generic[C]):
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
         end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
-        if self._desk.is_forked:
+        if self._dispatcher.is_forked:
             return
         self._drain_sql(end)
-        with self._making:
-            if not self._desk.refuse_new_work():
+        with self._sessions_lock:
+            if not self._dispatcher.refuse_new_work():
                 return
             sessions = [session for session in self._sessions.values() if not session.is_closed]
         for session in sessions:
             session.close(max(0.0, end - time.monotonic()))
-        self._desk.backend.close(max(0.0, end - time.monotonic()))
-        self._desk.unread.close()
+        self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+        self._dispatcher.unread.close()
         self._shutdown(max(0.0, end - time.monotonic()))
 
     def __repr__(self) -> str:

@@ -36,7 +36,7 @@ from crescando.client.binder.template import (
 )
 from crescando.client.data.answer import Answer
 from crescando.client.execution.clauses import Clauses
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
@@ -47,7 +47,7 @@ from crescando.client.prepared import (
     SCHEMA_ERRORS,
     Build,
     PreparedStatement,
-    Statement,
+    ResolvedStatement,
     builder,
     copied,
     submit_once,
@@ -93,14 +93,14 @@ class Table:
     [{'id': 1, 'stock': 4}]
     """
 
-    def __init__(self, desk: Desk, name: str) -> None:
-        self._desk = desk
+    def __init__(self, desk: Dispatcher, name: str) -> None:
+        self._dispatcher = desk
         self.name = name
 
     @property
     def schema(self) -> TableSchema:
         """The table's schema, from the session's cached catalog."""
-        return self._desk.schema(self.name)
+        return self._dispatcher.schema(self.name)
 
     # Schema changes.
     def add_column(self, name: str, type: DataType | str, *, timeout_s: float | None = None) -> None:
@@ -131,7 +131,7 @@ class Table:
             column = ColumnDef(name, data_type(type))
         except StatementError as error:
             raise SpecError(f"column {name!r}: {error}") from None
-        return self._alter(self._desk.backend.add_column, column)
+        return self._alter(self._dispatcher.backend.add_column, column)
 
     def drop_column(self, name: str, *, timeout_s: float | None = None) -> None:
         """Drop a column and its values. Open loads that supply the column are aborted.
@@ -148,7 +148,7 @@ class Table:
     def drop_column_nowait(self, name: str) -> ControlHandle[None]:
         """Like `drop_column`, but return a handle."""
         check_column_name(name)
-        return self._alter(self._desk.backend.drop_column, name)
+        return self._alter(self._dispatcher.backend.drop_column, name)
 
     def rename_column(self, old: str, new: str, *, timeout_s: float | None = None) -> None:
         """Rename a column, which may be part of a key. No rows move.
@@ -168,13 +168,15 @@ class Table:
         """Like `rename_column`, but return a handle."""
         check_column_name(old)
         check_column_name(new)
-        return self._alter(self._desk.backend.rename_column, old, new)
+        return self._alter(self._dispatcher.backend.rename_column, old, new)
 
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
-        self._desk.check_usable()
-        self._desk.before_ddl(self.name)
+        self._dispatcher.check_usable()
+        self._dispatcher.before_ddl(self.name)
         future = change(self.name, *arguments)
-        return ControlHandle(self._desk.home, future, lambda _: None, f"the change of table {self.name!r}")
+        return ControlHandle(
+            self._dispatcher.home, future, lambda _: None, f"the change of table {self.name!r}"
+        )
 
     # Writes.
     def insert(
@@ -211,7 +213,7 @@ class Table:
         ClosedError
             If the session is closed.
         """
-        return self._load(Kind.INSERT, rows, nan_is_null, returning)
+        return self._submit_rows(Kind.INSERT, rows, nan_is_null, returning)
 
     def upsert(
         self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
@@ -223,7 +225,7 @@ class Table:
         """
         if not self.schema.primary_key:
             raise StatementError(f"table {self.name!r} has no primary key to upsert by; use insert")
-        return self._load(Kind.UPSERT, rows, nan_is_null, returning)
+        return self._submit_rows(Kind.UPSERT, rows, nan_is_null, returning)
 
     def update(
         self, where: Where, set: SetList, params: Params = (), *, returning: Returning = None
@@ -256,11 +258,13 @@ class Table:
             If the statement is invalid. Nothing is sent.
         """
         try:
-            handle: WriteHandle = submit_once(self._desk, self.name, params, _update, where, set, returning)
+            handle: WriteHandle = submit_once(
+                self._dispatcher, self.name, params, _update, where, set, returning
+            )
         except SCHEMA_ERRORS:
             if not self._may_retry(params, returning):
                 raise
-            handle = submit_once(self._desk, self.name, params, _update, where, set, returning)
+            handle = submit_once(self._dispatcher, self.name, params, _update, where, set, returning)
         return handle
 
     def delete(self, where: Where, params: Params = (), *, returning: Returning = None) -> WriteHandle:
@@ -281,11 +285,13 @@ class Table:
             The pending write.
         """
         try:
-            handle: WriteHandle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
+            handle: WriteHandle = submit_once(
+                self._dispatcher, self.name, params, _delete, where, None, returning
+            )
         except SCHEMA_ERRORS:
             if not self._may_retry(params, returning):
                 raise
-            handle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
+            handle = submit_once(self._dispatcher, self.name, params, _delete, where, None, returning)
         return handle
 
     # Reads.
@@ -346,7 +352,9 @@ class Table:
             If the timeout expires. The read is cancelled.
         """
         options = copied(columns), copied(order_by), offset, limit, isolation
-        answer: Answer = self._wait(timeout_s, params, _distinct if distinct else _select, where, *options)
+        answer: Answer = self._run_read(
+            timeout_s, params, _distinct if distinct else _select, where, *options
+        )
         return answer
 
     def select_nowait(
@@ -364,7 +372,17 @@ class Table:
         """Like `select`, but return a handle."""
         build = _distinct if distinct else _select
         handle: ReadHandle[Answer] = submit_once(
-            self._desk, self.name, params, build, where, None, columns, order_by, offset, limit, isolation
+            self._dispatcher,
+            self.name,
+            params,
+            build,
+            where,
+            None,
+            columns,
+            order_by,
+            offset,
+            limit,
+            isolation,
         )
         return handle
 
@@ -416,7 +434,7 @@ class Table:
             As for `select`.
         """
         options = aggregates, copied(group_by), having, copied(order_by), offset, limit, isolation
-        answer: Answer = self._wait(timeout_s, params, _aggregate, where, *options)
+        answer: Answer = self._run_read(timeout_s, params, _aggregate, where, *options)
         return answer
 
     def aggregate_nowait(
@@ -435,7 +453,7 @@ class Table:
         """Like `aggregate`, but return a handle."""
         options = aggregates, group_by, having, order_by, offset, limit, isolation
         handle: ReadHandle[Answer] = submit_once(
-            self._desk, self.name, params, _aggregate, where, None, *options
+            self._dispatcher, self.name, params, _aggregate, where, None, *options
         )
         return handle
 
@@ -448,14 +466,16 @@ class Table:
         timeout_s: float | None = None,
     ) -> int:
         """Return the number of rows that match a predicate. Arguments are as for `select`."""
-        count: int = self._wait(timeout_s, params, _count, where, isolation)
+        count: int = self._run_read(timeout_s, params, _count, where, isolation)
         return count
 
     def count_nowait(
         self, where: Where = None, params: Params = (), *, isolation: Isolation = "sequential"
     ) -> ReadHandle[int]:
         """Like `count`, but return a handle."""
-        handle: ReadHandle[int] = submit_once(self._desk, self.name, params, _count, where, None, isolation)
+        handle: ReadHandle[int] = submit_once(
+            self._dispatcher, self.name, params, _count, where, None, isolation
+        )
         return handle
 
     def explain(
@@ -520,7 +540,7 @@ class Table:
             request = statement.bind(values).request
             return request if request.schema == schema else statement.again(values, {schema.name: schema})
 
-        return Feed(self._desk, self.name, bind, keep, after, retain_s)
+        return Feed(self._dispatcher, self.name, bind, keep, after, retain_s)
 
     # Prepared statements.
     def prepare_select(
@@ -568,21 +588,23 @@ class Table:
     def __repr__(self) -> str:
         return f"<table {self.name!r}>"
 
-    def _load(self, kind: Kind, rows: object, nan_is_null: bool | None, returning: Returning) -> WriteHandle:
+    def _submit_rows(
+        self, kind: Kind, rows: object, nan_is_null: bool | None, returning: Returning
+    ) -> WriteHandle:
         try:
-            return submit_rows(self._desk, kind, self.name, rows, nan_is_null, returning)
+            return submit_rows(self._dispatcher, kind, self.name, rows, nan_is_null, returning)
         except SCHEMA_ERRORS:
             if not self._may_retry(rows, returning):
                 raise
-        return submit_rows(self._desk, kind, self.name, rows, nan_is_null, returning)
+        return submit_rows(self._dispatcher, kind, self.name, rows, nan_is_null, returning)
 
     def _prepare(self, build: Build) -> PreparedStatement[Any]:
         try:
-            return PreparedStatement(self._desk, self.name, build)
+            return PreparedStatement(self._dispatcher, self.name, build)
         except SCHEMA_ERRORS:
             if not self._may_retry():
                 raise
-        return PreparedStatement(self._desk, self.name, build)
+        return PreparedStatement(self._dispatcher, self.name, build)
 
     def _may_retry(self, *inputs: object) -> bool:
         """Refresh the catalog after a schema error; return whether the call can be repeated with `inputs`.
@@ -590,42 +612,44 @@ class Table:
         An event loop must not block, so there the refresh is only started.
         """
         if _get_running_loop() is not None:
-            self._desk.recheck_catalog()
+            self._dispatcher.recheck_catalog()
             return False
         self._refresh(None)
         return all(map(_is_reusable, inputs))
 
-    def _wait(
+    def _run_read(
         self,
         timeout_s: float | None,
         params: Params,
-        build: Callable[..., Statement],
+        build: Callable[..., ResolvedStatement],
         where: Where,
         *options: Any,
     ) -> Any:
         """Run a read to completion, retrying once after a stale cached schema or an interruption."""
-        read = partial(submit_once, self._desk, self.name, params, build, where, None, *options)
-        known = self._desk.backend.catalog().get(self.name)
+        read = partial(submit_once, self._dispatcher, self.name, params, build, where, None, *options)
+        known = self._dispatcher.backend.catalog().get(self.name)
         try:
             handle = read()
         except SCHEMA_ERRORS:
             self._refresh(timeout_s)
-            if self._desk.backend.catalog().get(self.name) == known:
+            if self._dispatcher.backend.catalog().get(self.name) == known:
                 raise
             handle = read()
         began_s = time.monotonic()
         try:
             return handle.only_result(timeout_s)
         except ReadInterruptedError:
-            left_s = (self._desk.timeout_s if timeout_s is None else timeout_s) - (time.monotonic() - began_s)
+            left_s = (self._dispatcher.timeout_s if timeout_s is None else timeout_s) - (
+                time.monotonic() - began_s
+            )
             return read().only_result(max(0.0, left_s))
 
     def _refresh(self, timeout_s: float | None) -> None:
-        desk = self._desk
+        dispatcher = self._dispatcher
         with suppress(CrescandoError):  # The statement's own error is the more useful one.
-            desk.check_usable()
-            refresh = ControlHandle(desk, desk.backend.refresh_catalog(), dict, "the catalog")
-            refresh.result(min(RECHECK_S, desk.timeout_s if timeout_s is None else timeout_s))
+            dispatcher.check_usable()
+            refresh = ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog")
+            refresh.result(min(RECHECK_S, dispatcher.timeout_s if timeout_s is None else timeout_s))
 
 
 def _is_reusable(argument: object) -> bool:
@@ -639,19 +663,21 @@ def _is_reusable(argument: object) -> bool:
 # Builders take the predicate, the assignments (None except in an update), their options and the schema.
 
 
-def _update(where: Where, assignments: SetList, returning: Returning, schema: TableSchema) -> Statement:
+def _update(
+    where: Where, assignments: SetList, returning: Returning, schema: TableSchema
+) -> ResolvedStatement:
     returned = returning_of(returning, schema, is_delete=False)
-    return Statement(update_template(where, assignments, returned, schema.column_names))
+    return ResolvedStatement(update_template(where, assignments, returned, schema.column_names))
 
 
-def _delete(where: Where, _: None, returning: Returning, schema: TableSchema) -> Statement:
+def _delete(where: Where, _: None, returning: Returning, schema: TableSchema) -> ResolvedStatement:
     returned = returning_of(returning, schema, is_delete=True)
-    return Statement(delete_template(where, returned, schema.column_names))
+    return ResolvedStatement(delete_template(where, returned, schema.column_names))
 
 
-def _count(where: Where, _: None, isolation: Isolation, schema: TableSchema) -> Statement:
+def _count(where: Where, _: None, isolation: Isolation, schema: TableSchema) -> ResolvedStatement:
     template = aggregate_template(where, {"count": AggregateCall("count", None)}, None, schema.column_names)
-    return Statement(_isolated(template, isolation), count_answer)
+    return ResolvedStatement(_isolated(template, isolation), count_answer)
 
 
 def _distinct(
@@ -663,7 +689,7 @@ def _distinct(
     limit: int | None,
     isolation: Isolation,
     schema: TableSchema,
-) -> Statement:
+) -> ResolvedStatement:
     template = _isolated(distinct_template(columns, where, schema), isolation)
     return _groups(template, None, order_by, offset, limit, schema)
 
@@ -677,17 +703,17 @@ def _select(
     limit: int | None,
     isolation: Isolation,
     schema: TableSchema,
-) -> Statement:
-    wanted = limit_of(limit, offset)
+) -> ResolvedStatement:
+    n_needed = limit_of(limit, offset)
     names = schema.column_names
     template = _isolated(read_template(columns, where, names), isolation)
     outputs = [name for name, _ in template.outputs] or names
     order: tuple[tuple[int, bool], ...] = ()
     if order_by is not None:
         template, order = with_sort_keys(template, orderings_of(order_by, outputs, names), schema)
-    if wanted is not None:
-        template = replace(template, order=order, limit=wanted)
-    return Statement(template, rows_answer(len(outputs), order, offset, limit))
+    if n_needed is not None:
+        template = replace(template, order=order, limit=n_needed)
+    return ResolvedStatement(template, rows_answer(len(outputs), order, offset, limit))
 
 
 def _aggregate(
@@ -701,21 +727,21 @@ def _aggregate(
     limit: int | None,
     isolation: Isolation,
     schema: TableSchema,
-) -> Statement:
+) -> ResolvedStatement:
     template = aggregate_template(where, aggregates, group_by, schema.column_names)
     return _groups(_isolated(template, isolation), having, order_by, offset, limit, schema)
 
 
 def _groups(
     template: Template, having: Where, order_by: OrderBy, offset: int, limit: int | None, schema: TableSchema
-) -> Statement:
+) -> ResolvedStatement:
     limit_of(limit, offset)
     columns = group_columns(template, schema)
     names = tuple(column.name for column in columns)
     n_keys = len(template.group_by)
     clauses = Clauses(having_of(having, names), orderings_of(order_by, names), offset, limit, n_keys)
     clauses.check(columns)
-    return Statement(template, groups_answer(names, clauses))
+    return ResolvedStatement(template, groups_answer(names, clauses))
 
 
 def _isolated(template: Template, isolation: Isolation) -> Template:

@@ -13,96 +13,96 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from crescando.client.binder.sizes import checked_size
-from crescando.client.execution.backend import Flight
-from crescando.client.execution.dispatcher import Catalog, Desk, Source
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import WriteBatchHandle, WriteHandle
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
-from crescando.engine.statement.ranges import merge_neighbours, unite
+from crescando.engine.statement.ranges import merge_neighbours, union
 from crescando.engine.statement.shape import STEPS_MAX, Column, Kind, Row
 from crescando.errors import RefusedError, StatementError
-from crescando.protocol.requests import Request, Step, WriteOutcome
+from crescando.protocol.requests import BatchStep, Request, WriteOutcome
 from crescando.schema import TableSchema
 
 V = TypeVar("V")
 
 _EMPTY = "it contains no writes"
 
-ROWS_TOGETHER = 8 * ROWS_MAX
+BATCH_ROWS_MAX = 8 * ROWS_MAX
 """The most rows that a write batch may insert, because each replica executes them all at once."""
 
 
-class Draft(Desk):
+class BatchDispatcher(Dispatcher):
     """A dispatcher that buffers writes until `submit` sends them as one operation through the session's."""
 
-    def __init__(self, home: Desk) -> None:
+    def __init__(self, home: Dispatcher) -> None:
         super().__init__(home.backend, home.timeout_s)
         self._home = home
         self._requests: list[Request] = []
         self.statements = home.statements
-        self._sources: list[Source] = []
+        self._sources: list[Rebindable] = []
         self._inputs: list[Any] = []
         self._handles: list[WriteHandle] = []
-        self._flight: Flight | None = None
-        self._ended = ""
+        self._operation: OperationFuture | None = None
+        self._end_reason = ""
         """Empty while the block is open; afterwards, the explanation to give if nothing was sent."""
 
     @property
-    def home(self) -> Desk:
+    def home(self) -> Dispatcher:
         """The session's dispatcher."""
         return self._home
 
     @property
-    def flight(self) -> Flight:
+    def operation(self) -> OperationFuture:
         """The operation that was sent.
 
         Raises `StatementError` before the block ends, and `RefusedError` if it ended without sending
         anything.
         """
-        if self._flight is None:
-            if not self._ended:
+        if self._operation is None:
+            if not self._end_reason:
                 raise StatementError(
                     "the write batch is sent when its block ends; read its results after the with block"
                 )
-            raise RefusedError(f"nothing was sent: {self._ended}")
-        return self._flight
+            raise RefusedError(f"nothing was sent: {self._end_reason}")
+        return self._operation
 
     @property
     def number(self) -> int:
         """The operation's sequence number in its session; 0 if it has not been sent."""
-        return 0 if self._flight is None else self._flight.number
+        return 0 if self._operation is None else self._operation.number
 
     @property
     def is_done(self) -> bool:
         """Whether the outcome is known, or nothing was sent and never will be."""
-        return bool(self._ended) if self._flight is None else self._flight.is_done()
+        return bool(self._end_reason) if self._operation is None else self._operation.is_done()
 
     def take_handles(self) -> list[WriteHandle]:
         """Return and release the writes' handles, which form a reference cycle that the GC does not track."""
         handles, self._handles = self._handles, []
         self._requests, self._sources, self._inputs = [], [], []
-        if self._flight is None:
+        if self._operation is None:
             for handle in handles:
                 handle._mark_read()  # The caller sees the exception that ended the block.
         return handles
 
     def handle(self, writes: Sequence[WriteHandle]) -> WriteBatchHandle:
         """Return the write batch's handle. Raises like `operation`, unless the batch was empty."""
-        if self._ended == _EMPTY:
+        if self._end_reason == _EMPTY:
             return WriteBatchHandle(self._home, None, ())
-        return WriteBatchHandle(self._home, self.flight, writes)
+        return WriteBatchHandle(self._home, self.operation, writes)
 
     def check_usable(self) -> None:
         """Raise if the session is closed or the block has ended."""
         self._home.check_usable()
-        if self._ended:
+        if self._end_reason:
             raise StatementError("the write batch's block has ended; begin another one")
 
     def send(
-        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
-    ) -> tuple[StepFlight, ...]:
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> tuple[BatchedWrite, ...]:
         """Buffer writes. For a read or an exceeded limit, raise `StatementError` and buffer none of them."""
         self.check_usable()
         if any(request.shape.kind is Kind.READ for request in requests):
@@ -113,21 +113,21 @@ class Draft(Desk):
         if first + len(requests) > STEPS_MAX:
             raise StatementError(f"a write batch can contain at most {STEPS_MAX} writes")
         n_rows = sum(map(rows_of, [*self._requests, *requests]))
-        if n_rows > ROWS_TOGETHER:
+        if n_rows > BATCH_ROWS_MAX:
             raise StatementError(
-                f"a write batch can insert at most {ROWS_TOGETHER} rows, not {n_rows}; "
+                f"a write batch can insert at most {BATCH_ROWS_MAX} rows, not {n_rows}; "
                 "use begin_load() for more"
             )
         self._requests += requests
         self._sources += sources
         self._inputs += inputs
-        return tuple(StepFlight(self, first + place) for place in range(len(requests)))
+        return tuple(BatchedWrite(self, first + index) for index in range(len(requests)))
 
-    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
         """Buffer one write."""
         return self.send((request,), (source,), (inputs,))[0]
 
-    def hand_out(self, handle: V) -> V:
+    def track(self, handle: V) -> V:
         """Record the handle of a write."""
         if isinstance(handle, WriteHandle):
             self._handles.append(handle)
@@ -136,22 +136,22 @@ class Draft(Desk):
     def submit(self) -> None:
         """Send the buffered writes, if any, as one operation."""
         self.check_usable()
-        self._ended = _EMPTY
+        self._end_reason = _EMPTY
         if self._requests:
-            self._ended = "submitting the write batch failed"
-            whole = checked_size(together(self._requests), self._home.backend.request_bytes_max)
-            self._flight = self._home.send_one(whole, _Writes(self._sources), self._inputs)
+            self._end_reason = "submitting the write batch failed"
+            combined = checked_size(combine_writes(self._requests), self._home.backend.request_bytes_max)
+            self._operation = self._home.send_one(combined, _BatchSource(self._sources), self._inputs)
 
     def abandon(self, reason: str) -> None:
         """End the write batch without sending it."""
-        self._ended = reason
+        self._end_reason = reason
 
 
 @dataclass(frozen=True, slots=True)
-class _Writes:
+class _BatchSource:
     """The `Rebindable` of a write batch."""
 
-    sources: Sequence[Source]
+    sources: Sequence[Rebindable]
 
     @property
     def schemas(self) -> list[TableSchema]:
@@ -159,39 +159,39 @@ class _Writes:
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
         writes = zip(self.sources, inputs, strict=True)
-        return together([source.rebind(each, catalog)[0] for source, each in writes]), None
+        return combine_writes([source.rebind(each, catalog)[0] for source, each in writes]), None
 
 
-class StepFlight:
+class BatchedWrite:
     """The `OperationFuture` of one write in a write batch; it waits on the batch's operation."""
 
-    __slots__ = ("_draft", "_step")
+    __slots__ = ("_batch", "_step")
 
-    def __init__(self, draft: Draft, step: int) -> None:
-        self._draft = draft
+    def __init__(self, batch: BatchDispatcher, step: int) -> None:
+        self._batch = batch
         self._step = step
 
     @property
     def number(self) -> int:
         """The write batch's sequence number; 0 before it is sent."""
-        return self._draft.number
+        return self._batch.number
 
     def is_done(self) -> bool:
         """Return whether the outcome is known."""
-        return self._draft.is_done
+        return self._batch.is_done
 
-    def taken(self) -> None:
+    def peek(self) -> None:
         """Return None: only `outcome_steps` can extract this write's outcome."""
 
     def outcome_steps(self) -> Steps[Any]:
         """Wait for the write batch and return this write's part of the outcome."""
-        whole: WriteOutcome = yield from self._draft.flight.outcome_steps()
-        counts = tuple(count for count in whole.counts if count.step == self._step)
-        return WriteOutcome(whole.position, counts)
+        combined: WriteOutcome = yield from self._batch.operation.outcome_steps()
+        counts = tuple(count for count in combined.counts if count.step == self._step)
+        return WriteOutcome(combined.position, counts)
 
     def stable_steps(self) -> Steps[None]:
         """Wait until every live replica has the write batch."""
-        yield from self._draft.flight.stable_steps()
+        yield from self._batch.operation.stable_steps()
 
 
 class WriteBatch:
@@ -206,8 +206,8 @@ class WriteBatch:
     ``Transaction`` is an alias of this class.
     """
 
-    def __init__(self, desk: Desk, find: Callable[[str], Table]) -> None:
-        self._draft = Draft(desk)
+    def __init__(self, dispatcher: Dispatcher, find: Callable[[str], Table]) -> None:
+        self._batch = BatchDispatcher(dispatcher)
         self._find = find
         self._writes: list[WriteHandle] = []
 
@@ -222,7 +222,7 @@ class WriteBatch:
             If the table does not exist.
         """
         self._find(name)
-        return Table(self._draft, name)
+        return Table(self._batch, name)
 
     def add(self, operation: BoundOperation[WriteHandle]) -> WriteHandle:
         """Add a prepared write and return its handle: ``batch.add(prepared.bind(params))``."""
@@ -230,7 +230,7 @@ class WriteBatch:
 
     def extend(self, operations: Sequence[BoundOperation[WriteHandle]]) -> list[WriteHandle]:
         """Add several prepared writes and return their handles."""
-        return submit_many(self._draft, operations)
+        return submit_many(self._batch, operations)
 
     @property
     def handle(self) -> WriteBatchHandle:
@@ -243,10 +243,10 @@ class WriteBatch:
         RefusedError
             If the block raised an exception, so that nothing was sent.
         """
-        return self._draft.handle(self._writes)
+        return self._batch.handle(self._writes)
 
     def __enter__(self) -> Self:
-        self._draft.check_usable()
+        self._batch.check_usable()
         return self
 
     def __exit__(
@@ -254,32 +254,32 @@ class WriteBatch:
     ) -> None:
         try:
             if error is None:
-                self._draft.submit()
+                self._batch.submit()
             else:
-                self._draft.abandon(f"its block raised {type(error).__name__}")
+                self._batch.abandon(f"its block raised {type(error).__name__}")
         finally:
-            self._writes += self._draft.take_handles()
+            self._writes += self._batch.take_handles()
 
     def __repr__(self) -> str:
-        return f"<write batch {self._draft.number or 'not sent'}>"
+        return f"<write batch {self._batch.number or 'not sent'}>"
 
 
 Transaction = WriteBatch
 
 
-def together(requests: Sequence[Request]) -> Request:
+def combine_writes(requests: Sequence[Request]) -> Request:
     """Combine writes into one request that covers all their key ranges."""
     first, *others = requests
     ranges = first.ranges
     for other in others:
-        ranges = unite(ranges, other.ranges)
-    then = tuple(Step(other.shape, other.parameters, other.schema) for other in others)
-    return Request(first.shape, first.parameters, merge_neighbours(ranges), then=then, schema=first.schema)
+        ranges = union(ranges, other.ranges)
+    then = tuple(BatchStep(other.shape, other.parameters, other.schema) for other in others)
+    return Request(first.shape, first.parameters, merge_neighbours(ranges), steps=then, schema=first.schema)
 
 
 def rows_of(request: Request) -> int:
     """Return the number of rows that a request supplies."""
     if type(request.parameters) is Row:
         return 1
-    brings = request.shape.kind in (Kind.INSERT, Kind.UPSERT)
-    return len(request.parameters[0]) if brings and isinstance(request.parameters[0], Column) else 0
+    has_rows = request.shape.kind in (Kind.INSERT, Kind.UPSERT)
+    return len(request.parameters[0]) if has_rows and isinstance(request.parameters[0], Column) else 0

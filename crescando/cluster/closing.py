@@ -13,13 +13,13 @@ STALL_S = 3600.0
 """At exit, pending writes are abandoned if none completes or fails for this long."""
 
 
-class Ended(Protocol):
+class HasShutdownHook(Protocol):
     """A cluster that calls `on_shutdown` when it shuts down."""
 
     on_shutdown: Callable[[], object] | None
 
 
-E = TypeVar("E", bound=Ended)
+E = TypeVar("E", bound=HasShutdownHook)
 
 
 def close_at_exit(store: Store[E]) -> None:
@@ -43,9 +43,9 @@ def close_at_exit(store: Store[E]) -> None:
 
         finalizer = Finalize(None, finish, exitpriority=0)
 
-    def forget() -> None:
+    def unregister() -> None:
         atexit.unregister(close)
         if finalizer is not None:
             finalizer.cancel()
 
-    store.cluster.on_shutdown = forget
+    store.cluster.on_shutdown = unregister

@@ -38,13 +38,13 @@ from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
 from crescando.nodes.health import Health, embedded_health
 from crescando.nodes.inspection import describe_processes
-from crescando.nodes.monitoring import Monitor
-from crescando.nodes.serving import Server
+from crescando.nodes.monitoring import MonitoringServer
+from crescando.nodes.serving import EmbeddedServer
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
-from crescando.runtime.scan_threads import ScanThreads, Team
+from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport
 from crescando.transport.joint import JointTransport
@@ -80,18 +80,18 @@ class Cluster(Administration):
         self.path: Path | None = None
         self._disk_error: DiskError | None = None
         self.components = components = Components.of(spec)
-        self._server: Server | None = None
+        self._server: EmbeddedServer | None = None
         self._backends: dict[ProcessId, LoopBackend] = {}
         self._n_clients = 0
-        self._looked: dict[str, tuple[ProcessStatus, ...]] = {}
-        self._looked_lead: ProcessId | None = None
+        self._statuses: dict[str, tuple[ProcessStatus, ...]] = {}
+        self._leader: ProcessId | None = None
         self.on_shutdown: Callable[[], object] | None = None
         if components.uses_kernels:
             warm_kernels()
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())
-            self._team = Team(spec.scan_threads)
+            self._team = HelperPool(spec.scan_threads)
             undo.callback(self._team.close, timeout_s)
             make_engine = partial(components.make_engine, self._team, durable=path is not None)
             stored = None
@@ -107,7 +107,7 @@ class Cluster(Administration):
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
             undo.callback(self._loop.call, self._stop)
-            self._monitor = Monitor.embedded(self._loop, self._processes)
+            self._monitor = MonitoringServer.embedded(self._loop, self._processes)
             self._dashboard = Dashboard(self._health)
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
             self._processes.on_disk_error = self._on_disk_error
@@ -132,7 +132,7 @@ class Cluster(Administration):
         for process in self._processes.values():
             if process.pump is not None:
                 process.pump.stop()
-                process.forget("the store was closed")
+                process.release("the store was closed")
         if isinstance(self._inner_transport, NetworkTransport):
             self._inner_transport.close()
 
@@ -160,8 +160,8 @@ class Cluster(Administration):
         """Accept connections from remote clients; see `Store.serve`."""
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
-        server = Server(
-            self._loop, self._transport, self._processes, self._routers.present, tls, self.components
+        server = EmbeddedServer(
+            self._loop, self._transport, self._processes, self._routers.members, tls, self.components
         )
         url = server.start(address)
         self._server = server
@@ -198,27 +198,27 @@ class Cluster(Administration):
     # Administration.
 
     def _status(self) -> ClusterStatus:
-        told = super()._status()
+        status = super()._status()
         # The actual leader is known here; the administrative client's view may be stale.
-        return replace(told, lead_router=self._looked_lead)
+        return replace(status, lead_router=self._leader)
 
-    def _look_around(self) -> None:
+    def _collect_status(self) -> None:
         """Collect all process states in one call, because each call waits for a possibly busy loop."""
 
-        def look() -> None:
+        def collect() -> None:
             leader = self._processes.leader()
-            self._looked_lead = None if leader is None else leader.me
-            self._looked = {role: self._hosted(role) for role in ("router", "storage", "super")}
+            self._leader = None if leader is None else leader.me
+            self._statuses = {role: self._statuses_of(role) for role in ("router", "storage", "super")}
 
-        self._loop.call(look)
+        self._loop.call(collect)
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
-        return self._looked["router"]
+        return self._statuses["router"]
 
-    def _known(self) -> tuple[ProcessStatus, ...]:
-        return *self._looked["storage"], *self._looked["super"]
+    def _known_members(self) -> tuple[ProcessStatus, ...]:
+        return *self._statuses["storage"], *self._statuses["super"]
 
-    def _hosted(self, role: str) -> tuple[ProcessStatus, ...]:
+    def _statuses_of(self, role: str) -> tuple[ProcessStatus, ...]:
         known = ((process, self._processes[process]) for process in self._processes.of_role(role))
         return tuple(ProcessStatus(process, state.is_running, state.reason) for process, state in known)
 
@@ -237,7 +237,7 @@ class Cluster(Administration):
         """
         target = self._processes.identify(process)
 
-        self._loop.call(lambda: self._processes.end(target, "killed"))
+        self._loop.call(lambda: self._processes.stop(target, "killed"))
 
     # Membership changes.
 
@@ -264,7 +264,7 @@ class Cluster(Administration):
 
     def routers(self) -> tuple[ProcessId, ...]:
         """Return the members of the router group after the latest membership change."""
-        return self._loop.call(self._routers.present)
+        return self._loop.call(self._routers.members)
 
     def add_router(self, *, timeout_s: float = 10.0) -> ProcessId:
         """Start a router and add it to the router group."""
@@ -329,13 +329,13 @@ class Cluster(Administration):
         return self._loop.call(self._statistics)
 
     def _statistics(self) -> dict[str, dict[str, int]]:
-        found = {str(me): counted for me, counted in self._processes.counters().items()}
+        counters = {str(me): values for me, values in self._processes.counters().items()}
         for backend in list(self._backends.values()):
-            found[str(backend.core.me)] = {
+            counters[str(backend.core.me)] = {
                 "in_flight": backend.core.n_in_flight,
                 "resubmitted": backend.core.resubmitted,
             }
-        return found
+        return counters
 
     # Checkpoints and shutdown.
 
@@ -403,8 +403,8 @@ def describe(spec: ClusterSpec, path: Path | None = None) -> str:
         (spec.storages, "storage process", "storage processes"),
     )
     parts = ", ".join(f"{n} {one if n == 1 else many}" for n, one, many in counts)
-    kept = "in memory, nothing kept" if path is None else f"stored in {path}"
-    return f"{parts}, replication {spec.replication}; {kept}"
+    storage = "in memory, nothing kept" if path is None else f"stored in {path}"
+    return f"{parts}, replication {spec.replication}; {storage}"
 
 
 def _check_labelled_nodes(spec: ClusterSpec) -> None:
@@ -476,22 +476,22 @@ def open(  # Shadows the built-in, like `gzip.open`.
     SpecError
         If the settings are invalid.
     """
-    chosen = zip(
+    choices = zip(
         (*COMPONENTS, "labels"), (transport, consensus, routing, engine, placement, labels), strict=True
     )
-    given: dict[str, Any] = {name: value for name, value in chosen if value is not None}
+    overrides: dict[str, Any] = {name: value for name, value in choices if value is not None}
     # Checked before anything starts, because a later error would leave the cluster running.
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
     if spec is not None and not isinstance(spec, ClusterSpec):
         raise SpecError(f"spec must be a ClusterSpec, not {type(spec).__name__}")
     if spec is None:
         spec = ClusterSpec(
-            routers=routers, storages=storages, supers=supers, replication=replication, **given
+            routers=routers, storages=storages, supers=supers, replication=replication, **overrides
         )
     elif (routers, storages, supers, replication) != (1, 1, 1, 1):
         raise SpecError("specify either a spec or process counts, not both")
-    elif given:
-        spec = replace(spec, **given)
+    elif overrides:
+        spec = replace(spec, **overrides)
     _check_labelled_nodes(spec)
     if path == ":memory:":
         path = None

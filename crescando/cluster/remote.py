@@ -37,16 +37,16 @@ from crescando.errors import (
     SpecError,
 )
 from crescando.nodes.address_book import AddressBook
-from crescando.nodes.discovery import ANSWER_S, Asking
+from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.nodes.files import client_credentials
 from crescando.protocol.discovery import (
-    NOBODY_LEADS,
+    NO_LEADER,
     NODE,
-    Asker,
     ChangeRouters,
-    Described,
-    Place,
-    may_pass,
+    DiscoveryClient,
+    NodeStatus,
+    ProcessAddress,
+    is_transient,
     node_of,
 )
 from crescando.protocol.requests import REQUEST_BYTES_MAX
@@ -66,19 +66,19 @@ logger = logging.getLogger(__name__)
 
 C = TypeVar("C", bound=Client)
 
-LOOK_AGAIN_S = 0.2
+RETRY_S = 0.2
 """Pause between attempts to discover the cluster or to change the router group."""
 
 REFRESH_S = 1.0
 """Minimum interval between the refreshes that an unknown process address triggers."""
 
-ROUTERS_S = 20.0
+ROUTER_CHANGE_S = 20.0
 """Default timeout of a change of the router group."""
 
 STATUS_S = 2.0
 """Timeout per node of a status request; short, so that a hung node does not delay the report."""
 
-SILENT_S = 0.5
+UNRESPONSIVE_S = 0.5
 """Timeout for a node that did not respond to the previous request."""
 
 CONNECT_S = 10.0
@@ -123,11 +123,11 @@ class RemoteCluster(Administration):
         self._entries = tuple(entries)
         self._backends: dict[object, LoopBackend] = {}
         self._nodes: list[ProcessId] = []
-        self._book = AddressBook()
+        self._addresses = AddressBook()
         self._refreshed_s = 0.0
-        self._described: Described
+        self._description: NodeStatus
         self._hosted: list[ProcessStatus] = []
-        self._silent: set[str] = set()
+        self._unresponsive: set[str] = set()
         self._refreshing: asyncio.Task[bool] | None = None
         self._search: asyncio.Task[StoreConfig | None] | None = None
         clients = [each for each in credentials.certificate.identities if each.role == "client"]
@@ -148,10 +148,10 @@ class RemoteCluster(Administration):
         except BaseException:
             self._loop.stop(1.0)
             raise
-        self._asking = Asking(Asker(self._next_process()), self._transport, self._loop)
-        self._loop.call(self._asking.start)
+        self._node_client = NodeClient(DiscoveryClient(self._next_process()), self._transport, self._loop)
+        self._loop.call(self._node_client.start)
         try:
-            self._described = self._run(self._find(connect_s)).result()
+            self._description = self._run(self._find(connect_s)).result()
             self.components.check_client()
             self.default = self.connect("default")
         except BaseException:
@@ -161,7 +161,7 @@ class RemoteCluster(Administration):
     @property
     def components(self) -> Components:
         """The plug-ins that the cluster reports."""
-        return Components(**{each.kind: each for each in self._described.plugins})
+        return Components(**{each.kind: each for each in self._description.plugins})
 
     def _next_process(self) -> ProcessId:
         # Many programs may share a certificate, so the incarnation is random instead of counted.
@@ -172,65 +172,67 @@ class RemoteCluster(Administration):
 
     # Discovery, in the loop's thread.
 
-    async def _find(self, timeout_s: float) -> Described:
+    async def _find(self, timeout_s: float) -> NodeStatus:
         """Try the entry addresses until one yields the cluster's description."""
         deadline_s = time.monotonic() + timeout_s
         while True:
-            faults, refusals = [], []
+            problems, refusals = [], []
             for address in self._entries:
                 try:
-                    return await self._enter(address)
+                    return await self._discover_from(address)
                 except SessionRefusedError as error:
                     refusals.append(error)
-                    faults.append(f"{address[0]}:{address[1]}: {error.reason}")
+                    problems.append(f"{address[0]}:{address[1]}: {error.reason}")
             # An address may have been reassigned, so give up early only if all refuse permanently.
             if all(error.is_permanent for error in refusals):
                 raise refusals[0]
             if time.monotonic() > deadline_s:
                 raise DeadlineError(
                     f"no router of the cluster {self.name!r} was found within {timeout_s:.0f} s "
-                    f"({'; '.join(faults)})"
+                    f"({'; '.join(problems)})"
                 )
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
-    async def _enter(self, address: tuple[str, int]) -> Described:
-        there = await self._transport.ask(address)
-        nodes = [process for process in there if process.role == NODE]
+    async def _discover_from(self, address: tuple[str, int]) -> NodeStatus:
+        processes = await self._transport.ask(address)
+        nodes = [process for process in processes if process.role == NODE]
         if not nodes:
             raise SessionRefusedError(
                 f"{address[0]}:{address[1]}", "no node is responding at this address", True
             )
-        self._book.learn(Place(NODE, node.node, *address) for node in nodes)
+        self._addresses.learn(ProcessAddress(NODE, node.node, *address) for node in nodes)
         self._nodes = nodes
         if not await self._refresh():
             fault = self._transport.error_of(nodes[0])
-            why = fault.reason if fault is not None else "the node knows of no active router"
-            raise SessionRefusedError(str(nodes[0]), why, fault is not None and fault.is_permanent)
-        return self._described
+            reason = fault.reason if fault is not None else "the node knows of no active router"
+            raise SessionRefusedError(str(nodes[0]), reason, fault is not None and fault.is_permanent)
+        return self._description
 
     async def _refresh(self) -> bool:
         """Fetch the routers and process addresses from any node; return whether this succeeded."""
-        waiting = [*self._nodes, *self._router_nodes(self._book.places())]
-        asked = set(waiting)
-        while waiting:
-            described = await self._asking.ask(waiting.pop(0))
+        queue = [*self._nodes, *self._router_nodes(self._addresses.places())]
+        seen = set(queue)
+        while queue:
+            described = await self._node_client.ask(queue.pop(0))
             if described is None:
                 continue
-            self._book.learn(described.places)
+            self._addresses.learn(described.places)
             if described.config and any(host.is_ready for host in described.hosts):
-                self._described = described
+                self._description = described
                 return True
-            waiting += [node for node in self._router_nodes(described.places) if node not in asked]
-            asked.update(waiting)
+            queue += [node for node in self._router_nodes(described.places) if node not in seen]
+            seen.update(queue)
         return False
 
-    def _router_nodes(self, places: Iterable[Place]) -> list[ProcessId]:
+    def _router_nodes(self, places: Iterable[ProcessAddress]) -> list[ProcessId]:
         nodes = [node_of(place.node) for place in places if place.role == "router"]
         # Skip unknown nodes: an embedded server hosts all its routers in the one node already queried.
-        return [node for node in nodes if node not in self._nodes and self._book.locate(node) is not None]
+        return [
+            node for node in nodes if node not in self._nodes and self._addresses.locate(node) is not None
+        ]
 
     def _locate(self, process: ProcessId) -> Address | None:
-        found = self._book.locate(process)
+        found = self._addresses.locate(process)
         now_s = time.monotonic()
         if found is None and now_s - self._refreshed_s > REFRESH_S:
             self._refreshed_s = now_s
@@ -257,12 +259,12 @@ class RemoteCluster(Administration):
             if reconnects
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
-        backend.read_refusal = self._described.read_refusal
+        backend.read_refusal = self._description.read_refusal
         backend.timeout_s = self._timeout_s
         return backend
 
     def _make_core(self, kind: type[C]) -> C:
-        me, described = self._next_process(), self._described
+        me, described = self._next_process(), self._description
         limits = ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX)
         return make_client(kind, me, decode_config(described.config), described.routers, limits)
 
@@ -270,7 +272,7 @@ class RemoteCluster(Administration):
         """Look for a working router; all sessions share one search."""
 
         async def search() -> StoreConfig | None:
-            return decode_config(self._described.config) if await self._refresh() else None
+            return decode_config(self._description.config) if await self._refresh() else None
 
         if self._search is None or self._search.done():
             self._search = self._loop.loop.create_task(search())
@@ -286,8 +288,8 @@ class RemoteCluster(Administration):
         return self._credentials.certificate.right_fault_of(self.name, ProcessId("client", self._node))
 
     def described(
-        self, timeout_s: float = CONNECT_S, *, patience_s: float = ANSWER_S
-    ) -> dict[str, Described | None]:
+        self, timeout_s: float = CONNECT_S, *, patience_s: float = REPLY_S
+    ) -> dict[str, NodeStatus | None]:
         """Query the state of all known nodes concurrently; unreachable nodes yield None.
 
         Parameters
@@ -297,38 +299,38 @@ class RemoteCluster(Administration):
         patience_s : float
             Timeout for each node. It is shortened for nodes that did not respond last time.
         """
-        nodes = sorted({place.node for place in self._book.places() if place.role == NODE})
+        nodes = sorted({place.node for place in self._addresses.places() if place.role == NODE})
 
-        async def ask(node: str) -> Described | None:
-            limit_s = min(patience_s, SILENT_S) if node in self._silent else patience_s
-            return await self._asking.ask(ProcessId(NODE, node), limit_s)
+        async def query(node: str) -> NodeStatus | None:
+            limit_s = min(patience_s, UNRESPONSIVE_S) if node in self._unresponsive else patience_s
+            return await self._node_client.ask(ProcessId(NODE, node), limit_s)
 
-        async def ask_all() -> list[Described | None]:
-            return await asyncio.gather(*map(ask, nodes))
+        async def query_all() -> list[NodeStatus | None]:
+            return await asyncio.gather(*map(query, nodes))
 
         try:
-            told = dict(zip(nodes, self._run(ask_all()).result(timeout_s), strict=True))
-            self._silent = {node for node, each in told.items() if each is None}
-            return told
+            replies = dict(zip(nodes, self._run(query_all()).result(timeout_s), strict=True))
+            self._unresponsive = {node for node, each in replies.items() if each is None}
+            return replies
         except TimeoutError:
             raise DeadlineError(f"not all nodes responded within {timeout_s:.0f} s") from None
 
     def address_of(self, node: str) -> str:
         """Return the address of a node, or an empty string if it is unknown."""
-        address = self._book.locate(ProcessId(NODE, node))
+        address = self._addresses.locate(ProcessId(NODE, node))
         return "" if address is None else f"{address[0]}:{address[1]}"
 
-    def _look_around(self) -> None:
+    def _collect_status(self) -> None:
         self._hosted = [
             ProcessStatus(host.process, host.is_running, host.reason)
-            for told in self.described(patience_s=STATUS_S).values()
-            for host in (told.hosts if told is not None else ())
+            for reply in self.described(patience_s=STATUS_S).values()
+            for host in (reply.hosts if reply is not None else ())
         ]
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
         return tuple(status for status in self._hosted if status.process.role == "router")
 
-    def _known(self) -> tuple[ProcessStatus, ...]:
+    def _known_members(self) -> tuple[ProcessStatus, ...]:
         return tuple(status for status in self._hosted if status.process.role != "router")
 
     def members(self) -> tuple[ProcessId, ...]:
@@ -339,12 +341,12 @@ class RemoteCluster(Administration):
         CrescandoError
             If there is no leader.
         """
-        for told in self.described().values():
-            if told is not None and any(host.lead == host.process for host in told.hosts):
-                return told.routers
-        raise CrescandoError(NOBODY_LEADS)
+        for reply in self.described().values():
+            if reply is not None and any(host.lead == host.process for host in reply.hosts):
+                return reply.routers
+        raise CrescandoError(NO_LEADER)
 
-    def add_router(self, node: str, *, timeout_s: float = ROUTERS_S) -> ProcessId:
+    def add_router(self, node: str, *, timeout_s: float = ROUTER_CHANGE_S) -> ProcessId:
         """Add a running standby router to the router group and wait until it is a member.
 
         Raises
@@ -358,7 +360,7 @@ class RemoteCluster(Administration):
         """
         return self._change_routers(_name_of(node), timeout_s, is_added=True)
 
-    def remove_router(self, node: str, *, timeout_s: float = ROUTERS_S) -> ProcessId:
+    def remove_router(self, node: str, *, timeout_s: float = ROUTER_CHANGE_S) -> ProcessId:
         """Remove a running or failed router from the router group and wait for the change.
 
         Raises
@@ -375,39 +377,41 @@ class RemoteCluster(Administration):
     def _change_routers(self, node: str, timeout_s: float, *, is_added: bool) -> ProcessId:
         deadline_s = time.monotonic() + timeout_s
         target: ProcessId | None = None
-        fault = NOBODY_LEADS
+        fault = NO_LEADER
         while True:
-            told = {name: each for name, each in self.described().items() if each is not None}
+            replies = {name: each for name, each in self.described().items() if each is not None}
             hosts = {
                 host.process: (host, name)
-                for name, each in told.items()
+                for name, each in replies.items()
                 for host in each.hosts
                 if host.process.role == "router"
             }
             leads = [(host.position, name) for host, name in hosts.values() if host.lead == host.process]
             if leads:
                 _, name = max(leads)
-                if told[name].change_refusal:
-                    raise PluginError(told[name].change_refusal)
-                members = told[name].routers
+                if replies[name].change_refusal:
+                    raise PluginError(replies[name].change_refusal)
+                members = replies[name].routers
                 if target is None:
                     running = [process for process, (host, _) in hosts.items() if host.is_running]
-                    target = _chosen(node, running if is_added else list(members), is_added=is_added)
+                    target = _latest_incarnation(
+                        node, running if is_added else list(members), is_added=is_added
+                    )
                 if (target in members) == is_added:
                     return target
-                wish = ChangeRouters(add=target) if is_added else ChangeRouters(remove=target)
-                asked = self._asking.change_routers(node_of(name), wish)
-                fault = self._run(asked).result() or ""
-                if fault and not may_pass(fault, wish.add):
+                change = ChangeRouters(add=target) if is_added else ChangeRouters(remove=target)
+                request = self._node_client.change_routers(node_of(name), change)
+                fault = self._run(request).result() or ""
+                if fault and not is_transient(fault, change.add):
                     raise CrescandoError(f"cannot change the router group: {fault}")
             if time.monotonic() > deadline_s:
-                why = f": {fault}" if fault else ""
-                raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s{why}")
-            time.sleep(LOOK_AGAIN_S)
+                reason = f": {fault}" if fault else ""
+                raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s{reason}")
+            time.sleep(RETRY_S)
 
     def config(self, timeout_s: float = CONNECT_S) -> StoreConfig:
         """Return the current routing configuration."""
-        _, config = self._questions.config(timeout_s)
+        _, config = self._queries.config(timeout_s)
         return config
 
     def replicas(self, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
@@ -427,18 +431,18 @@ class RemoteCluster(Administration):
 
     def statistics(self) -> dict[str, dict[str, int]]:
         """Return the counters of each running process, including this store's clients."""
-        found = {
+        counters = {
             str(host.process): host.counters
-            for told in self.described().values()
-            for host in (told.hosts if told is not None else ())
+            for reply in self.described().values()
+            for host in (reply.hosts if reply is not None else ())
             if host.is_running
         }
         for backend in list(self._backends.values()):
-            found[str(backend.core.me)] = {
+            counters[str(backend.core.me)] = {
                 "in_flight": backend.core.n_in_flight,
                 "resubmitted": backend.core.resubmitted,
             }
-        return found
+        return counters
 
     # Shutdown.
 
@@ -455,7 +459,7 @@ class RemoteCluster(Administration):
             for task in (self._refreshing, self._search):
                 if task is not None:
                     task.cancel()
-            self._asking.stop()
+            self._node_client.stop()
             self._transport.close()
 
         try:
@@ -465,7 +469,7 @@ class RemoteCluster(Administration):
         self._loop.stop(max(0.1, deadline_s - time.monotonic()))
 
     def __repr__(self) -> str:
-        return f"<cluster {self.name!r}, {len(self._described.routers)} routers>"
+        return f"<cluster {self.name!r}, {len(self._description.routers)} routers>"
 
 
 def _name_of(node: str) -> str:
@@ -473,7 +477,7 @@ def _name_of(node: str) -> str:
     return node.removeprefix("router/")
 
 
-def _chosen(node: str, known: list[ProcessId], *, is_added: bool) -> ProcessId:
+def _latest_incarnation(node: str, known: list[ProcessId], *, is_added: bool) -> ProcessId:
     """Return the latest incarnation of a router; `is_added` selects the error message."""
     found = [process for process in known if process.node == node]
     if not found:

@@ -16,7 +16,7 @@ from crescando.composition.hosting import Processes
 from crescando.consensus.base import Reconfiguration
 from crescando.consensus.quorum import Membership
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
-from crescando.protocol.discovery import may_pass
+from crescando.protocol.discovery import is_transient
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
@@ -33,21 +33,21 @@ class RouterGroup:
         self._assembly = assembly
         self._loop = loop
         self._seed = seed
-        self._dismissed: set[ProcessId] = set()
+        self._removed: set[ProcessId] = set()
 
     def start(self, me: ProcessId) -> None:
         """Start a router; called in the loop's thread."""
-        chance = random.Random(None if self._seed is None else f"{self._seed}/{me}")
-        core = self._assembly.router(me, chance, routers=self.present())
+        rng = random.Random(None if self._seed is None else f"{self._seed}/{me}")
+        core = self._assembly.router(me, rng, routers=self.members())
 
         def ended() -> None:
-            if core.broadcast.is_dismissed and me not in self._dismissed:
+            if core.broadcast.is_dismissed and me not in self._removed:
                 # Removed because it was presumed dead, not on request: restart it with empty state.
                 self.start(self._processes.next_incarnation(me))
 
         self._processes.run(core, ended=ended)
 
-    def present(self) -> tuple[ProcessId, ...]:
+    def members(self) -> tuple[ProcessId, ...]:
         """Return the members after the latest change; called in the loop's thread."""
         newest = max(
             (router.broadcast.membership for router in self._processes.running_routers()),
@@ -75,7 +75,7 @@ class RouterGroup:
         except DeadlineError:
             raise
         except CrescandoError:
-            self._loop.call(lambda: self._processes.end(router, "refused by the routers"))
+            self._loop.call(lambda: self._processes.stop(router, "refused by the routers"))
             raise
         return router
 
@@ -89,14 +89,14 @@ class RouterGroup:
             raise SpecError(f"{router} is not a router; remove_router requires a router")
         self._require_reconfiguration()
         deadline_s = time.monotonic() + timeout_s
-        self._dismissed.add(router)
+        self._removed.add(router)
         try:
             self._change(timeout_s, remove=router)
         except DeadlineError:
             # The removal may still happen, so it must not trigger a restart.
             raise
         except CrescandoError:
-            self._dismissed.discard(router)
+            self._removed.discard(router)
             raise
         # A removed router keeps responding until it is no longer needed, and then stops by itself.
         while self._processes[router].is_running and time.monotonic() < deadline_s:
@@ -115,14 +115,14 @@ class RouterGroup:
 
         def start() -> ProcessId:
             if self._processes[former].is_running:
-                members = self.present()
-                left = [p for p in members if p != former and self._processes[p].is_running]
-                if former in members and not Membership(0, members).is_quorum(left):
+                members = self.members()
+                remaining = [p for p in members if p != former and self._processes[p].is_running]
+                if former in members and not Membership(0, members).is_quorum(remaining):
                     raise CrescandoError(
                         f"cannot restart {former}: it would leave no majority of the {len(members)} "
                         "routers, and their state would be lost; add a router, then remove this one"
                     )
-                self._processes.end(former, "restarted")
+                self._processes.stop(former, "restarted")
             me = self._processes.next_incarnation(former)
             self.start(me)
             return me
@@ -140,15 +140,15 @@ class RouterGroup:
     ) -> None:
         deadline_s = time.monotonic() + timeout_s
 
-        def ask() -> str:
+        def propose() -> str:
             return self._processes.change_routers(add=add, remove=remove)
 
-        fault = self._loop.call(ask)
-        while fault and may_pass(fault, add) and time.monotonic() < deadline_s:
+        problem = self._loop.call(propose)
+        while problem and is_transient(problem, add) and time.monotonic() < deadline_s:
             time.sleep(ROUTERS_POLL_S)
-            fault = self._loop.call(ask)
-        if fault:
-            raise CrescandoError(f"cannot change the router group: {fault}")
+            problem = self._loop.call(propose)
+        if problem:
+            raise CrescandoError(f"cannot change the router group: {problem}")
         is_done = (lambda members: add in members) if add is not None else (lambda m: remove not in m)
         self._await(deadline_s - time.monotonic(), is_done)
 
@@ -160,15 +160,15 @@ class RouterGroup:
         """
         deadline_s = time.monotonic() + timeout_s
 
-        def look() -> bool:
+        def has_changed() -> bool:
             leader = self._processes.leader()
             if leader is None:
                 return False
             membership = leader.broadcast.membership
-            informed = [me for me in membership.members if self._has_learned(me, membership.start - 1)]
-            return is_done(membership.members) and membership.is_quorum(informed)
+            caught_up = [me for me in membership.members if self._has_learned(me, membership.start - 1)]
+            return is_done(membership.members) and membership.is_quorum(caught_up)
 
-        while not self._loop.call(look):
+        while not self._loop.call(has_changed):
             if time.monotonic() > deadline_s:
                 raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s")
             time.sleep(ROUTERS_POLL_S)

@@ -17,12 +17,12 @@ from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.roles.storage.core import Storage
-from crescando.roles.supervisor.core import Super
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
-LETTERS = {"storage": "s", "super": "u"}
+NODE_PREFIXES = {"storage": "s", "super": "u"}
 """The prefix of generated node names, by role."""
 
 JOIN_POLL_S = 0.01
@@ -54,19 +54,19 @@ class Standbys:
 
     def start(self, me: ProcessId) -> None:
         """Start an initial or joining process; called in the loop's thread."""
-        routers = self._routers.present()
-        core: Storage | Super[StoreConfig]
+        routers = self._routers.members()
+        core: Storage | Supervisor[StoreConfig]
         engine: Engine | None = None
         if me.role == "storage":
             engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(me.node), None)
             core = self._assembly.storage(me, routers, journal)
             # An initial ring member owns its ranges from the start; a joining process owns none.
-            engine.set_arcs(self._assembly.config.owned_arcs(me))
+            engine.set_ranges(self._assembly.config.owned_arcs(me))
         else:
-            core = self._assembly.super_(me, routers)
+            core = self._assembly.supervisor(me, routers)
 
         def ended() -> None:
-            if core.following.is_expelled and not core.following.is_leaving:
+            if core.follower.is_expelled and not core.follower.is_leaving:
                 # Expelled because it was presumed dead, not on request: restart it with empty state.
                 self.start(self._processes.next_incarnation(me))
 
@@ -79,7 +79,7 @@ class Standbys:
         """
 
         def start() -> ProcessId:
-            me = self._name(role, node)
+            me = self._new_identity(role, node)
             self.start(me)
             return me
 
@@ -91,11 +91,11 @@ class Standbys:
             time.sleep(JOIN_POLL_S)
         return me
 
-    def _name(self, role: str, node: str | None) -> ProcessId:
+    def _new_identity(self, role: str, node: str | None) -> ProcessId:
         known = {process.node: process for process in self._processes.of_role(role)}
         if node is None:
-            letter = LETTERS[role]
-            node = next(name for n in itertools.count(1) if (name := f"{letter}{n}") not in known)
+            prefix = NODE_PREFIXES[role]
+            node = next(name for n in itertools.count(1) if (name := f"{prefix}{n}") not in known)
         former = known.get(node)
         if former is None:
             return ProcessId(role, node, 1)
@@ -107,5 +107,5 @@ class Standbys:
         hosted = self._processes[me]
         if not hosted.is_running:
             raise CrescandoError(f"{me} stopped before joining: {hosted.reason}")
-        assert isinstance(hosted.core, Storage | Super)
-        return hosted.core.following.is_joined
+        assert isinstance(hosted.core, Storage | Supervisor)
+        return hosted.core.follower.is_joined

@@ -14,25 +14,25 @@ from crescando.consensus.quorum import Membership
 from crescando.roles.client.core import Client
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
-from crescando.roles.supervisor.core import Super
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import RingHealer
-from crescando.routing.rubberband.history import happenings_of
+from crescando.routing.rubberband.history import ring_events_of
 from crescando.routing.store import StoreConfig, unsupported
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 
 RouterFactory = Callable[..., Router[Any]]
-BroadcastFactory = Callable[[ProcessId, Membership, random.Random], AtomicBroadcast[Batch]]
+BroadcastFactory = Callable[[ProcessId, Membership, random.Random], AtomicBroadcast[InstanceBatch]]
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class InitialProcesses:
     """The identities of a cluster's initial processes."""
 
     routers: tuple[ProcessId, ...]
@@ -41,17 +41,17 @@ class Names:
     standby_routers: tuple[ProcessId, ...] = ()
 
     @classmethod
-    def of(cls, spec: ClusterSpec) -> Names:
+    def of(cls, spec: ClusterSpec) -> InitialProcesses:
         """Name the processes of a spec: r1 (router), s1 (storage), u1 (supervisor), and so on."""
 
-        def named(role: str, letter: str, first: int, n: int) -> tuple[ProcessId, ...]:
+        def numbered(role: str, letter: str, first: int, n: int) -> tuple[ProcessId, ...]:
             return tuple(ProcessId(role, f"{letter}{i}", 1) for i in range(first, first + n))
 
         return cls(
-            routers=named("router", "r", 1, spec.routers),
-            storages=named("storage", "s", 1, spec.storages),
-            supers=named("super", "u", 1, spec.supers),
-            standby_routers=named("router", "r", spec.routers + 1, spec.standby_routers),
+            routers=numbered("router", "r", 1, spec.routers),
+            storages=numbered("storage", "s", 1, spec.storages),
+            supers=numbered("super", "u", 1, spec.supers),
+            standby_routers=numbered("router", "r", spec.routers + 1, spec.standby_routers),
         )
 
 
@@ -83,7 +83,7 @@ class Assembly:
         learned: int = 0,
     ) -> None:
         self.spec = spec
-        self.names = Names.of(spec)
+        self.names = InitialProcesses.of(spec)
         self.epoch = epoch
         self.learned = learned
         self.components = Components.of(spec)
@@ -91,7 +91,7 @@ class Assembly:
         if spec.balancing.is_on and not isinstance(self.config, Rubberband):
             raise unsupported(self.config, "balancing")
         self._multicast = multicast or Application
-        self._broadcast = broadcast or self._consensus
+        self._broadcast = broadcast or self._make_broadcast
 
     def router(
         self,
@@ -124,22 +124,22 @@ class Assembly:
         return Storage(
             me,
             multicast=self._multicast(me, routers or self.names.routers),
-            config=self._first_config(me),
+            config=self._initial_config(me),
             config_type=type(self.config),
             limits=replace(self.spec.storage, lease_s=self.spec.super_.suspicion_s / 2),
             journal=journal,
             labels=self.spec.labels.get(me.node, {}),
         )
 
-    def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Any]:
+    def supervisor(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Supervisor[Any]:
         """Return the core of a supervisor."""
         ring: dict[str, Any] = {}
         if isinstance(self.config, Rubberband):
-            ring = {"observe": happenings_of, "healer": RingHealer(), "balancer": RingBalancer()}
-        return Super(
+            ring = {"observe": ring_events_of, "healer": RingHealer(), "balancer": RingBalancer()}
+        return Supervisor(
             me,
             multicast=self._multicast(me, routers or self.names.routers),
-            config=self._first_config(me),
+            config=self._initial_config(me),
             config_type=type(self.config),
             healing=self.spec.healing,
             balancing=self.spec.balancing,
@@ -147,7 +147,7 @@ class Assembly:
             **ring,
         )
 
-    def _first_config(self, me: ProcessId) -> StoreConfig | None:
+    def _initial_config(self, me: ProcessId) -> StoreConfig | None:
         """Return the initial configuration, or None for a process that receives one when it joins."""
         return self.config if self.config.is_member(me) else None
 
@@ -157,7 +157,9 @@ class Assembly:
             Client, me, self.config, routers or self.names.routers, self.spec.client, self._multicast
         )
 
-    def _consensus(self, me: ProcessId, membership: Membership, rng: random.Random) -> AtomicBroadcast[Batch]:
+    def _make_broadcast(
+        self, me: ProcessId, membership: Membership, rng: random.Random
+    ) -> AtomicBroadcast[InstanceBatch]:
         learned = self.learned if me in membership.members else 0
         context = ConsensusContext(
             me, membership, rng, self.spec.paxos, self.epoch, learned, self.spec.labels

@@ -127,7 +127,7 @@ class Components:
     def make_embedded_transport(self, loop: LoopThread) -> Transport:
         """Return the transport among an embedded store's processes; the default uses no sockets."""
         if self.uses_tcp:
-            return InProcessHub(loop.agenda)
+            return InProcessHub(loop.scheduler)
 
         async def listen() -> Transport:
             address = None

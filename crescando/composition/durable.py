@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from crescando.composition.assembly import Assembly, Names
+from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
 from crescando.durability.convert import plugin_of, with_state
 from crescando.durability.directory import DataDirectory
@@ -29,26 +29,32 @@ from crescando.types import ProcessId, instance_of
 _log = logging.getLogger(__name__)
 
 
-def resumed(
-    spec: ClusterSpec, state: State, position: int, nodes: Collection[str], names: Names | None = None
+def resume_assembly(
+    spec: ClusterSpec,
+    state: State,
+    position: int,
+    nodes: Collection[str],
+    names: InitialProcesses | None = None,
 ) -> Assembly:
     """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
     The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`. `names` are
     the initial processes, if some of those in `spec` are absent.
     """
-    names, components = names or Names.of(spec), Components.of(spec)
+    names, components = names or InitialProcesses.of(spec), Components.of(spec)
     _check_plugins(components, state)
-    storages, placed = names.storages, dict(state.ring)
-    genesis: StoreConfig | None = None
-    is_complete = len(state.ring) == len(placed) >= spec.replication and placed.keys() <= set(nodes)
+    storages, positions = names.storages, dict(state.ring)
+    initial: StoreConfig | None = None
+    is_complete = len(state.ring) == len(positions) >= spec.replication and positions.keys() <= set(nodes)
     if is_complete and state.replication == spec.replication:
-        kept = tuple(ProcessId("storage", node, 1) for node in placed)
+        kept = tuple(ProcessId("storage", node, 1) for node in positions)
         with suppress(PluginError):  # The labels or the placement have changed.
-            genesis = Rubberband.found(components.founding(spec, kept, names.supers), list(placed.values()))
+            initial = Rubberband.found(
+                components.founding(spec, kept, names.supers), list(positions.values())
+            )
             storages = kept
-    genesis = genesis or _spread(components, spec, storages, names.supers)
-    config = with_state(genesis, state)
+    initial = initial or _new_config(components, spec, storages, names.supers)
+    config = with_state(initial, state)
     if components.placement is not None:
         # New options must not move stored rows out of their region.
         for problem in filter(None, map(rule_of(components.placement).table_refusal, config.tables)):
@@ -59,13 +65,13 @@ def resumed(
     return assembly
 
 
-def _spread(
+def _new_config(
     components: Components, spec: ClusterSpec, storages: Sequence[ProcessId], supers: Sequence[ProcessId]
 ) -> StoreConfig:
     """Return a new configuration; it is under-replicated if there are too few storage processes."""
-    possible = replace(spec, replication=len(storages)) if len(storages) < spec.replication else spec
-    config = components.make_config(possible, tuple(storages), tuple(supers))
-    if possible is not spec and isinstance(config, Rubberband):
+    feasible = replace(spec, replication=len(storages)) if len(storages) < spec.replication else spec
+    config = components.make_config(feasible, tuple(storages), tuple(supers))
+    if feasible is not spec and isinstance(config, Rubberband):
         return replace(config, ring=replace(config.ring, promised=spec.replication))
     return config
 
@@ -82,12 +88,12 @@ def _check_plugins(components: Components, state: State) -> None:
         raise _mismatch(plugin_of(old), new)
 
 
-def _mismatch(stored: Plugin, given: Plugin | None) -> PluginError:
-    def described(plugin: Plugin | None) -> str:
+def _mismatch(stored: Plugin, selected: Plugin | None) -> PluginError:
+    def describe(plugin: Plugin | None) -> str:
         return f"{plugin} (version {plugin.version}, options {plugin.options})" if plugin else "none"
 
     return PluginError(
-        f"the stored data needs {described(stored)}, but {described(given)} is selected; install and select "
+        f"the stored data needs {describe(stored)}, but {describe(selected)} is selected; install and select "
         "the original one, and use backup and restore to change it"
     )
 
@@ -108,11 +114,11 @@ class LocalStore:
         if marker.kind == SET_ASIDE:
             _log.warning("%s was set aside and has only the key ranges of one node", disk.describe(""))
         is_same_size = len(recovery.state.ring) == spec.storages
-        nodes = [process.node for process in Names.of(spec).storages if is_same_size]
-        self.assembly = resumed(spec, recovery.state, recovery.position, nodes)
+        nodes = [process.node for process in InitialProcesses.of(spec).storages if is_same_size]
+        self.assembly = resume_assembly(spec, recovery.state, recovery.position, nodes)
         directory.begin(recovery)
-        self._founders = {
-            me: directory.found(me, self.assembly.config, recovery, partial(make_engine, me.node))
+        self._recovered = {
+            me: directory.recover(me, self.assembly.config, recovery, partial(make_engine, me.node))
             for me in self.assembly.names.storages
         }
         directory.prepare(recovery)
@@ -120,4 +126,4 @@ class LocalStore:
 
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:
         """Return the engine and the journal of a storage process that is about to start."""
-        return self._founders.pop(me, None) or (self._make_engine(me.node), self._directory.journal(me))
+        return self._recovered.pop(me, None) or (self._make_engine(me.node), self._directory.journal(me))

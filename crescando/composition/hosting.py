@@ -17,18 +17,18 @@ from time import perf_counter, sleep
 from typing import Any
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
-from crescando.composition.naming import Name, identify
+from crescando.composition.naming import ProcessName, identify
 from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DiskError
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import NOBODY_LEADS
+from crescando.protocol.discovery import NO_LEADER
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Executed, Execution
+from crescando.roles.storage.cycles import CycleResult, Execution
 from crescando.roles.storage.persistence import Persistence
-from crescando.roles.storage.scheduler.backpressure import MEASURE_S, Memory
-from crescando.roles.storage.scheduler.deferred import Slice, Sliced
-from crescando.roles.supervisor.core import Super
+from crescando.roles.storage.scheduler.backpressure import MEASURE_S, MemoryGauge
+from crescando.roles.storage.scheduler.deferred import Slice, SliceResult
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.metering import Meter
@@ -39,7 +39,7 @@ from crescando.types import ProcessId
 
 
 @dataclass(slots=True)
-class Hosted:
+class HostedProcess:
     """A process's core, the pump that drives it and, for a storage process, its engine.
 
     After the process stops, these are None and `reason` says why. `cycle_s` is the total time spent in scans.
@@ -56,7 +56,7 @@ class Hosted:
         """Whether the process has not stopped."""
         return self.pump is not None and self.pump.is_running
 
-    def forget(self, reason: str) -> None:
+    def release(self, reason: str) -> None:
         """Release the state of a stopped process, which may be large, and record why it stopped."""
         if isinstance(self.core, Storage):
             BUDGET.leave(self.core.memory)
@@ -79,21 +79,21 @@ class Processes:
         self._meter = meter
         self._n_scanning = 0
         self.on_disk_error: Callable[[DiskError], object] | None = None
-        self._known: dict[ProcessId, Hosted] = {}
+        self._hosted: dict[ProcessId, HostedProcess] = {}
 
-    def __getitem__(self, process: ProcessId) -> Hosted:
-        return self._known[process]
+    def __getitem__(self, process: ProcessId) -> HostedProcess:
+        return self._hosted[process]
 
     def __iter__(self) -> Iterator[ProcessId]:
-        return iter(self._known)
+        return iter(self._hosted)
 
-    def values(self) -> Iterator[Hosted]:
+    def values(self) -> Iterator[HostedProcess]:
         """Iterate over a copy, so that processes may start meanwhile."""
-        return iter(list(self._known.values()))
+        return iter(list(self._hosted.values()))
 
     def of_role(self, role: str) -> tuple[ProcessId, ...]:
         """Return the latest incarnation of each node of a role."""
-        return tuple({process.node: process for process in self._known if process.role == role}.values())
+        return tuple({process.node: process for process in self._hosted if process.role == role}.values())
 
     def running_routers(self) -> Iterator[Router[Any]]:
         """Yield the cores of the running routers."""
@@ -114,40 +114,40 @@ class Processes:
         """Propose a change of the router group; return why it cannot be proposed here, or an empty string."""
         leader = self.leader()
         if leader is None:
-            return NOBODY_LEADS
+            return NO_LEADER
         members = leader.broadcast.membership.members
         if (add is None or add in members) and remove not in members:
             return ""
-        fault = leader.change_routers(add=add, remove=remove)
-        pump = self._known[leader.me].pump
+        problem = leader.change_routers(add=add, remove=remove)
+        pump = self._hosted[leader.me].pump
         if pump is not None:
-            pump.need_turn()
-        return fault
+            pump.schedule_turn()
+        return problem
 
     def command_consensus(self, words: tuple[str, ...]) -> str:
         """Pass an administrator's command to the consensus plug-in; return why it was not accepted."""
         for router in self.running_routers():
             if not hasattr(router.broadcast, "command"):
                 return "the cluster's consensus plug-in has no commands"
-            fault: str | None = router.broadcast.command(words)
-            if fault is not None:
-                if (pump := self._known[router.me].pump) is not None:
-                    pump.need_turn()
-                return fault
-        return NOBODY_LEADS
+            problem: str | None = router.broadcast.command(words)
+            if problem is not None:
+                if (pump := self._hosted[router.me].pump) is not None:
+                    pump.schedule_turn()
+                return problem
+        return NO_LEADER
 
     def next_incarnation(self, former: ProcessId) -> ProcessId:
         """Return the identity with which a process restarts."""
-        known = (p.incarnation for p in self._known if (p.role, p.node) == (former.role, former.node))
-        return ProcessId(former.role, former.node, max(known) + 1)
+        incarnations = (p.incarnation for p in self._hosted if (p.role, p.node) == (former.role, former.node))
+        return ProcessId(former.role, former.node, max(incarnations) + 1)
 
     def counters(self) -> dict[ProcessId, dict[str, int]]:
         """Return the monitoring counters of each running process."""
-        found: dict[ProcessId, dict[str, int]] = {}
-        for me, hosted in list(self._known.items()):
+        counters: dict[ProcessId, dict[str, int]] = {}
+        for me, hosted in list(self._hosted.items()):
             core = hosted.core
             if isinstance(core, Storage) and hosted.engine is not None:
-                found[me] = {
+                counters[me] = {
                     **hosted.engine.statistics(),
                     "pins": len(core.pins),
                     "queued": core.n_queued,
@@ -161,21 +161,21 @@ class Processes:
                     "is_full": int(core.memory.is_full),
                 }
             elif isinstance(core, Router):
-                found[me] = {
+                counters[me] = {
                     "learned_instances": core.broadcast.learned,
                     "unstable_bytes": core.window.n_bytes,
                     "pending": core.n_pending,
                     "leads": int(core.broadcast.leader == core.me),
                 }
-            elif isinstance(core, Super):
-                found[me] = {
+            elif isinstance(core, Supervisor):
+                counters[me] = {
                     "watched": core.n_watched,
                     "silent": core.n_silent,
                     "suspicions": core.suspicions,
                 }
             if self._meter is not None and hosted.is_running:
-                found.setdefault(me, {}).update(self._meter.counters())
-        return found
+                counters.setdefault(me, {}).update(self._meter.counters())
+        return counters
 
     def run(
         self,
@@ -191,10 +191,10 @@ class Processes:
         """
         if isinstance(core, Storage) and not core.memory.is_limited:
             BUDGET.join(core.memory, default_bytes(n_local))
-            self._follow_budget(core.memory)
+            self._track_budget(core.memory)
         meter = self._meter
         if meter is not None:
-            watch(meter, core)
+            meter_layers(meter, core)
 
         # Looked up on the class: the adapter of a plug-in, which may block, has no such method.
         is_brief = getattr(type(engine), "is_brief", None)
@@ -214,36 +214,36 @@ class Processes:
             if isinstance(work, Slice):
                 resume = partial(work.run, hosted.engine, perf_counter)
                 self._scanner.background.submit(
-                    resume if meter is None else meter.scanning(resume),
-                    partial(self._executed, hosted, pump, 0),
+                    resume if meter is None else meter.timed_scan(resume),
+                    partial(self._on_executed, hosted, pump, 0),
                 )
                 return
-            scan: Callable[[], Executed]
+            scan: Callable[[], CycleResult]
             if runs_inline(work):
                 # Reading the CPU clock is a system call, too expensive for a single operation.
-                is_lone = len(work.steps[0]) == 1  # type: ignore[arg-type]
-                scan = partial(work.run, hosted.engine, perf_counter, None if is_lone else worked_s)
-                self._finish(hosted, pump, (scan if meter is None else meter.inline(scan))())
+                is_single = len(work.steps[0]) == 1  # type: ignore[arg-type]
+                scan = partial(work.run, hosted.engine, perf_counter, None if is_single else worked_s)
+                self._finish(hosted, pump, (scan if meter is None else meter.timed_inline(scan))())
                 return
             scan = partial(work.run, hosted.engine, perf_counter, worked_s)
             self._n_scanning += 1
             self._scanner.submit(
-                scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump, 1)
+                scan if meter is None else meter.timed_scan(scan), partial(self._on_executed, hosted, pump, 1)
             )
 
         def stopped(reason: str) -> None:
-            hosted.forget(reason)
+            hosted.release(reason)
             ended()
 
-        pump = Pump(core, self._transport, self._loop.agenda, execute=execute, stopped=stopped)
-        hosted = self._known[core.me] = Hosted(core, pump, engine)
+        pump = Pump(core, self._transport, self._loop.scheduler, execute=execute, stopped=stopped)
+        hosted = self._hosted[core.me] = HostedProcess(core, pump, engine)
         pump.start()
 
-    def _follow_budget(self, memory: Memory) -> None:
+    def _track_budget(self, memory: MemoryGauge) -> None:
         """Recompute a default memory limit periodically until its process stops."""
         if BUDGET.update(memory):
-            agenda = self._loop.agenda
-            agenda.call_at(agenda.now_s() + MEASURE_S, partial(self._follow_budget, memory))
+            agenda = self._loop.scheduler
+            agenda.call_at(agenda.now_s() + MEASURE_S, partial(self._track_budget, memory))
 
     def checkpoint(self, timeout_s: float, *, trims: bool = True) -> bool:
         """Checkpoint every durable storage process; return False on timeout. This blocks the caller."""
@@ -256,7 +256,7 @@ class Processes:
         def request() -> None:
             for persistence, pump in durable():
                 persistence.request_checkpoint()
-                pump.need_turn()
+                pump.schedule_turn()
 
         deadline_s = perf_counter() + timeout_s
         self._loop.call(request)
@@ -266,25 +266,25 @@ class Processes:
             sleep(0.005)
         return True
 
-    def end(self, process: ProcessId, reason: str) -> None:
+    def stop(self, process: ProcessId, reason: str) -> None:
         """Stop a process as if it had crashed, discarding its state."""
-        hosted = self._known[process]
+        hosted = self._hosted[process]
         if hosted.pump is not None and hosted.pump.is_running:
             hosted.pump.stop()
-            hosted.forget(reason)
+            hosted.release(reason)
 
-    def _finish(self, hosted: Hosted, pump: Pump, result: Executed | Sliced) -> None:
-        if isinstance(result, Executed) and result.n_bytes and isinstance(hosted.core, Storage):
+    def _finish(self, hosted: HostedProcess, pump: Pump, result: CycleResult | SliceResult) -> None:
+        if isinstance(result, CycleResult) and result.n_bytes and isinstance(hosted.core, Storage):
             BUDGET.update(hosted.core.memory)
         hosted.cycle_s += result.took_s
         pump.executed(result)
 
-    def _executed(
-        self, hosted: Hosted, pump: Pump, n_cycles: int, result: Any, error: Exception | None
+    def _on_executed(
+        self, hosted: HostedProcess, pump: Pump, n_cycles: int, result: Any, error: Exception | None
     ) -> None:
         """Pass the result of a cycle or deferred slice from its scan thread to the loop."""
 
-        def take() -> None:
+        def deliver() -> None:
             self._n_scanning -= n_cycles
             if error is None:
                 self._finish(hosted, pump, result)
@@ -296,16 +296,16 @@ class Processes:
 
         with suppress(CrescandoError):
             # Raised if the loop has stopped, in which case the result is not needed.
-            self._loop.hand_over(take)
+            self._loop.call_threadsafe(deliver)
 
-    def identify(self, process: Name) -> ProcessId:
+    def identify(self, process: ProcessName) -> ProcessId:
         """Look up a process by name; raise `SpecError` if there is none."""
-        return identify(process, self._known)
+        return identify(process, self._hosted)
 
 
-def watch(meter: Meter, core: ProcessCore) -> None:
+def meter_layers(meter: Meter, core: ProcessCore) -> None:
     """Attribute a process's CPU time to the layers "ordering" and "roles"."""
     multicast = getattr(core, "multicast", None)
-    meter.watch("ordering" if isinstance(core, Router) else "roles", core)
+    meter.instrument("ordering" if isinstance(core, Router) else "roles", core)
     if multicast is not None:
-        meter.watch("ordering", multicast)
+        meter.instrument("ordering", multicast)

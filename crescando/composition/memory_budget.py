@@ -5,7 +5,7 @@ It is about half of what is available, because a column exists twice while it is
 
 from __future__ import annotations
 
-from crescando.roles.storage.scheduler.backpressure import Memory
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.runtime import host_memory
 
 RESERVED_BYTES = 96 << 20
@@ -21,26 +21,26 @@ class MemoryBudget:
     """One limit for several storage processes, which are all full when their total reaches the watermark."""
 
     def __init__(self) -> None:
-        self._members: dict[Memory, int] = {}
+        self._members: dict[MemoryGauge, int] = {}
 
-    def join(self, memory: Memory, n_bytes: int) -> None:
+    def join(self, memory: MemoryGauge, n_bytes: int) -> None:
         """Add a process, whose limit is `n_bytes` minus what the other members use."""
         self._members[memory] = n_bytes
         self.update(memory)
 
-    def leave(self, memory: Memory) -> None:
+    def leave(self, memory: MemoryGauge) -> None:
         """Remove a process that has stopped."""
         self._members.pop(memory, None)
 
-    def update(self, memory: Memory) -> bool:
+    def update(self, memory: MemoryGauge) -> bool:
         """Recompute the limit of a process; False if it is not a member."""
         if memory not in self._members:
             return False
         # Read each time, because the application uses the same address space.
         mappable = ((n_bytes - RESERVED_BYTES) * 3 // 5 for n_bytes in host_memory.unused_rlimits())
         # Copied, because other stores join and leave in their own threads.
-        taken = sum(each.n_bytes / each.watermark for each in self._members.copy() if each is not memory)
-        memory.limit_bytes = max(1, min([self._members[memory], *mappable]) - int(taken))
+        used = sum(each.n_bytes / each.watermark for each in self._members.copy() if each is not memory)
+        memory.limit_bytes = max(1, min([self._members[memory], *mappable]) - int(used))
         return True
 
 

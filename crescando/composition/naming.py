@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from crescando.errors import SpecError, nearest_name
 from crescando.types import ProcessId
 
-Name = ProcessId | str
+ProcessName = ProcessId | str
 """``ProcessId("storage", "s2", 1)``, ``"storage/s2#1"``, ``"storage/s2"`` or ``"s2"``."""
 
 
-def identify(name: Name, known: Iterable[ProcessId], among: str = "") -> ProcessId:
+def identify(name: ProcessName, known: Iterable[ProcessId], among: str = "") -> ProcessId:
     """Return the process with a name; the latest incarnation, unless the name specifies one.
 
     Raises `SpecError` if there is none. `among` describes `known` in that error's message.

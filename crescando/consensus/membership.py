@@ -45,7 +45,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag="change"):
     resizes: bool = False
 
 
-class MembershipsState(msgspec.Struct, frozen=True, array_like=True):
+class MembershipState(msgspec.Struct, frozen=True, array_like=True):
     """The serialised form of `MembershipHistory`."""
 
     alpha: int
@@ -56,7 +56,7 @@ class MembershipsState(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(slots=True)
-class Memberships:
+class MembershipHistory:
     """The memberships that may still govern an undecided instance.
 
     Attributes
@@ -81,7 +81,7 @@ class Memberships:
     leavers: dict[ProcessId, int] = field(default_factory=dict)
 
     @classmethod
-    def begin(cls, alpha: int, genesis: Membership) -> Memberships:
+    def initial(cls, alpha: int, genesis: Membership) -> MembershipHistory:
         incarnations = {member.node: member.incarnation for member in genesis.members}
         return cls(alpha, [genesis], len(genesis.members), incarnations)
 
@@ -110,16 +110,16 @@ class Memberships:
         """Return whether `processes` form a quorum of every membership from `instance` on."""
         return all(membership.is_quorum(processes) for membership in self.since(instance))
 
-    def is_settled(self, learned: int) -> bool:
+    def is_in_effect(self, learned: int) -> bool:
         """Return whether the newest change is in effect, so that another may be proposed."""
         return self.newest.start <= learned + 1
 
-    def everyone(self) -> tuple[ProcessId, ...]:
+    def all_routers(self) -> tuple[ProcessId, ...]:
         """Return the members of all retained memberships, and the leavers."""
         members = (member for known in self.governing for member in known.members)
         return tuple(dict.fromkeys((*members, *self.leavers)))
 
-    def fault_of(self, change: Change) -> str:
+    def change_error(self, change: Change) -> str:
         """Return why a change cannot be applied to the newest membership, or an empty string."""
         members = self.newest.members
         if change.number != self.newest.number:
@@ -147,7 +147,7 @@ class Memberships:
 
     def learn(self, instance: int, change: Change) -> bool:
         """Apply a decided change; return False if it is void."""
-        if self.newest.start > instance or self.fault_of(change):
+        if self.newest.start > instance or self.change_error(change):
             return False
         members = self.members_after(change)
         if change.add is not None:
@@ -168,10 +168,10 @@ class Memberships:
 
     def forget_leavers(self, learned_by_all: int) -> bool:
         """Drop the leavers whose instances all members have learned; return whether there were any."""
-        gone = [known for known, start in self.leavers.items() if start - 1 <= learned_by_all]
-        for leaver in gone:
+        released = [known for known, start in self.leavers.items() if start - 1 <= learned_by_all]
+        for leaver in released:
             del self.leavers[leaver]
-        return bool(gone)
+        return bool(released)
 
     def was_member(self, process: ProcessId) -> bool:
         """Return whether a process has been removed and is no longer needed as a leaver."""
@@ -183,17 +183,17 @@ class Memberships:
 
     def former(self) -> tuple[ProcessId, ...]:
         """Return the last incarnation of each node that no longer has a member or leaver."""
-        known = {process.node for process in self.everyone()}
+        known = {process.node for process in self.all_routers()}
         role = self.newest.members[0].role
         last = self.incarnations.items()
         return tuple(ProcessId(role, node, incarnation) for node, incarnation in last if node not in known)
 
-    def encode(self) -> MembershipsState:
+    def encode(self) -> MembershipState:
         governing = tuple((m.number, m.members, m.start) for m in self.governing)
         incarnations = tuple(sorted(self.incarnations.items()))
-        return MembershipsState(self.alpha, self.size, governing, incarnations, tuple(self.leavers.items()))
+        return MembershipState(self.alpha, self.size, governing, incarnations, tuple(self.leavers.items()))
 
     @classmethod
-    def decode(cls, state: MembershipsState) -> Memberships:
+    def decode(cls, state: MembershipState) -> MembershipHistory:
         governing = [Membership(number, members, start) for number, members, start in state.governing]
         return cls(state.alpha, governing, state.size, dict(state.incarnations), dict(state.leavers))

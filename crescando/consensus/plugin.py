@@ -83,7 +83,7 @@ def create_member(plugin: Plugin, context: ConsensusContext) -> AtomicBroadcast[
             raise PluginError(
                 f"{plugin} lacks {', '.join(missing)}; implement crescando.consensus.BasicBroadcast"
             )
-        member = _Adapter(member, plugin, context)
+        member = _PluginAdapter(member, plugin, context)
     if context.me not in context.membership.members and (reason := refusal(member, Reconfiguration)):
         raise PluginError(reason)
     return cast("AtomicBroadcast[Any]", member)
@@ -91,7 +91,7 @@ def create_member(plugin: Plugin, context: ConsensusContext) -> AtomicBroadcast[
 
 def refusal(member: object, capability: type) -> str:
     """Return the error message if a member lacks `Reconfiguration` or `ReadRounds`, or an empty string."""
-    return member.refusals.get(capability, "") if isinstance(member, _Adapter) else ""
+    return member.refusals.get(capability, "") if isinstance(member, _PluginAdapter) else ""
 
 
 def _missing(member: object, contract: type) -> list[str]:
@@ -102,7 +102,7 @@ def _ignore(*arguments: object) -> None:
     pass
 
 
-class _Adapter:
+class _PluginAdapter:
     """Supplies defaults for optional members and names the plug-in in its exceptions."""
 
     def __init__(self, inner: Any, plugin: Plugin, context: ConsensusContext) -> None:

@@ -19,12 +19,12 @@ _GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag"
 def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
     """Return the state of a cluster, with rates since the previous sample."""
     config = health.config
-    earlier = {node.seat: node for node in previous.nodes} if previous else {}
-    values = [_values(node, earlier.get(node.seat)) for node in health.nodes]
+    earlier = {node.entry: node for node in previous.nodes} if previous else {}
+    values = [_values(node, earlier.get(node.entry)) for node in health.nodes]
     nodes: list[dict[str, Any]] = [
         {
-            "name": node.seat.node,
-            "role": node.seat.role,
+            "name": node.entry.node,
+            "role": node.entry.role,
             "state": _state(node, health),
             "is_faulty": bool(node.fault) or _has_failed(node, config),
             **_figures([own]),
@@ -37,7 +37,7 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
     ring = zip(config.ring.ids, config.ring.processes, strict=True) if isinstance(config, Rubberband) else ()
     return {
         "name": health.name,
-        "is_healthy": health.is_well,
+        "is_healthy": health.is_healthy,
         "leader": next((node["name"] for node in nodes if node["state"] == "leader"), None),
         "warnings": warnings,
         "nodes": nodes,
@@ -51,7 +51,7 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
 
 def _has_failed(node: NodeHealth, config: StoreConfig | None) -> bool:
     # By name: a restarted node is a new, empty process, and its former replicas are still missing.
-    return config is not None and any(process.node == node.seat.node for process in config.failed)
+    return config is not None and any(process.node == node.entry.node for process in config.failed)
 
 
 def _state(node: NodeHealth, health: Health) -> str:

@@ -173,33 +173,33 @@ class Connection:
                 f"the {'connection' if self._is_closed else 'store'} is closed; open a new one"
             )
 
-    def _run(self, text: str, parameters: Params) -> Any:
+    def _run(self, sql: str, parameters: Params) -> Any:
         # Transaction control must not reach the session, where it would affect other connections.
-        verb = control_verb(text)
+        verb = control_verb(sql)
         if verb == "commit":
             return self.commit()
         if verb == "rollback":
             return self.rollback()
         if not verb:
-            return self._target().sql(text, parameters, timeout_s=self.timeout_s)
+            return self._target().sql(sql, parameters, timeout_s=self.timeout_s)
         if self.in_transaction:
             raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
         self._transaction = self.store.begin(timeout_s=self.timeout_s)
         return None
 
-    def _run_many(self, text: str, sets: list[Params]) -> int | list[Any]:
+    def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        if control_verb(text):
+        if control_verb(sql):
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
         target = self._target()
         try:
-            return int(target.sql_many(text, sets, timeout_s=self.timeout_s))
+            return int(target.sql_many(sql, sets, timeout_s=self.timeout_s))
         except UnbatchableError:
-            if not _is_write(text):
+            if not _is_write(sql):
                 raise
 
         def run_each(transaction: Any) -> list[Any]:
-            return [transaction.sql(text, each, timeout_s=self.timeout_s) for each in sets]
+            return [transaction.sql(sql, each, timeout_s=self.timeout_s) for each in sets]
 
         if self.in_transaction:
             return run_each(target)
@@ -212,8 +212,8 @@ class Connection:
         return self.store if self._transaction is None else self._transaction
 
 
-def _is_write(text: str) -> bool:
-    tokens = Scanner(text).tokens
+def _is_write(sql: str) -> bool:
+    tokens = Scanner(sql).tokens
     heads = tokens if tokens[0].is_word("with") else tokens[:1]
     return any(token.is_word(verb) for token in heads for verb in ("insert", "update", "delete"))
 

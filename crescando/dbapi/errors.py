@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from crescando import errors
 from crescando.engine.statement.functions import Cause
 
-_VIOLATIONS = (Cause.DUPLICATE_KEY.text, Cause.NULL_VALUE.text)
+_VIOLATIONS = (Cause.DUPLICATE_KEY.message, Cause.NULL_VALUE.message)
 _NULL_VIOLATION = re.compile(r"""['"] is (NOT NULL|not nullable)""")
 
 

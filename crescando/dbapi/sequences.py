@@ -44,10 +44,10 @@ def _largest_uncommitted(connection: Connection, schema: TableSchema, column: st
     A query in the transaction would depend on all keys, and so conflict with every concurrent insert.
     """
     transaction = connection._transaction
-    overlay = None if transaction is None else transaction._desk._overlays.get(schema.name)
+    overlay = None if transaction is None else transaction._dispatcher._overlays.get(schema.name)
     if overlay is None:
         return 0
     names = [each.name for each in overlay.layout.schema.columns]
-    place = names.index(resolve(Identifier(column), names))
-    held = overlay._held() if isinstance(overlay, KeylessOverlay) else overlay._rows.items()
-    return max((row[place] or 0 for _, row in held if row is not None), default=0)
+    index = names.index(resolve(Identifier(column), names))
+    rows = overlay._local_rows() if isinstance(overlay, KeylessOverlay) else overlay._rows.items()
+    return max((row[index] or 0 for _, row in rows if row is not None), default=0)

@@ -11,7 +11,7 @@ from uuid import uuid4
 from weakref import WeakValueDictionary
 
 import crescando
-from crescando.client.futures.promise import lock_of_process
+from crescando.client.futures.promise import fork_safe_lock
 from crescando.client.store import Session
 from crescando.dbapi.errors import ProgrammingError
 
@@ -59,7 +59,7 @@ class SharedStore:
 
 
 _shared: WeakValueDictionary[tuple[int, str, str], SharedStore] = WeakValueDictionary()
-_lock = lock_of_process()
+_lock = fork_safe_lock()
 
 
 def private_memory() -> str:

@@ -15,7 +15,7 @@ from typing import Any
 
 from crescando import Session
 from crescando.demo.operations import Operation, is_read
-from crescando.demo.record import Answered, Record, Unanswered, Written
+from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
 from crescando.demo.verbs import submit
 from crescando.errors import OperationError, ReadLostError
 
@@ -29,7 +29,7 @@ OUTCOME_TIMEOUT_S = 30.0
 
 
 @dataclass(slots=True)
-class _Flying:
+class _PendingOperation:
     sequence: int
     operation: Operation
     handle: Any
@@ -60,52 +60,54 @@ class Agent(threading.Thread):
         super().__init__(name=f"agent-{number}", daemon=True)
         self.number = number
         self.session = session
-        self.records: list[Record] = []
+        self.records: list[OperationRecord] = []
         self.error: BaseException | None = None
         self._table = session.table(table_name)
         self._operations = operations
         self._window = window
         self._n_submitted = 0
-        self._flying: deque[_Flying] = deque()
+        self._pending: deque[_PendingOperation] = deque()
 
     def run(self) -> None:
         """Submit all operations and collect their outcomes."""
         try:
             for operation in self._operations:
                 self._submit(operation, time.monotonic(), 1)
-                if len(self._flying) >= self._window:
-                    self._take_until(self._window // 2)
-            self._take_until(0)
+                if len(self._pending) >= self._window:
+                    self._collect_until(self._window // 2)
+            self._collect_until(0)
         except BaseException as error:  # noqa: BLE001  # The joining thread raises it.
             self.error = error
 
     def _submit(self, operation: Operation, submitted_s: float, n_attempts: int) -> None:
         handle = submit(self._table, operation)
-        self._flying.append(_Flying(self._n_submitted, operation, handle, submitted_s, n_attempts))
+        self._pending.append(_PendingOperation(self._n_submitted, operation, handle, submitted_s, n_attempts))
         self._n_submitted += 1
 
-    def _take_until(self, n_left: int) -> None:
-        while len(self._flying) > n_left:
-            self._take(self._flying.popleft())
+    def _collect_until(self, n_left: int) -> None:
+        while len(self._pending) > n_left:
+            self._collect(self._pending.popleft())
 
-    def _take(self, flying: _Flying) -> None:
-        outcome: Answered | Written | Unanswered
+    def _collect(self, pending: _PendingOperation) -> None:
+        outcome: ReadResult | WriteCounts | NoResult
         try:
-            if is_read(flying.operation):
-                answer = flying.handle.result(OUTCOME_TIMEOUT_S)
-                outcome = Answered(answer.position, answer)
+            if is_read(pending.operation):
+                answer = pending.handle.result(OUTCOME_TIMEOUT_S)
+                outcome = ReadResult(answer.position, answer)
             else:
-                result = flying.handle.result(OUTCOME_TIMEOUT_S, check=False)
-                outcome = Written(result.position, result.affected, result.rejected)
+                result = pending.handle.result(OUTCOME_TIMEOUT_S, check=False)
+                outcome = WriteCounts(result.position, result.affected, result.rejected)
         except ReadLostError:
-            if flying.n_attempts < ATTEMPTS_MAX:
+            if pending.n_attempts < ATTEMPTS_MAX:
                 # The read had no result, so resubmit it under a new sequence number.
-                self._submit(flying.operation, flying.submitted_s, flying.n_attempts + 1)
+                self._submit(pending.operation, pending.submitted_s, pending.n_attempts + 1)
                 return
-            outcome = Unanswered(f"the read was lost in all {flying.n_attempts} attempts")
+            outcome = NoResult(f"the read was lost in all {pending.n_attempts} attempts")
         except OperationError as error:
-            outcome = Unanswered(f"{type(error).__name__} (applied {error.applied}): {error}")
-        latency_s = time.monotonic() - flying.submitted_s
+            outcome = NoResult(f"{type(error).__name__} (applied {error.applied}): {error}")
+        latency_s = time.monotonic() - pending.submitted_s
         self.records.append(
-            Record(self.number, flying.sequence, flying.operation, outcome, latency_s, flying.n_attempts)
+            OperationRecord(
+                self.number, pending.sequence, pending.operation, outcome, latency_s, pending.n_attempts
+            )
         )

@@ -14,11 +14,11 @@ from typing import Any, cast
 
 from crescando.demo.flights import Row
 from crescando.demo.operations import Key, is_read
-from crescando.demo.record import Answered, Record, Unanswered, Written
-from crescando.demo.replay import Counts, Replay, Rows
+from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
+from crescando.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
-N_FAULTS_TOLD = 20
+MESSAGES_MAX = 20
 """Maximum messages kept per kind of violation. The counts are not capped."""
 
 PlainRows = Callable[[Any], list[tuple[Any, ...]]]
@@ -26,7 +26,7 @@ PlainRows = Callable[[Any], list[tuple[Any, ...]]]
 
 
 @dataclass(slots=True)
-class Verdict:
+class CheckSummary:
     """Counts and descriptions of the violations found.
 
     Attributes
@@ -57,21 +57,21 @@ class Verdict:
     n_replicas: int = 0
     replicas_differ: int = 0
     ring_faults: int = 0
-    told: list[str] = field(default_factory=list)
+    messages: list[str] = field(default_factory=list)
 
     @property
     def digests_equal(self) -> bool:
         """Whether replicas were compared and none differs."""
         return self.n_replicas > 0 and self.replicas_differ == 0 and self.ring_faults == 0
 
-    def tell(self, kind: str, text: str) -> None:
+    def add_message(self, kind: str, text: str) -> None:
         """Record a message, up to `MESSAGES_MAX` per kind."""
-        if sum(told.startswith(kind) for told in self.told) < N_FAULTS_TOLD:
-            self.told.append(f"{kind}: {text}")
+        if sum(message.startswith(kind) for message in self.messages) < MESSAGES_MAX:
+            self.messages.append(f"{kind}: {text}")
 
 
 def check_order(
-    records: Sequence[Record], verdict: Verdict, *, moved_max: int, loaded: Sequence[int] = ()
+    records: Sequence[OperationRecord], summary: CheckSummary, *, moved_max: int, loaded: Sequence[int] = ()
 ) -> None:
     """Check that log positions are unique and follow each session's submission order.
 
@@ -85,14 +85,14 @@ def check_order(
     loaded : sequence of int
         Log positions of the initial load, which must precede all `records`.
     """
-    _check_loaded(records, loaded, verdict)
-    seen: dict[int, Record] = {}
+    _check_loaded(records, loaded, summary)
+    seen: dict[int, OperationRecord] = {}
     for record in records:
         if record.position is None:
             continue
         if record.position in seen:
-            verdict.order_faults += 1
-            verdict.tell(
+            summary.order_faults += 1
+            summary.add_message(
                 "order",
                 f"position {record.position} was assigned to both {record} and {seen[record.position]}",
             )
@@ -101,47 +101,50 @@ def check_order(
     for agent in sorted({record.agent for record in records}):
         own = sorted((r for r in records if r.agent == agent), key=lambda record: record.sequence)
         known = [record for record in own if record.position is not None]
-        _check_session(known, verdict)
-        n_moved += len(known) - _longest_ascent([record.position or 0 for record in known])
+        _check_session(known, summary)
+        n_moved += len(known) - _longest_increasing([record.position or 0 for record in known])
     if n_moved > moved_max:
-        verdict.order_faults += n_moved - moved_max
-        verdict.tell("order", f"{n_moved} reads are out of session order, but only {moved_max} were resent")
-
-
-def _check_loaded(records: Sequence[Record], loaded: Sequence[int], verdict: Verdict) -> None:
-    newest = max(loaded, default=-1)
-    early = [r for r in records if r.position is not None and r.position <= newest]
-    n_doubled = len(loaded) - len(set(loaded))
-    if early or n_doubled:
-        verdict.order_faults += len(early) + n_doubled
-        verdict.tell(
-            "order", f"the initial load has {n_doubled} duplicate positions and is ordered after {early[:3]}"
+        summary.order_faults += n_moved - moved_max
+        summary.add_message(
+            "order", f"{n_moved} reads are out of session order, but only {moved_max} were resent"
         )
 
 
-def _check_session(own: list[Record], verdict: Verdict) -> None:
+def _check_loaded(records: Sequence[OperationRecord], loaded: Sequence[int], summary: CheckSummary) -> None:
+    newest = max(loaded, default=-1)
+    early = [r for r in records if r.position is not None and r.position <= newest]
+    n_duplicates = len(loaded) - len(set(loaded))
+    if early or n_duplicates:
+        summary.order_faults += len(early) + n_duplicates
+        summary.add_message(
+            "order",
+            f"the initial load has {n_duplicates} duplicate positions and is ordered after {early[:3]}",
+        )
+
+
+def _check_session(own: list[OperationRecord], summary: CheckSummary) -> None:
     """Check that no operation of one session is reordered across one of its writes."""
     last_write, last_read = -1, -1
     for record in own:
         position = record.position
         assert position is not None
         if position < last_write:
-            verdict.order_faults += 1
-            verdict.tell(
+            summary.order_faults += 1
+            summary.add_message(
                 "order", f"{record} is not ordered after its session's previous write, at {last_write}"
             )
         if is_read(record.operation):
             last_read = max(last_read, position)
         else:
             if position < last_read:
-                verdict.order_faults += 1
-                verdict.tell(
+                summary.order_faults += 1
+                summary.add_message(
                     "order", f"{record} is not ordered after a read submitted before it, at {last_read}"
                 )
             last_write = max(last_write, position)
 
 
-def _longest_ascent(positions: Sequence[int]) -> int:
+def _longest_increasing(positions: Sequence[int]) -> int:
     """Return the length of the longest strictly increasing subsequence."""
     ends: list[int] = []
     for position in positions:
@@ -151,10 +154,10 @@ def _longest_ascent(positions: Sequence[int]) -> int:
 
 
 def check_answers(
-    records: Iterable[Record],
-    replay: Replay,
+    records: Iterable[OperationRecord],
+    replay: SqliteReplay,
     plain_rows: PlainRows,
-    verdict: Verdict,
+    summary: CheckSummary,
     on_checked: Callable[[int], None] = lambda n_checked: None,
 ) -> None:
     """Replay the operations in SQLite in log order and compare their results.
@@ -162,41 +165,43 @@ def check_answers(
     `replay` must hold the initial rows, and holds the final rows afterwards. `on_checked` periodically
     receives the number of operations compared.
     """
-    known: list[tuple[int, Record]] = []
+    known: list[tuple[int, OperationRecord]] = []
     for record in records:
-        if isinstance(record.outcome, Unanswered):
-            verdict.unanswered += 1
-            verdict.tell("unanswered", f"{record.operation}: {record.outcome.reason}")
+        if isinstance(record.outcome, NoResult):
+            summary.unanswered += 1
+            summary.add_message("unanswered", f"{record.operation}: {record.outcome.reason}")
         else:
             known.append((record.outcome.position, record))
     known.sort(key=lambda pair: pair[0])
     for position, record in known:
         expected = replay.execute(record.operation, position)
-        if not _agree(record, expected, plain_rows):
-            verdict.answers_differ += 1
-            verdict.tell("answer", _difference(record, expected, plain_rows))
-        verdict.n_checked += 1
-        if verdict.n_checked % 256 == 0:
-            on_checked(verdict.n_checked)
-    on_checked(verdict.n_checked)
+        if not _matches(record, expected, plain_rows):
+            summary.answers_differ += 1
+            summary.add_message("answer", _difference(record, expected, plain_rows))
+        summary.n_checked += 1
+        if summary.n_checked % 256 == 0:
+            on_checked(summary.n_checked)
+    on_checked(summary.n_checked)
 
 
-def _agree(record: Record, expected: Rows | Counts, plain_rows: PlainRows) -> bool:
+def _matches(record: OperationRecord, expected: ExpectedRows | ExpectedCounts, plain_rows: PlainRows) -> bool:
     match record.outcome, expected:
-        case Answered(answer=answer), Rows(rows):
+        case ReadResult(answer=answer), ExpectedRows(rows):
             return Counter(plain_rows(answer)) == Counter(rows)
-        case Written(affected=affected, rejected=rejected), Counts():
+        case WriteCounts(affected=affected, rejected=rejected), ExpectedCounts():
             return (affected, rejected) == (expected.affected, expected.rejected)
     return False
 
 
-def _difference(record: Record, expected: Rows | Counts, plain_rows: PlainRows) -> str:
+def _difference(
+    record: OperationRecord, expected: ExpectedRows | ExpectedCounts, plain_rows: PlainRows
+) -> str:
     where = f"at {record.position}, {record.operation}"
     match record.outcome, expected:
-        case Answered(answer=answer), Rows(rows):
-            given, right = Counter(plain_rows(answer)), Counter(rows)
-            return f"{where}: missing {list(right - given)[:3]}, unexpected {list(given - right)[:3]}"
-        case Written(affected=affected, rejected=rejected), Counts():
+        case ReadResult(answer=answer), ExpectedRows(rows):
+            actual, wanted = Counter(plain_rows(answer)), Counter(rows)
+            return f"{where}: missing {list(wanted - actual)[:3]}, unexpected {list(actual - wanted)[:3]}"
+        case WriteCounts(affected=affected, rejected=rejected), ExpectedCounts():
             return (
                 f"{where}: affected {affected} and rejected {rejected}, but SQLite reports "
                 f"{expected.affected} and {expected.rejected}"
@@ -205,7 +210,7 @@ def _difference(record: Record, expected: Rows | Counts, plain_rows: PlainRows) 
 
 
 @dataclass(frozen=True, slots=True)
-class Replica:
+class ReplicaRows:
     """The rows of one key range on one live process."""
 
     process: ProcessId
@@ -213,21 +218,23 @@ class Replica:
     rows: list[Row]
 
 
-def check_ring(owned: Sequence[tuple[ProcessId, KeyRange]], n_replicas_min: int, verdict: Verdict) -> None:
+def check_ring(
+    owned: Sequence[tuple[ProcessId, KeyRange]], n_replicas_min: int, summary: CheckSummary
+) -> None:
     """Check that the key ranges cover the ring exactly once, each with enough live replicas."""
     owners = Counter(key_range for _, key_range in set(owned))
-    following = 0
+    next_low = 0
     for key_range, n_owners in sorted(owners.items()):
-        if key_range.low != following:
-            verdict.ring_faults += 1
-            verdict.tell("ring", f"gap or overlap between positions {following} and {key_range.low}")
-        following = key_range.high + 1
+        if key_range.low != next_low:
+            summary.ring_faults += 1
+            summary.add_message("ring", f"gap or overlap between positions {next_low} and {key_range.low}")
+        next_low = key_range.high + 1
         if n_owners < n_replicas_min:
-            verdict.ring_faults += 1
-            verdict.tell("ring", f"{key_range} has {n_owners} live replicas, not {n_replicas_min}")
-    if following != RING_MAX + 1:
-        verdict.ring_faults += 1
-        verdict.tell("ring", f"no range covers the positions from {following}")
+            summary.ring_faults += 1
+            summary.add_message("ring", f"{key_range} has {n_owners} live replicas, not {n_replicas_min}")
+    if next_low != RING_MAX + 1:
+        summary.ring_faults += 1
+        summary.add_message("ring", f"no range covers the positions from {next_low}")
 
 
 class ReplicaCheck:
@@ -237,14 +244,14 @@ class ReplicaCheck:
     to. Instead, every row must appear in exactly one range, and in every replica of that range.
     """
 
-    def __init__(self, replay: Replay, verdict: Verdict) -> None:
+    def __init__(self, replay: SqliteReplay, summary: CheckSummary) -> None:
         self._replay = replay
         self._table = replay.table()
-        self._verdict = verdict
+        self._verdict = summary
         self._keys: dict[KeyRange, set[Key]] = {}
         self._lost: set[int] = set()
 
-    def compare(self, replica: Replica) -> None:
+    def compare(self, replica: ReplicaRows) -> None:
         """Compare a replica's rows with SQLite's, and its keys with those of the range's first replica."""
         self._verdict.n_replicas += 1
         keys: set[Key] = set()
@@ -256,23 +263,23 @@ class ReplicaCheck:
             keys.add(key)
         faults |= keys ^ self._keys.setdefault(replica.key_range, keys)
         if faults:
-            self._blame(faults, f"{replica.process} for {replica.key_range}")
+            self._report_difference(faults, f"{replica.process} for {replica.key_range}")
 
     def finish(self) -> None:
         """Check that the ranges together hold every row, each in one range."""
-        held = Counter(key for keys in self._keys.values() for key in keys)
-        faults = {key for key in self._table if key not in held}
+        counts = Counter(key for keys in self._keys.values() for key in keys)
+        faults = {key for key in self._table if key not in counts}
         if faults:
-            self._blame(faults, "all replicas together")
-        doubled = {key for key, count in held.items() if count > 1}
-        if doubled:
-            self._blame(doubled, "two ranges")
+            self._report_difference(faults, "all replicas together")
+        duplicated = {key for key, count in counts.items() if count > 1}
+        if duplicated:
+            self._report_difference(duplicated, "two ranges")
         self._verdict.writes_lost = len(self._lost)
 
-    def _blame(self, faults: set[Key], where: str) -> None:
+    def _report_difference(self, faults: set[Key], where: str) -> None:
         self._verdict.replicas_differ += 1
         examples = [(key, self._table.get(key)) for key in sorted(faults)[:2]]
-        self._verdict.tell("replica", f"{where}: {len(faults)} rows differ; expected {examples}")
+        self._verdict.add_message("replica", f"{where}: {len(faults)} rows differ; expected {examples}")
         self._lost.update(map(self._replay.writer_of, faults))
 
 

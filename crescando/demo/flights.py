@@ -28,7 +28,7 @@ KEY = ("time_hour", "carrier", "flight")
 
 
 @dataclass(frozen=True, slots=True)
-class Field:
+class FlightColumn:
     """A column definition. `type` is the value of a `DataType`."""
 
     name: str
@@ -37,28 +37,28 @@ class Field:
 
 
 FIELDS = (
-    Field("time_hour", "timestamp"),
-    Field("carrier", "string"),
-    Field("flight", "int32"),
-    Field("tailnum", "string", nullable=True),
-    Field("origin", "string"),
-    Field("dest", "string"),
-    Field("departs", "timestamp"),
-    Field("dep_time", "int16", nullable=True),
-    Field("sched_dep_time", "int16"),
-    Field("dep_delay", "int16", nullable=True),
-    Field("arr_time", "int16", nullable=True),
-    Field("sched_arr_time", "int16"),
-    Field("arr_delay", "int16", nullable=True),
-    Field("air_time", "int16", nullable=True),
-    Field("distance", "int32"),
-    Field("year", "int16"),
-    Field("month", "int8"),
-    Field("day", "int8"),
-    Field("hour", "int8"),
-    Field("minute", "int8"),
-    Field("cancelled", "bool"),
-    Field("status", "string"),
+    FlightColumn("time_hour", "timestamp"),
+    FlightColumn("carrier", "string"),
+    FlightColumn("flight", "int32"),
+    FlightColumn("tailnum", "string", nullable=True),
+    FlightColumn("origin", "string"),
+    FlightColumn("dest", "string"),
+    FlightColumn("departs", "timestamp"),
+    FlightColumn("dep_time", "int16", nullable=True),
+    FlightColumn("sched_dep_time", "int16"),
+    FlightColumn("dep_delay", "int16", nullable=True),
+    FlightColumn("arr_time", "int16", nullable=True),
+    FlightColumn("sched_arr_time", "int16"),
+    FlightColumn("arr_delay", "int16", nullable=True),
+    FlightColumn("air_time", "int16", nullable=True),
+    FlightColumn("distance", "int32"),
+    FlightColumn("year", "int16"),
+    FlightColumn("month", "int8"),
+    FlightColumn("day", "int8"),
+    FlightColumn("hour", "int8"),
+    FlightColumn("minute", "int8"),
+    FlightColumn("cancelled", "bool"),
+    FlightColumn("status", "string"),
 )
 """The file's nineteen columns and three derived ones.
 
@@ -103,10 +103,10 @@ def load_flights(limit: int | None = None) -> Flights:
         header = next(lines)
         wanted = islice(lines, 0, None if limit is None else step * limit, step)
         # Read in chunks: many live row lists would slow the garbage collector.
-        while piece := list(islice(wanted, 4096)):
-            texts = dict(zip(header, zip(*piece, strict=True), strict=True))
+        while chunk := list(islice(wanted, 4096)):
+            strings = dict(zip(header, zip(*chunk, strict=True), strict=True))
             for field in FIELDS:
-                columns[field.name] += _typed(field, texts)
+                columns[field.name] += _convert(field, strings)
     return Flights(columns)
 
 
@@ -120,16 +120,16 @@ def _locate() -> str:
     return str(found[0].locate())
 
 
-def _typed(field: Field, texts: dict[str, tuple[str, ...]]) -> list[Value]:
+def _convert(field: FlightColumn, strings: dict[str, tuple[str, ...]]) -> list[Value]:
     """Convert or derive one column from a chunk of the file's string columns."""
     match field.name:
         case "departs":
-            hours, minutes = texts["time_hour"], texts["minute"]
+            hours, minutes = strings["time_hour"], strings["minute"]
             return [f"{hour[:14]}{minute:0>2}:00Z" for hour, minute in zip(hours, minutes, strict=True)]
         case "cancelled":
-            return [text == NULL for text in texts["dep_time"]]
+            return [text == NULL for text in strings["dep_time"]]
         case "status":
-            return ["cancelled" if text == NULL else "flown" for text in texts["dep_time"]]
+            return ["cancelled" if text == NULL else "flown" for text in strings["dep_time"]]
     if field.type in ("string", "timestamp"):
-        return [None if field.nullable and text == NULL else text for text in texts[field.name]]
-    return [None if field.nullable and text == NULL else int(text) for text in texts[field.name]]
+        return [None if field.nullable and text == NULL else text for text in strings[field.name]]
+    return [None if field.nullable and text == NULL else int(text) for text in strings[field.name]]

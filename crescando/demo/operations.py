@@ -15,10 +15,10 @@ Key = tuple[str, str, int]
 """A flight's `time_hour`, carrier and flight number."""
 
 
-SHOWN = ("time_hour", "carrier", "flight", "tailnum", "origin", "dest", "departs", "dep_delay", "status")
+SELECTED = ("time_hour", "carrier", "flight", "tailnum", "origin", "dest", "departs", "dep_delay", "status")
 """The columns that most reads select."""
 
-KNOWN_DELAYS = ("n", "n_known", "total", "least", "greatest", "mean")
+DELAY_AGGREGATES = ("n", "n_known", "total", "least", "greatest", "mean")
 """The names of the aggregates of `ReadDelays`."""
 
 

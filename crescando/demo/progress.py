@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from rich.progress import TaskID
 
 
-class Telling(Protocol):
+class ProgressReporter(Protocol):
     """Receives the progress of the demo's phases."""
 
     def begin(self, phase: str, total: int | None = None) -> None:
@@ -23,7 +23,7 @@ class Telling(Protocol):
         ...
 
 
-class Silence:
+class NoProgress:
     """A `ProgressReporter` that prints nothing."""
 
     def begin(self, phase: str, total: int | None = None) -> None:
@@ -34,7 +34,7 @@ class Silence:
 
 
 @contextmanager
-def bars() -> Iterator[Telling]:
+def bars() -> Iterator[ProgressReporter]:
     """Yield a reporter that draws one progress bar per phase."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 

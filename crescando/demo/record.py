@@ -9,7 +9,7 @@ from crescando.demo.operations import Operation
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
+class ReadResult:
     """A read's log position and its `crescando.Answer`."""
 
     position: int
@@ -17,7 +17,7 @@ class Answered:
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WriteCounts:
     """An acknowledged write's log position and row counts."""
 
     position: int
@@ -26,14 +26,14 @@ class Written:
 
 
 @dataclass(frozen=True, slots=True)
-class Unanswered:
+class NoResult:
     """An operation that ended in an error instead of a result."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class OperationRecord:
     """One operation and its outcome.
 
     Attributes
@@ -47,11 +47,11 @@ class Record:
     agent: int
     sequence: int
     operation: Operation
-    outcome: Answered | Written | Unanswered
+    outcome: ReadResult | WriteCounts | NoResult
     latency_s: float
     n_attempts: int = 1
 
     @property
     def position(self) -> int | None:
         """The operation's log position, or None if it has no result."""
-        return None if isinstance(self.outcome, Unanswered) else self.outcome.position
+        return None if isinstance(self.outcome, NoResult) else self.outcome.position

@@ -13,7 +13,7 @@ from typing import Any
 
 from crescando.demo.flights import FIELDS, KEY, NAMES, Flights, Row
 from crescando.demo.operations import (
-    SHOWN,
+    SELECTED,
     CancelEvening,
     DelayKey,
     DelayTail,
@@ -52,21 +52,21 @@ INDEXES = (
 
 
 @dataclass(frozen=True, slots=True)
-class Rows:
+class ExpectedRows:
     """The expected rows of a read, in any order."""
 
     rows: list[tuple[Any, ...]]
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class ExpectedCounts:
     """The expected row counts of a write."""
 
     affected: int
     rejected: int
 
 
-class Replay:
+class SqliteReplay:
     """An in-memory SQLite database, initially holding `flights`."""
 
     def __init__(self, flights: Flights) -> None:
@@ -77,16 +77,16 @@ class Replay:
             f"CREATE TABLE flights ({declared}, writer INTEGER NOT NULL, PRIMARY KEY ({', '.join(KEY)}))"
         )
         self._run("BEGIN")
-        slots = ", ".join("?" * len(NAMES))
-        self._connection.executemany(f"INSERT INTO flights VALUES ({slots}, {LOADED})", flights.rows())
+        placeholders = ", ".join("?" * len(NAMES))
+        self._connection.executemany(f"INSERT INTO flights VALUES ({placeholders}, {LOADED})", flights.rows())
         for columns in INDEXES:
             self._run(f"CREATE INDEX by_{'_'.join(columns)} ON flights ({', '.join(columns)})")
         self._run("ANALYZE")
 
-    def _run(self, text: str, values: Mapping[str, Any] | tuple[Any, ...] = ()) -> sqlite3.Cursor:
-        return self._connection.execute(text, values)
+    def _run(self, sql: str, values: Mapping[str, Any] | tuple[Any, ...] = ()) -> sqlite3.Cursor:
+        return self._connection.execute(sql, values)
 
-    def execute(self, operation: Operation, position: int) -> Rows | Counts:
+    def execute(self, operation: Operation, position: int) -> ExpectedRows | ExpectedCounts:
         """Execute one operation. Calls must be in log order."""
         match operation:
             case Insert(rows):
@@ -105,47 +105,47 @@ class Replay:
             case _:
                 return self._read(operation)
 
-    def _read(self, operation: Operation) -> Rows:
-        shown = ", ".join(SHOWN)
+    def _read(self, operation: Operation) -> ExpectedRows:
+        columns = ", ".join(SELECTED)
         match operation:
             case ReadKey((hour, carrier, flight)):
-                text = f"SELECT {', '.join(NAMES)} FROM flights WHERE {KEY_IS}"
-                return self._rows(text, {"hour": hour, "carrier": carrier, "flight": flight})
+                sql = f"SELECT {', '.join(NAMES)} FROM flights WHERE {KEY_IS}"
+                return self._rows(sql, {"hour": hour, "carrier": carrier, "flight": flight})
             case ReadTail(tailnum):
-                return self._rows(f"SELECT {shown} FROM flights WHERE tailnum = ?", (tailnum,))
+                return self._rows(f"SELECT {columns} FROM flights WHERE tailnum = ?", (tailnum,))
             case ReadHours(origin, low, high):
-                text = f"SELECT {shown} FROM flights WHERE origin = ? AND time_hour BETWEEN ? AND ?"
-                return self._rows(text, (origin, low, high))
+                sql = f"SELECT {columns} FROM flights WHERE origin = ? AND time_hour BETWEEN ? AND ?"
+                return self._rows(sql, (origin, low, high))
             case ReadDepartures(low, high):
-                text = f"SELECT {shown} FROM flights WHERE departs BETWEEN ? AND ?"
-                return self._rows(text, (low, high))
+                sql = f"SELECT {columns} FROM flights WHERE departs BETWEEN ? AND ?"
+                return self._rows(sql, (low, high))
             case ReadLate(dest, minutes):
-                text = f"SELECT {shown}, arr_delay - dep_delay FROM flights WHERE dest = ? AND dep_delay >= ?"
-                return self._rows(text, (dest, minutes))
-            case ReadCancelled(origin, low, high):
-                text = (
-                    f"SELECT {shown} FROM flights WHERE origin = ? AND departs BETWEEN ? AND ? AND cancelled"
+                sql = (
+                    f"SELECT {columns}, arr_delay - dep_delay FROM flights WHERE dest = ? AND dep_delay >= ?"
                 )
-                return self._rows(text, (origin, low, high))
+                return self._rows(sql, (dest, minutes))
+            case ReadCancelled(origin, low, high):
+                where = "origin = ? AND departs BETWEEN ? AND ? AND cancelled"
+                return self._rows(f"SELECT {columns} FROM flights WHERE {where}", (origin, low, high))
             case ReadUnknown(carriers, low, high):
-                text = (
-                    f"SELECT {shown} FROM flights WHERE carrier IN ({', '.join('?' * len(carriers))})"
+                sql = (
+                    f"SELECT {columns} FROM flights WHERE carrier IN ({', '.join('?' * len(carriers))})"
                     " AND departs BETWEEN ? AND ? AND (arr_time IS NULL OR NOT arr_delay < 120)"
                 )
-                return self._rows(text, (*carriers, low, high))
+                return self._rows(sql, (*carriers, low, high))
             case ReadDelays(carrier, low, high):
-                text = (
+                sql = (
                     "SELECT count(*), count(dep_delay), sum(dep_delay), min(dep_delay), max(dep_delay),"
                     " avg(dep_delay) FROM flights WHERE carrier = ? AND departs BETWEEN ? AND ?"
                 )
-                return self._rows(text, (carrier, low, high))
+                return self._rows(sql, (carrier, low, high))
         raise TypeError(f"{operation!r} is not a read")
 
-    def _rows(self, text: str, values: Mapping[str, Any] | tuple[Any, ...]) -> Rows:
-        return Rows(self._run(text, values).fetchall())
+    def _rows(self, sql: str, values: Mapping[str, Any] | tuple[Any, ...]) -> ExpectedRows:
+        return ExpectedRows(self._run(sql, values).fetchall())
 
-    def _update(self, operation: Operation, position: int) -> Counts:
-        small = "BETWEEN -32768 AND 32767"
+    def _update(self, operation: Operation, position: int) -> ExpectedCounts:
+        in_int16 = "BETWEEN -32768 AND 32767"
         match operation:
             case CancelEvening(origin, low, high):
                 change = "cancelled = 1, status = 'cancelled', dep_time = NULL, arr_time = NULL"
@@ -155,22 +155,22 @@ class Replay:
             case DelayKey((hour, carrier, flight), minutes):
                 change = "dep_delay = coalesce(dep_delay, 0) + :minutes, status = 'delayed'"
                 where = KEY_IS
-                fails = f"coalesce(dep_delay, 0) + :minutes NOT {small}"
+                fails = f"coalesce(dep_delay, 0) + :minutes NOT {in_int16}"
                 values = {"hour": hour, "carrier": carrier, "flight": flight, "minutes": minutes}
             case DelayTail(tailnum, low, high, minutes):
                 change = "dep_delay = dep_delay + :minutes"
                 where = "tailnum = :tailnum AND time_hour BETWEEN :low AND :high"
-                fails = f"dep_delay + :minutes NOT {small}"
+                fails = f"dep_delay + :minutes NOT {in_int16}"
                 values = {"tailnum": tailnum, "low": low, "high": high, "minutes": minutes}
             case Magnify(origin, low, high, factor):
                 change = "arr_delay = arr_delay * :factor"
                 where = "origin = :origin AND departs BETWEEN :low AND :high"
-                fails = f"arr_delay * :factor NOT {small}"
+                fails = f"arr_delay * :factor NOT {in_int16}"
                 values = {"origin": origin, "low": low, "high": high, "factor": factor}
             case Divide(carrier, low, high):
                 change = "air_time = distance / arr_delay"
                 where = "carrier = :carrier AND departs BETWEEN :low AND :high"
-                fails = f"arr_delay = 0 OR distance / arr_delay NOT {small}"
+                fails = f"arr_delay = 0 OR distance / arr_delay NOT {in_int16}"
                 values = {"carrier": carrier, "low": low, "high": high}
             case SwapAircraft(old, new, low, high):
                 change = "tailnum = :new"
@@ -187,30 +187,32 @@ class Replay:
             f"UPDATE flights SET {change}, writer = :writer WHERE ({where}) AND NOT coalesce({fails}, 0)",
             {**values, "writer": position},
         ).rowcount
-        return Counts(affected, rejected)
+        return ExpectedCounts(affected, rejected)
 
-    def _insert(self, rows: tuple[Row, ...], position: int) -> Counts:
-        slots = ", ".join("?" * (len(NAMES) + 1))
+    def _insert(self, rows: tuple[Row, ...], position: int) -> ExpectedCounts:
+        placeholders = ", ".join("?" * (len(NAMES) + 1))
         written = sum(
             self._run(
-                f"INSERT INTO flights VALUES ({slots}) ON CONFLICT DO NOTHING", (*row, position)
+                f"INSERT INTO flights VALUES ({placeholders}) ON CONFLICT DO NOTHING", (*row, position)
             ).rowcount
             for row in rows
         )
-        return Counts(written, len(rows) - written)
+        return ExpectedCounts(written, len(rows) - written)
 
-    def _upsert(self, rows: tuple[Row, ...], position: int) -> Counts:
-        slots = ", ".join("?" * (len(NAMES) + 1))
+    def _upsert(self, rows: tuple[Row, ...], position: int) -> ExpectedCounts:
+        placeholders = ", ".join("?" * (len(NAMES) + 1))
         changed = ", ".join(f"{name} = excluded.{name}" for name in (*NAMES, "writer") if name not in KEY)
-        clash = f"ON CONFLICT ({', '.join(KEY)}) DO UPDATE SET {changed}"
+        on_conflict = f"ON CONFLICT ({', '.join(KEY)}) DO UPDATE SET {changed}"
         for row in rows:
-            self._run(f"INSERT INTO flights VALUES ({slots}) {clash}", (*row, position))
-        return Counts(len(rows), 0)
+            self._run(f"INSERT INTO flights VALUES ({placeholders}) {on_conflict}", (*row, position))
+        return ExpectedCounts(len(rows), 0)
 
-    def _delete(self, where: str, values: Mapping[str, Any], position: int) -> Counts:
-        gone = self._run(f"DELETE FROM flights WHERE {where} RETURNING {', '.join(KEY)}", values).fetchall()
-        self._deleted_by.update(dict.fromkeys(gone, position))
-        return Counts(len(gone), 0)
+    def _delete(self, where: str, values: Mapping[str, Any], position: int) -> ExpectedCounts:
+        deleted = self._run(
+            f"DELETE FROM flights WHERE {where} RETURNING {', '.join(KEY)}", values
+        ).fetchall()
+        self._deleted_by.update(dict.fromkeys(deleted, position))
+        return ExpectedCounts(len(deleted), 0)
 
     def table(self) -> dict[Key, Row]:
         """Return all rows by primary key."""

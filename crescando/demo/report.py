@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from crescando.demo.checker import Verdict
-from crescando.demo.record import Record
+from crescando.demo.checker import CheckSummary
+from crescando.demo.record import OperationRecord
 
 IN_FLIGHT_MIN = 100
 """Minimum operations in flight for a kill to be a meaningful test."""
@@ -36,7 +36,7 @@ class Kill:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class DemoReport:
     """The measurements and check results of one run.
 
     Attributes
@@ -51,12 +51,12 @@ class Report:
 
     seed: int
     rows: int
-    records: Sequence[Record]
+    records: Sequence[OperationRecord]
     elapsed_s: float
     kills: tuple[Kill, ...]
     kills_wanted: int
     operations_per_scan: int
-    verdict: Verdict
+    summary: CheckSummary
     phases_s: dict[str, float]
 
     @property
@@ -76,21 +76,21 @@ class Report:
 
     def failures(self) -> tuple[str, ...]:
         """Return a message for each failed check; none if the run passed."""
-        verdict = self.verdict
-        promises = (
-            (verdict.writes_lost == 0, f"{verdict.writes_lost} acknowledged writes lost"),
-            (verdict.answers_differ == 0, f"{verdict.answers_differ} answers differ"),
-            (verdict.unanswered == 0, f"{verdict.unanswered} operations have no known outcome"),
-            (verdict.order_faults == 0, f"{verdict.order_faults} log positions are out of order"),
+        summary = self.summary
+        checks = (
+            (summary.writes_lost == 0, f"{summary.writes_lost} acknowledged writes lost"),
+            (summary.answers_differ == 0, f"{summary.answers_differ} answers differ"),
+            (summary.unanswered == 0, f"{summary.unanswered} operations have no known outcome"),
+            (summary.order_faults == 0, f"{summary.order_faults} log positions are out of order"),
             (
-                verdict.replicas_differ == 0,
-                f"{verdict.replicas_differ} of {verdict.n_replicas} replicas differ",
+                summary.replicas_differ == 0,
+                f"{summary.replicas_differ} of {summary.n_replicas} replicas differ",
             ),
             (
-                verdict.ring_faults == 0,
-                f"{verdict.ring_faults} ranges lack replicas, or killed processes still respond",
+                summary.ring_faults == 0,
+                f"{summary.ring_faults} ranges lack replicas, or killed processes still respond",
             ),
-            (verdict.n_checked > 0 and verdict.n_replicas > 0, "nothing was compared"),
+            (summary.n_checked > 0 and summary.n_replicas > 0, "nothing was compared"),
             (
                 len(self.kills) == self.kills_wanted,
                 f"{len(self.kills)} of {self.kills_wanted} processes were killed",
@@ -104,11 +104,11 @@ class Report:
                 f"at most {self.operations_per_scan} operations shared a scan",
             ),
         )
-        return tuple(text for holds, text in promises if not holds)
+        return tuple(text for holds, text in checks if not holds)
 
     def to_json(self) -> str:
         """Return the report as one JSON object."""
-        verdict = self.verdict
+        summary = self.summary
         return json.dumps(
             {
                 "seed": self.seed,
@@ -129,13 +129,13 @@ class Report:
                     for kill in self.kills
                 ],
                 "operations_per_scan": self.operations_per_scan,
-                "checked": verdict.n_checked,
-                "unanswered": verdict.unanswered,
-                "order_faults": verdict.order_faults,
-                "writes_lost": verdict.writes_lost,
-                "answers_differ": verdict.answers_differ,
-                "replicas": verdict.n_replicas,
-                "digests_equal": verdict.digests_equal,
+                "checked": summary.n_checked,
+                "unanswered": summary.unanswered,
+                "order_faults": summary.order_faults,
+                "writes_lost": summary.writes_lost,
+                "answers_differ": summary.answers_differ,
+                "replicas": summary.n_replicas,
+                "digests_equal": summary.digests_equal,
                 "phases_s": {name: round(spent, 2) for name, spent in self.phases_s.items()},
                 "failures": list(self.failures()),
             }
@@ -143,10 +143,10 @@ class Report:
 
     def lines(self) -> list[tuple[str, str]]:
         """Return the ``(label, value)`` rows of the summary table."""
-        verdict = self.verdict
+        summary = self.summary
         kinds = Counter(type(record.operation).__name__ for record in self.records)
         n_reads = sum(count for kind, count in kinds.items() if kind.startswith("Read"))
-        again = sum(record.n_attempts > 1 for record in self.records)
+        n_retried = sum(record.n_attempts > 1 for record in self.records)
         return [
             ("flights", f"{self.rows:,}"),
             (
@@ -164,22 +164,22 @@ class Report:
                 )
                 for kill in self.kills
             ),
-            ("reads retried", f"{again:,}"),
-            ("compared with SQLite", f"{verdict.n_checked:,} operations, {verdict.n_replicas} replicas"),
+            ("reads retried", f"{n_retried:,}"),
+            ("compared with SQLite", f"{summary.n_checked:,} operations, {summary.n_replicas} replicas"),
             ("time", ", ".join(f"{name} {spent:.1f} s" for name, spent in self.phases_s.items())),
         ]
 
     def closing(self) -> list[str]:
         """Return the summary lines that are printed last."""
-        verdict = self.verdict
+        summary = self.summary
         return [
-            f"{verdict.writes_lost} acknowledged writes lost",
-            f"{verdict.answers_differ} answers differ",
-            f"{verdict.replicas_differ} of {verdict.n_replicas} replicas differ",
+            f"{summary.writes_lost} acknowledged writes lost",
+            f"{summary.answers_differ} answers differ",
+            f"{summary.replicas_differ} of {summary.n_replicas} replicas differ",
         ]
 
 
-def print_report(report: Report) -> None:
+def print_report(report: DemoReport) -> None:
     """Print the table, any violations and the closing summary."""
     from rich.console import Console
     from rich.table import Table
@@ -192,8 +192,8 @@ def print_report(report: Report) -> None:
     for name, text in report.lines():
         table.add_row(name, Text(text))
     console.print(table)
-    for told in report.verdict.told:
-        console.print(Text(told, style="red"))
+    for message in report.summary.messages:
+        console.print(Text(message, style="red"))
     for failure in report.failures():
         console.print(Text(f"FAILED: {failure}", style="bold red"))
     for sentence in report.closing():

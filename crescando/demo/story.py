@@ -18,30 +18,37 @@ from typing import Any
 
 import crescando
 from crescando.demo.agents import WINDOW, Agent
-from crescando.demo.checker import Replica, ReplicaCheck, Verdict, check_answers, check_order, check_ring
+from crescando.demo.checker import (
+    CheckSummary,
+    ReplicaCheck,
+    ReplicaRows,
+    check_answers,
+    check_order,
+    check_ring,
+)
 from crescando.demo.flights import Flights, load_flights
-from crescando.demo.progress import Telling
-from crescando.demo.record import Record
-from crescando.demo.replay import Replay
-from crescando.demo.report import IN_FLIGHT_MIN, Kill, Report
-from crescando.demo.verbs import TABLE, batch_of, plain_rows, table_schema
-from crescando.demo.workload import Workload
+from crescando.demo.progress import ProgressReporter
+from crescando.demo.record import OperationRecord
+from crescando.demo.replay import SqliteReplay
+from crescando.demo.report import IN_FLIGHT_MIN, DemoReport, Kill
+from crescando.demo.verbs import TABLE, plain_rows, table_schema, to_columns
+from crescando.demo.workload import FlightWorkload
 from crescando.errors import CrescandoError, InvariantError
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
 ROUTERS, STORAGES, SUPERS, REPLICATION = 3, 4, 1, 3
 
-LOOK_EVERY_S = 0.02
+POLL_S = 0.02
 """Interval between progress updates and checks for a due kill."""
 
 LOAD_TIMEOUT_S = 120.0
 
-Kills = Callable[[ProcessId], object]
+KillFunction = Callable[[ProcessId], object]
 """Kills a process without a clean shutdown."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class DemoPlan:
     """The parameters of a demo run.
 
     Parameters
@@ -79,19 +86,19 @@ def _lead_router(cluster: Any, _: random.Random) -> ProcessId | None:
     return process
 
 
-def _some_owner(cluster: Any, chance: random.Random) -> ProcessId:
+def _random_owner(cluster: Any, rng: random.Random) -> ProcessId:
     """Return a random storage process that holds a replica."""
     owners: set[ProcessId] = {process for process, _ in cluster.replicas(TABLE)}
-    return chance.choice(sorted(owners))
+    return rng.choice(sorted(owners))
 
 
-FAILURES = (_Failure("lead router", 0.35, _lead_router), _Failure("storage process", 0.65, _some_owner))
+FAILURES = (_Failure("lead router", 0.35, _lead_router), _Failure("storage process", 0.65, _random_owner))
 
 
-class Saboteur:
+class FaultInjector:
     """Injects each of `FAILURES` once it is due and enough operations are in flight."""
 
-    def __init__(self, cluster: Any, agents: Sequence[Agent], plan: Plan, kill: Kills) -> None:
+    def __init__(self, cluster: Any, agents: Sequence[Agent], plan: DemoPlan, kill: KillFunction) -> None:
         self._cluster = cluster
         self._kill = kill
         self._chance = random.Random(f"{plan.seed}/failures")
@@ -100,7 +107,7 @@ class Saboteur:
         self.kills: list[Kill] = []
         self.killed: list[ProcessId] = []
 
-    def look(self, n_done: int) -> None:
+    def poll(self, n_done: int) -> None:
         """Kill the next victim if it is due after `n_done` operations."""
         if not self._due or n_done < self._due[0][1]:
             return
@@ -126,11 +133,11 @@ def open_embedded(opener: Callable[..., Any] | None = None) -> Any:
 
 
 def run(
-    plan: Plan,
-    progress: Telling,
+    plan: DemoPlan,
+    progress: ProgressReporter,
     open_store: Callable[..., Any] | None = None,
-    kill: Kills | None = None,
-) -> Report:
+    kill: KillFunction | None = None,
+) -> DemoReport:
     """Run the demo and return its report.
 
     `open_store` takes the arguments of `crescando.open`, which is the default. `kill` defaults to
@@ -139,31 +146,33 @@ def run(
     clock = _Phases(progress)
     with clock.phase("reading the flights"):
         flights = load_flights(plan.rows)
-    verdict = Verdict()
+    summary = CheckSummary()
     with open_embedded(open_store) as store:
         with clock.phase("loading", len(flights)):
             loaded = _load(store, flights, progress)
-        workload = Workload(flights, plan.seed)
-        with clock.phase("working", plan.operations), _no_collector():
-            records, elapsed_s, saboteur = _work(store, workload, plan, progress, kill or store.cluster.kill)
-        moved_max = total_of(store.cluster.statistics(), "resubmitted")
-        check_order(records, verdict, moved_max=moved_max, loaded=loaded)
-        with clock.phase("checking the answers", len(records)), _no_collector():
-            replay = Replay(flights)
-            check_answers(records, replay, plain_rows, verdict, progress.update)
+        workload = FlightWorkload(flights, plan.seed)
+        with clock.phase("working", plan.operations), _gc_disabled():
+            records, elapsed_s, injector = _run_workload(
+                store, workload, plan, progress, kill or store.cluster.kill
+            )
+        moved_max = sum_counter(store.cluster.statistics(), "resubmitted")
+        check_order(records, summary, moved_max=moved_max, loaded=loaded)
+        with clock.phase("checking the answers", len(records)), _gc_disabled():
+            replay = SqliteReplay(flights)
+            check_answers(records, replay, plain_rows, summary, progress.update)
         owned = store.cluster.replicas(TABLE)
-        with clock.phase("checking the replicas", len(owned)), _no_collector():
-            _check_replicas(store, owned, replay, saboteur.killed, plan.replication, verdict, progress)
-        per_scan = most_of(store.cluster.statistics(), "operations_per_scan_max")
-    return Report(
+        with clock.phase("checking the replicas", len(owned)), _gc_disabled():
+            _check_replicas(store, owned, replay, injector.killed, plan.replication, summary, progress)
+        per_scan = max_counter(store.cluster.statistics(), "operations_per_scan_max")
+    return DemoReport(
         seed=plan.seed,
         rows=len(flights),
         records=records,
         elapsed_s=elapsed_s,
-        kills=tuple(saboteur.kills),
+        kills=tuple(injector.kills),
         kills_wanted=len(FAILURES),
         operations_per_scan=per_scan,
-        verdict=verdict,
+        summary=summary,
         phases_s=clock.spent_s,
     )
 
@@ -171,7 +180,7 @@ def run(
 class _Phases:
     """Announces and times the phases of the demo."""
 
-    def __init__(self, progress: Telling) -> None:
+    def __init__(self, progress: ProgressReporter) -> None:
         self._progress = progress
         self.spent_s: dict[str, float] = {}
 
@@ -184,7 +193,7 @@ class _Phases:
 
 
 @contextmanager
-def _no_collector() -> Iterator[None]:
+def _gc_disabled() -> Iterator[None]:
     """Suspend the cyclic garbage collector, which would repeatedly traverse the accumulated records."""
     gc.collect()
     gc.freeze()
@@ -196,10 +205,10 @@ def _no_collector() -> Iterator[None]:
         gc.unfreeze()
 
 
-def _load(store: Any, flights: Flights, progress: Telling) -> tuple[int, ...]:
+def _load(store: Any, flights: Flights, progress: ProgressReporter) -> tuple[int, ...]:
     """Create and fill the table, and return the log positions of the writes."""
     store.create_table(table_schema())
-    result = store.table(TABLE).insert(batch_of(flights)).result(LOAD_TIMEOUT_S)
+    result = store.table(TABLE).insert(to_columns(flights)).result(LOAD_TIMEOUT_S)
     progress.update(result.affected)
     if (result.affected, result.rejected) != (len(flights), 0):
         raise InvariantError(
@@ -209,9 +218,9 @@ def _load(store: Any, flights: Flights, progress: Telling) -> tuple[int, ...]:
     return positions
 
 
-def _work(
-    store: Any, workload: Workload, plan: Plan, progress: Telling, kill: Kills
-) -> tuple[list[Record], float, Saboteur]:
+def _run_workload(
+    store: Any, workload: FlightWorkload, plan: DemoPlan, progress: ProgressReporter, kill: KillFunction
+) -> tuple[list[OperationRecord], float, FaultInjector]:
     """Run the agents while injecting failures. Return their records, the elapsed time and the injector."""
     share, rest = divmod(plan.operations, plan.agents)
     agents = [
@@ -224,7 +233,7 @@ def _work(
         )
         for number in range(plan.agents)
     ]
-    saboteur = Saboteur(store.cluster, agents, plan, kill)
+    injector = FaultInjector(store.cluster, agents, plan, kill)
     began_s = time.monotonic()
     for agent in agents:
         agent.start()
@@ -232,10 +241,10 @@ def _work(
     pause = threading.Event()
     while any(agent.is_alive() for agent in agents):
         n_done = sum(len(agent.records) for agent in agents)
-        saboteur.look(n_done)
-        killed = "".join(f"; killed {kill.process}" for kill in saboteur.kills)
-        progress.update(n_done, f"{recent.of(n_done, time.monotonic()):,.0f} operations/s{killed}")
-        pause.wait(LOOK_EVERY_S)
+        injector.poll(n_done)
+        killed = "".join(f"; killed {kill.process}" for kill in injector.kills)
+        progress.update(n_done, f"{recent.update(n_done, time.monotonic()):,.0f} operations/s{killed}")
+        pause.wait(POLL_S)
     elapsed_s = time.monotonic() - began_s
     for agent in agents:
         agent.join()
@@ -243,52 +252,54 @@ def _work(
             raise agent.error
     records = [record for agent in agents for record in agent.records]
     progress.update(len(records), f"{len(records) / elapsed_s:,.0f} operations/s")
-    return records, elapsed_s, saboteur
+    return records, elapsed_s, injector
 
 
 class _Rate:
     """Throughput over a sliding window of about one second."""
 
     def __init__(self, began_s: float) -> None:
-        self._seen: list[tuple[float, int]] = [(began_s, 0)]
+        self._samples: list[tuple[float, int]] = [(began_s, 0)]
 
-    def of(self, n_done: int, now_s: float) -> float:
-        self._seen.append((now_s, n_done))
-        while len(self._seen) > 2 and now_s - self._seen[0][0] > 1.0:
-            self._seen.pop(0)
-        since_s, before = self._seen[0]
+    def update(self, n_done: int, now_s: float) -> float:
+        self._samples.append((now_s, n_done))
+        while len(self._samples) > 2 and now_s - self._samples[0][0] > 1.0:
+            self._samples.pop(0)
+        since_s, before = self._samples[0]
         return (n_done - before) / max(now_s - since_s, 1e-6)
 
 
 def _check_replicas(
     store: Any,
     owned: Sequence[tuple[ProcessId, KeyRange]],
-    replay: Replay,
+    replay: SqliteReplay,
     killed: Sequence[ProcessId],
     replication: int,
-    verdict: Verdict,
-    progress: Telling,
+    summary: CheckSummary,
+    progress: ProgressReporter,
 ) -> None:
     """Compare every live replica with SQLite, and check that killed processes no longer serve reads."""
     n_dead = sum(process.role == "storage" for process in killed)
-    check_ring(owned, replication - n_dead, verdict)
-    check = ReplicaCheck(replay, verdict)
+    check_ring(owned, replication - n_dead, summary)
+    check = ReplicaCheck(replay, summary)
     for process, key_range in owned:
         if process in killed:
-            verdict.ring_faults += 1
-            verdict.tell("ring", f"{process} was killed but is still listed as an owner of {key_range}")
+            summary.ring_faults += 1
+            summary.add_message(
+                "ring", f"{process} was killed but is still listed as an owner of {key_range}"
+            )
             continue
         answer = store.cluster.read_replica(process, key_range, TABLE)
-        check.compare(Replica(process, key_range, plain_rows(answer)))
-        progress.update(verdict.n_replicas)
+        check.compare(ReplicaRows(process, key_range, plain_rows(answer)))
+        progress.update(summary.n_replicas)
     check.finish()
     for process in killed:
-        if process.role == "storage" and _answers(store.cluster, process, FULL_RING):
-            verdict.ring_faults += 1
-            verdict.tell("ring", f"{process} was killed but still responds")
+        if process.role == "storage" and _responds(store.cluster, process, FULL_RING):
+            summary.ring_faults += 1
+            summary.add_message("ring", f"{process} was killed but still responds")
 
 
-def _answers(cluster: Any, process: ProcessId, key_range: KeyRange) -> bool:
+def _responds(cluster: Any, process: ProcessId, key_range: KeyRange) -> bool:
     try:
         cluster.read_replica(process, key_range, TABLE)
     except CrescandoError:
@@ -296,19 +307,19 @@ def _answers(cluster: Any, process: ProcessId, key_range: KeyRange) -> bool:
     return True
 
 
-def _all_of(statistics: object, name: str) -> Iterator[int]:
+def _counters(statistics: object, name: str) -> Iterator[int]:
     if isinstance(statistics, Mapping):
         if name in statistics:
             yield int(statistics[name])
         for value in statistics.values():
-            yield from _all_of(value, name)
+            yield from _counters(value, name)
 
 
-def most_of(statistics: object, name: str) -> int:
+def max_counter(statistics: object, name: str) -> int:
     """Return the maximum of all counters called `name` in nested statistics."""
-    return max(_all_of(statistics, name), default=0)
+    return max(_counters(statistics, name), default=0)
 
 
-def total_of(statistics: object, name: str) -> int:
+def sum_counter(statistics: object, name: str) -> int:
     """Return the sum of all counters called `name` in nested statistics."""
-    return sum(_all_of(statistics, name))
+    return sum(_counters(statistics, name))

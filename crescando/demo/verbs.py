@@ -28,7 +28,7 @@ from crescando import (
 )
 from crescando.demo.flights import FIELDS, KEY, NAMES, Flights, Row, Value
 from crescando.demo.operations import (
-    SHOWN,
+    SELECTED,
     CancelEvening,
     DelayKey,
     DelayTail,
@@ -49,7 +49,7 @@ from crescando.demo.operations import (
     Upsert,
     Withdraw,
 )
-from crescando.demo.workload import INSTANT
+from crescando.demo.workload import TIME_FORMAT
 
 TABLE = "flights"
 
@@ -58,7 +58,7 @@ YEAR = (datetime(2013, 1, 1, tzinfo=UTC), datetime(2014, 1, 1, tzinfo=UTC))
 
 ROWS_AS_ARRAYS_MIN = 1_000
 
-INSTANT_NAMES = frozenset(field.name for field in FIELDS if field.type == "timestamp")
+TIMESTAMP_COLUMNS = frozenset(field.name for field in FIELDS if field.type == "timestamp")
 
 
 def table_schema() -> TableSchema:
@@ -74,30 +74,30 @@ def table_schema() -> TableSchema:
 
 
 @lru_cache(maxsize=1 << 20)
-def instant(text: str) -> datetime:
+def to_datetime(text: str) -> datetime:
     """Parse a timestamp string as UTC."""
-    return datetime.strptime(text, INSTANT).replace(tzinfo=UTC)
+    return datetime.strptime(text, TIME_FORMAT).replace(tzinfo=UTC)
 
 
-def batch_of(flights: Flights) -> dict[str, Any]:
+def to_columns(flights: Flights) -> dict[str, Any]:
     """Return the columns for a bulk insert, with timestamps as NumPy arrays in UTC."""
     return {
-        field.name: _instants(flights.columns[field.name])
+        field.name: _timestamp_array(flights.columns[field.name])
         if field.type == "timestamp"
         else flights.columns[field.name]
         for field in FIELDS
     }
 
 
-def _instants(values: list[Value]) -> NDArray[np.datetime64]:
+def _timestamp_array(values: list[Value]) -> NDArray[np.datetime64]:
     return np.array([str(value).removesuffix("Z") for value in values], "datetime64[us]")
 
 
-def dicts_of(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
+def to_dicts(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
     """Convert rows to dicts with datetime values."""
     return [
         {
-            name: instant(str(value)) if name in INSTANT_NAMES else value
+            name: to_datetime(str(value)) if name in TIMESTAMP_COLUMNS else value
             for name, value in zip(NAMES, row, strict=True)
         }
         for row in rows
@@ -112,15 +112,15 @@ def plain_rows(answer: Answer) -> list[tuple[Any, ...]]:
     if len(answer) < ROWS_AS_ARRAYS_MIN:
         columns: list[Any] = list(zip(*answer.rows(), strict=True)) or [() for _ in answer.names]
         for index, name in enumerate(answer.names):
-            if name in INSTANT_NAMES:
-                columns[index] = [_text(value) for value in columns[index]]
+            if name in TIMESTAMP_COLUMNS:
+                columns[index] = [_format_timestamp(value) for value in columns[index]]
     else:
         columns = [_plain_column(values) for values in answer.to_numpy().values()]
     return list(zip(*columns, strict=True))
 
 
 @lru_cache(maxsize=1 << 20)
-def _text(value: datetime) -> str:
+def _format_timestamp(value: datetime) -> str:
     # Formatting with TIME_FORMAT would hide a spurious fraction of a second.
     return value.isoformat().replace("+00:00", "Z")
 
@@ -129,22 +129,22 @@ def _plain_column(values: NDArray[Any]) -> list[Any]:
     if values.dtype.kind != "M":
         return list(values.tolist())
     distinct, inverse = np.unique(values, return_inverse=True)
-    texts = [
+    strings = [
         f"{text.removesuffix('.000000')}Z" for text in np.datetime_as_string(distinct, unit="us").tolist()
     ]
-    return [texts[index] for index in inverse.tolist()]
+    return [strings[index] for index in inverse.tolist()]
 
 
 def submit(table: Table, operation: Operation) -> ReadHandle[Answer] | WriteHandle:
     """Submit an operation without waiting, and return its handle."""
     match operation:
         case Insert(rows):
-            return table.insert(dicts_of(rows))
+            return table.insert(to_dicts(rows))
         case Upsert(rows):
-            return table.upsert(dicts_of(rows))
+            return table.upsert(to_dicts(rows))
         case Withdraw(carrier, flight, low, high):
             where = "carrier = ? AND flight = ? AND time_hour BETWEEN ? AND ?"
-            return table.delete(where, params=(carrier, flight, instant(low), instant(high)))
+            return table.delete(where, params=(carrier, flight, to_datetime(low), to_datetime(high)))
         case Purge(origin, low, high):
             return table.delete((col("origin") == origin) & _departing(low, high) & col("cancelled"))
         case CancelEvening() | DelayKey() | DelayTail() | Magnify() | Divide() | SwapAircraft():
@@ -165,7 +165,7 @@ def submit(table: Table, operation: Operation) -> ReadHandle[Answer] | WriteHand
 
 
 def _departing(low: str, high: str) -> Expr:
-    return col("departs").between(instant(low), instant(high))
+    return col("departs").between(to_datetime(low), to_datetime(high))
 
 
 def _update(table: Table, operation: Operation) -> WriteHandle:
@@ -177,10 +177,10 @@ def _update(table: Table, operation: Operation) -> WriteHandle:
             return table.update(
                 "time_hour = :hour AND carrier = :carrier AND flight = :flight",
                 set={"dep_delay": functions.coalesce(col("dep_delay"), 0) + minutes, "status": "delayed"},
-                params={"hour": instant(hour), "carrier": carrier, "flight": flight},
+                params={"hour": to_datetime(hour), "carrier": carrier, "flight": flight},
             )
         case DelayTail(tailnum, low, high, minutes):
-            hours = col("time_hour").between(instant(low), instant(high))
+            hours = col("time_hour").between(to_datetime(low), to_datetime(high))
             return table.update(
                 (col("tailnum") == tailnum) & hours, set={"dep_delay": col("dep_delay") + minutes}
             )
@@ -198,7 +198,7 @@ def _update(table: Table, operation: Operation) -> WriteHandle:
             return table.update(
                 "tailnum = ? AND time_hour >= ? AND time_hour <= ?",
                 set={"tailnum": new},
-                params=(old, instant(low), instant(high)),
+                params=(old, to_datetime(low), to_datetime(high)),
             )
     raise TypeError(f"{operation!r} is not an update")
 
@@ -207,26 +207,28 @@ def _select(table: Table, operation: Operation) -> ReadHandle[Answer]:
     match operation:
         case ReadKey((hour, carrier, flight)):
             where = (
-                (col("time_hour") == instant(hour)) & (col("carrier") == carrier) & (col("flight") == flight)
+                (col("time_hour") == to_datetime(hour))
+                & (col("carrier") == carrier)
+                & (col("flight") == flight)
             )
             return table.select_nowait(where=where)
         case ReadTail(tailnum):
-            return table.select_nowait(SHOWN, "tailnum = ?", params=(tailnum,))
+            return table.select_nowait(SELECTED, "tailnum = ?", params=(tailnum,))
         case ReadHours(origin, low, high):
             text = "origin = ? AND time_hour BETWEEN ? AND ?"
-            return table.select_nowait(SHOWN, text, params=(origin, instant(low), instant(high)))
+            return table.select_nowait(SELECTED, text, params=(origin, to_datetime(low), to_datetime(high)))
         case ReadDepartures(low, high):
-            return table.select_nowait(SHOWN, _departing(low, high))
+            return table.select_nowait(SELECTED, _departing(low, high))
         case ReadLate(dest, minutes):
             gained = (col("arr_delay") - col("dep_delay")).alias("lost_on_the_way")
             return table.select_nowait(
-                (*SHOWN, gained), "dest = ? AND dep_delay >= ?", params=(dest, minutes)
+                (*SELECTED, gained), "dest = ? AND dep_delay >= ?", params=(dest, minutes)
             )
         case ReadCancelled(origin, low, high):
             where = (col("origin") == origin) & col("cancelled") & _departing(low, high)
-            return table.select_nowait(SHOWN, where)
+            return table.select_nowait(SELECTED, where)
         case ReadUnknown(carriers, low, high):
             unknown = col("arr_time").is_null() | ~(col("arr_delay") < 120)
             where = col("carrier").isin(carriers) & _departing(low, high) & unknown
-            return table.select_nowait(SHOWN, where)
+            return table.select_nowait(SELECTED, where)
     raise TypeError(f"{operation!r} is not a read of rows")

@@ -60,10 +60,10 @@ N_HOT_TAILS = 40
 HOT_SHARE = 0.5
 """The fraction of choices that go to a few hot days and aircraft, so that operations contend for rows."""
 
-INSTANT = "%Y-%m-%dT%H:%M:%SZ"
+TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
 
 
-class Workload:
+class FlightWorkload:
     """Draws operation arguments from the initial `flights`, skewed towards a hot set."""
 
     def __init__(self, flights: Flights, seed: int) -> None:
@@ -73,9 +73,9 @@ class Workload:
         self._origins = sorted({str(value) for value in flights.columns["origin"]})
         self._dests = sorted({str(value) for value in flights.columns["dest"]})
         self._carriers = sorted({str(value) for value in flights.columns["carrier"]})
-        chance = random.Random(f"{seed}/hot")
+        rng = random.Random(f"{seed}/hot")
         # Take hot days and aircraft from the same flights, so that the two sets overlap.
-        hot = [chance.randrange(len(flights)) for _ in range(4 * N_HOT_TAILS)]
+        hot = [rng.randrange(len(flights)) for _ in range(4 * N_HOT_TAILS)]
         tails = [flights.columns["tailnum"][index] for index in hot]
         self._hot_tails = [str(tail) for tail in tails if tail is not None][:N_HOT_TAILS]
         self._hot_days = [str(flights.columns["time_hour"][index])[:10] for index in hot[:N_HOT_DAYS]]
@@ -84,45 +84,45 @@ class Workload:
 
     def stream(self, agent: int, n_operations: int) -> Iterator[Operation]:
         """Yield the operations of the agent with the given number."""
-        chance = random.Random(f"{self._seed}/{agent}")
-        maker = _Maker(self, chance, agent)
-        kinds = chance.choices(list(WEIGHTS), weights=list(WEIGHTS.values()), k=n_operations)
+        rng = random.Random(f"{self._seed}/{agent}")
+        maker = _OperationFactory(self, rng, agent)
+        kinds = rng.choices(list(WEIGHTS), weights=list(WEIGHTS.values()), k=n_operations)
         for kind in kinds:
             yield maker.make(kind)
 
-    def tail(self, chance: random.Random) -> str:
+    def tail(self, rng: random.Random) -> str:
         """Return a random tail number."""
-        return chance.choice(self._hot_tails if chance.random() < HOT_SHARE else self._tails)
+        return rng.choice(self._hot_tails if rng.random() < HOT_SHARE else self._tails)
 
-    def key(self, chance: random.Random) -> Key:
+    def key(self, rng: random.Random) -> Key:
         """Return the key of a random initial flight."""
-        return chance.choice(self._hot_keys if chance.random() < HOT_SHARE else self._keys)
+        return rng.choice(self._hot_keys if rng.random() < HOT_SHARE else self._keys)
 
-    def midnight(self, chance: random.Random) -> datetime:
+    def midnight(self, rng: random.Random) -> datetime:
         """Return the start of a random day."""
-        if chance.random() < HOT_SHARE:
-            return datetime.strptime(chance.choice(self._hot_days), "%Y-%m-%d")
-        return datetime(2013, 1, 1) + timedelta(days=chance.randrange(365))
+        if rng.random() < HOT_SHARE:
+            return datetime.strptime(rng.choice(self._hot_days), "%Y-%m-%d")
+        return datetime(2013, 1, 1) + timedelta(days=rng.randrange(365))
 
-    def origin(self, chance: random.Random) -> str:
+    def origin(self, rng: random.Random) -> str:
         """Return a random origin airport."""
-        return chance.choice(self._origins)
+        return rng.choice(self._origins)
 
-    def dest(self, chance: random.Random) -> str:
+    def dest(self, rng: random.Random) -> str:
         """Return a random destination airport."""
-        return chance.choice(self._dests)
+        return rng.choice(self._dests)
 
-    def carrier(self, chance: random.Random) -> str:
+    def carrier(self, rng: random.Random) -> str:
         """Return a random carrier."""
-        return chance.choice(self._carriers)
+        return rng.choice(self._carriers)
 
 
-class _Maker:
+class _OperationFactory:
     """Builds one agent's operations with random arguments."""
 
-    def __init__(self, workload: Workload, chance: random.Random, agent: int) -> None:
-        self._of = workload
-        self._chance = chance
+    def __init__(self, workload: FlightWorkload, rng: random.Random, agent: int) -> None:
+        self._workload = workload
+        self._chance = rng
         self._agent = agent
         self._n_made = 0
         self._makers: dict[type[Operation], Callable[[], Operation]] = {
@@ -152,39 +152,39 @@ class _Maker:
         return self._makers[kind]()
 
     def _key(self) -> Key:
-        return self._of.key(self._chance)
+        return self._workload.key(self._chance)
 
     def _tail(self) -> str:
-        return self._of.tail(self._chance)
+        return self._workload.tail(self._chance)
 
     def _origin(self) -> str:
-        return self._of.origin(self._chance)
+        return self._workload.origin(self._chance)
 
     def _dest(self) -> str:
-        return self._of.dest(self._chance)
+        return self._workload.dest(self._chance)
 
     def _carrier(self) -> str:
-        return self._of.carrier(self._chance)
+        return self._workload.carrier(self._chance)
 
     def _some_carriers(self) -> tuple[str, ...]:
         return tuple(self._carrier() for _ in range(self._chance.randrange(1, 4)))
 
     def _minutes(self, n_minutes_max: int) -> tuple[str, str]:
         """Return a random inclusive time range in whole minutes."""
-        low = self._of.midnight(self._chance) + timedelta(minutes=self._chance.randrange(24 * 60))
+        low = self._workload.midnight(self._chance) + timedelta(minutes=self._chance.randrange(24 * 60))
         high = low + timedelta(minutes=self._chance.randrange(1, n_minutes_max + 1))
-        return low.strftime(INSTANT), high.strftime(INSTANT)
+        return low.strftime(TIME_FORMAT), high.strftime(TIME_FORMAT)
 
     def _hours(self, n_hours_max: int) -> tuple[str, str]:
         """Return a random inclusive time range in whole hours."""
-        low = self._of.midnight(self._chance) + timedelta(hours=self._chance.randrange(24))
+        low = self._workload.midnight(self._chance) + timedelta(hours=self._chance.randrange(24))
         high = low + timedelta(hours=self._chance.randrange(n_hours_max))
-        return low.strftime(INSTANT), high.strftime(INSTANT)
+        return low.strftime(TIME_FORMAT), high.strftime(TIME_FORMAT)
 
     def _evening(self) -> tuple[str, str]:
         """Return the four hours from 23:00 UTC on a random day: 18:00 to 22:00 in New York in winter."""
-        low = self._of.midnight(self._chance) + timedelta(hours=23)
-        return low.strftime(INSTANT), (low + timedelta(hours=4)).strftime(INSTANT)
+        low = self._workload.midnight(self._chance) + timedelta(hours=23)
+        return low.strftime(TIME_FORMAT), (low + timedelta(hours=4)).strftime(TIME_FORMAT)
 
     def _rows(self) -> tuple[Row, ...]:
         """Return one to four rows with distinct keys, some of which reuse the key of an initial flight."""
@@ -192,22 +192,22 @@ class _Maker:
         return tuple({row[:3]: row for row in rows}.values())
 
     def _row(self) -> Row:
-        chance = self._chance
+        rng = self._chance
         self._n_made += 1
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             time_hour, carrier, flight = self._key()
         else:
             # A new key, with a flight number in a range reserved for this agent.
-            hour = self._of.midnight(chance) + timedelta(hours=chance.randrange(24))
-            time_hour, carrier = hour.strftime(INSTANT), "XX"
+            hour = self._workload.midnight(rng) + timedelta(hours=rng.randrange(24))
+            time_hour, carrier = hour.strftime(TIME_FORMAT), "XX"
             flight = 100_000 * (self._agent + 1) + self._n_made
-        minute = chance.randrange(60)
-        delay = None if chance.random() < 0.2 else chance.randrange(-20, 200)
+        minute = rng.randrange(60)
+        delay = None if rng.random() < 0.2 else rng.randrange(-20, 200)
         values: dict[str, Value] = {
             "time_hour": time_hour,
             "carrier": carrier,
             "flight": flight,
-            "tailnum": None if chance.random() < 0.1 else self._tail(),
+            "tailnum": None if rng.random() < 0.1 else self._tail(),
             "origin": self._origin(),
             "dest": self._dest(),
             "departs": f"{time_hour[:14]}{minute:02d}:00Z",
@@ -215,10 +215,10 @@ class _Maker:
             "sched_dep_time": int(time_hour[11:13]) * 100 + minute,
             "dep_delay": delay,
             "arr_time": None,
-            "sched_arr_time": chance.randrange(2400),
-            "arr_delay": None if delay is None else delay - chance.randrange(15),
-            "air_time": chance.randrange(30, 400),
-            "distance": chance.randrange(80, 5000),
+            "sched_arr_time": rng.randrange(2400),
+            "arr_delay": None if delay is None else delay - rng.randrange(15),
+            "air_time": rng.randrange(30, 400),
+            "distance": rng.randrange(80, 5000),
             "year": int(time_hour[:4]),
             "month": int(time_hour[5:7]),
             "day": int(time_hour[8:10]),

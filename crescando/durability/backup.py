@@ -22,13 +22,13 @@ from msgspec.structs import replace
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.data.arrow import arrow_table
 from crescando.client.store import Session
-from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_manifest, read_pieces
+from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_chunks, read_manifest
 from crescando.durability.convert import schemas_of, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.disk import LocalDisk
 from crescando.durability.format import VERSION, Manifest, Marker, State
 from crescando.durability.recovery import generation_path
-from crescando.engine.base import Piece
+from crescando.engine.base import TransferChunk
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 _FOLDER = f"{generation_path(1)}/backup"
 
-ROOM_S = 10.0
+MEMORY_RETRY_S = 10.0
 """How long a restore retries rows that are refused for lack of memory; queued rows cause brief refusals."""
 
 _RETRY_S = 0.05
@@ -76,7 +76,7 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
         If the directory holds something else or cannot be written.
     """
     _check_session(store)
-    with pin_all(store._desk) as pinned, locked(path) as disk:
+    with pin_all(store._dispatcher) as pinned, locked(path) as disk:
         found = read_marker(disk)
         if found is not None and (found.kind, found.generation) != ("backup", 0):
             raise DiskError(str(disk.root), "already holds a store or a backup; choose a new directory")
@@ -101,18 +101,18 @@ def _write_checkpoint(store: Session, pinned: Pinned, disk: LocalDisk) -> Manife
     state = State(tables, schemas[-1].id + 1)
     writer = CheckpointWriter(disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)))
     for schema in schemas:
-        for piece in _pinned_pieces(store, pinned, schema):
-            writer.add(piece)
+        for chunk in _pinned_chunks(store, pinned, schema):
+            writer.add(chunk)
     return writer.finish()
 
 
-def _pinned_pieces(store: Session, pinned: Pinned, schema: TableSchema) -> Iterator[Piece]:
+def _pinned_chunks(store: Session, pinned: Pinned, schema: TableSchema) -> Iterator[TransferChunk]:
     types = tuple(column.type.value for column in schema.columns)
     for part in pinned.parts(schema.name):
         for page in filter(len, store.read_pinned(pinned.ticket, part)):
             columns = columns_of(page.to_arrow(), types)
             # A restore computes the ring positions again.
-            yield Piece(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
+            yield TransferChunk(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
 
 
 def _discard(root: Path) -> None:
@@ -190,22 +190,22 @@ def _exists(table: str) -> SpecError:
 
 def _load(store: Session, schema: TableSchema, job: str, disk: LocalDisk, manifest: Manifest) -> None:
     files = tuple(file for file in manifest.files if file.table == schema.id)
-    pieces = read_pieces(disk, _FOLDER, replace(manifest, files=files), (FULL_RING,))
+    chunks = read_chunks(disk, _FOLDER, replace(manifest, files=files), (FULL_RING,))
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         with store.stage(load.ticket, 0, 0) as part:
-            for piece in pieces:
-                _when_room(partial(part.write, arrow_table(schema.column_names, piece.columns)))
-            receipt = _when_room(part.finish)
+            for chunk in chunks:
+                _retry_if_full(partial(part.write, arrow_table(schema.column_names, chunk.columns)))
+            receipt = _retry_if_full(part.finish)
         load.commit([receipt])
 
 
-def _when_room(call: Callable[[], T]) -> T:
+def _retry_if_full(call: Callable[[], T]) -> T:
     deadline = None
     while True:
         try:
             return call()
         except MemoryFullError:
-            deadline = deadline or time.monotonic() + ROOM_S
+            deadline = deadline or time.monotonic() + MEMORY_RETRY_S
             if time.monotonic() >= deadline:
                 raise
         time.sleep(_RETRY_S)

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from crescando.client.data.arrow import arrow_table, column_from_arrow
 from crescando.durability import format as stored
 from crescando.durability.convert import begin_of, event_of, schemas_of
-from crescando.durability.disk import Disk, Source, damaged
-from crescando.engine.base import Piece
+from crescando.durability.disk import Disk, ReadableDisk, damaged
+from crescando.engine.base import TransferChunk
 from crescando.engine.statement.load_steps import LoadRecords, OpenLoad
 from crescando.engine.statement.partition import carries_positions, ring_positions
 from crescando.engine.statement.shape import Column
@@ -43,7 +43,7 @@ def write_manifest(disk: Disk, folder: str, manifest: stored.Manifest) -> None:
     disk.write(f"{folder}/{MANIFEST}", msgspec.json.encode(_Envelope(crc32(body), msgspec.Raw(body))))
 
 
-def read_manifest(source: Source, folder: str) -> stored.Manifest:
+def read_manifest(source: ReadableDisk, folder: str) -> stored.Manifest:
     """Return the current checkpoint's manifest; raises `DiskError` if it is damaged."""
     path = f"{folder}/{MANIFEST}"
     try:
@@ -68,21 +68,21 @@ class CheckpointWriter:
         self._sink: Any = None
         self._writer: Any = None
 
-    def add(self, piece: Piece) -> None:
+    def add(self, chunk: TransferChunk) -> None:
         """Add one chunk as a row group."""
-        if piece.records is not None:
-            loads = (stored.OpenLoad(event_of(x.begin), x.position, x.sealed_at) for x in piece.records.loads)
+        if chunk.records is not None:
+            loads = (stored.OpenLoad(event_of(x.begin), x.position, x.sealed_at) for x in chunk.records.loads)
             self._manifest = replace(self._manifest, loads=tuple(loads))
             return
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        if self._file is not None and (self._file.table, self._file.load) != (piece.table, piece.load):
+        if self._file is not None and (self._file.table, self._file.load) != (chunk.table, chunk.load):
             self._end_file()
-        schema, columns = self._schemas[piece.table], piece.columns
-        names = [] if piece.load else list(schema.column_names)
-        if piece.load or carries_positions(schema):
-            columns += (Column(DataType.INT64, piece.position.view(np.int64)),)
+        schema, columns = self._schemas[chunk.table], chunk.columns
+        names = [] if chunk.load else list(schema.column_names)
+        if chunk.load or carries_positions(schema):
+            columns += (Column(DataType.INT64, chunk.position.view(np.int64)),)
         while len(names) < len(columns):
             name = f"_crescando_{len(names)}"
             while name in names:
@@ -90,10 +90,10 @@ class CheckpointWriter:
             names.append(name)
         rows = arrow_table(names, columns)
         if self._file is None:
-            group = "staged" if piece.load else f"{schema.id}-{schema.name[:48]}"
+            group = "staged" if chunk.load else f"{schema.id}-{schema.name[:48]}"
             types = tuple(column.type.value for column in columns)
             self._file = stored.File(
-                f"{group}/{len(self._files):06}.parquet", piece.table, piece.load, types, 0, 0, 0
+                f"{group}/{len(self._files):06}.parquet", chunk.table, chunk.load, types, 0, 0, 0
             )
             self._sink = pa.BufferOutputStream()
             self._writer = pq.ParquetWriter(
@@ -122,13 +122,15 @@ class CheckpointWriter:
             self._file = self._sink = self._writer = None
 
 
-def load_records(loads: tuple[stored.OpenLoad, ...]) -> Piece:
+def load_records(loads: tuple[stored.OpenLoad, ...]) -> TransferChunk:
     """Return the chunk that replaces an engine's record of loads; committed jobs are in the configuration."""
     records = LoadRecords(tuple(OpenLoad(begin_of(x.begin), x.position, x.sealed_at) for x in loads))
-    return Piece(0, 0, np.zeros(0, np.uint64), (), records=records)
+    return TransferChunk(0, 0, np.zeros(0, np.uint64), (), records=records)
 
 
-def read_pieces(source: Source, folder: str, manifest: stored.Manifest, scope: Scope) -> Iterator[Piece]:
+def read_chunks(
+    source: ReadableDisk, folder: str, manifest: stored.Manifest, scope: Scope
+) -> Iterator[TransferChunk]:
     """Yield a checkpoint's rows within a scope; raises `DiskError` if a file is missing or corrupt."""
     schemas = schemas_of(manifest.state)
     for file in manifest.files:
@@ -147,7 +149,7 @@ def read_pieces(source: Source, folder: str, manifest: stored.Manifest, scope: S
             if not inside.all():
                 position, columns = position[inside], [column.keep(inside) for column in columns]
             if len(position):
-                yield Piece(schema.id, schema.version, position, tuple(columns), file.load)
+                yield TransferChunk(schema.id, schema.version, position, tuple(columns), file.load)
 
 
 def _row_groups(data: bytes, types: tuple[str, ...]) -> Iterator[list[Column]]:

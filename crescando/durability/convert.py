@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from crescando.durability import format as stored
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import Texts, narrowed
+from crescando.engine.columns.string_heap import StringArray, shrink_offsets
 from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
@@ -167,8 +167,8 @@ def values_of(columns: Iterable[Column]) -> tuple[stored.Values, ...]:
             column.type.value,
             _raw(column.values, PHYSICAL[column.type].newbyteorder("<")),
             None if column.valid is None else _raw(column.valid, "?"),
-            _raw(column.texts.offsets, "<i8"),
-            _raw(column.texts.heap, "u1"),
+            _raw(column.strings.offsets, "<i8"),
+            _raw(column.strings.heap, "u1"),
         )
         for column in columns
     )
@@ -186,7 +186,7 @@ def _column(values: stored.Values) -> Column:
     if len(offsets) == 1:
         return Column(kind, data, valid)
     heap = np.frombuffer(values.heap, np.uint8).copy()
-    return Column(kind, data, valid, Texts(heap, narrowed(offsets), kind is DataType.BYTES))
+    return Column(kind, data, valid, StringArray(heap, shrink_offsets(offsets), kind is DataType.BYTES))
 
 
 def statement_of(shape: Shape) -> stored.Statement:
@@ -196,17 +196,21 @@ def statement_of(shape: Shape) -> stored.Statement:
         shape.table,
         shape.schema_version,
         shape.columns,
-        None if shape.where is None else _expression(shape.where),
-        tuple((each.column, _expression(each.term)) for each in shape.assignments),
+        None if shape.where is None else _stored_expression(shape.where),
+        tuple((each.column, _stored_expression(each.term)) for each in shape.assignments),
     )
 
 
-def _expression(term: Term) -> stored.Expression:
-    if isinstance(term, ColumnRef):
-        return stored.Expression("$column", term.type.value, term.column)
-    if isinstance(term, Parameter):
-        return stored.Expression("$list" if term.many else "$value", term.type.value, term.index)
-    return stored.Expression(term.op, term.type.value, 0, tuple(map(_expression, term.args)))
+def _stored_expression(expression: Term) -> stored.Expression:
+    if isinstance(expression, ColumnRef):
+        return stored.Expression("$column", expression.type.value, expression.column)
+    if isinstance(expression, Parameter):
+        return stored.Expression(
+            "$list" if expression.many else "$value", expression.type.value, expression.index
+        )
+    return stored.Expression(
+        expression.op, expression.type.value, 0, tuple(map(_stored_expression, expression.args))
+    )
 
 
 def _shape(statement: stored.Statement) -> Shape:
@@ -214,19 +218,21 @@ def _shape(statement: stored.Statement) -> Shape:
         Kind(statement.kind),
         statement.table,
         statement.version,
-        None if statement.where is None else _term(statement.where),
-        assignments=tuple(Assignment(column, _term(each)) for column, each in statement.assignments),
+        None if statement.where is None else _engine_expression(statement.where),
+        assignments=tuple(
+            Assignment(column, _engine_expression(each)) for column, each in statement.assignments
+        ),
         columns=statement.columns,
     )
 
 
-def _term(expression: stored.Expression) -> Term:
+def _engine_expression(expression: stored.Expression) -> Term:
     kind = DataType(expression.type)
     if expression.operator == "$column":
         return ColumnRef(expression.index, kind)
     if expression.operator in ("$value", "$list"):
         return Parameter(expression.index, kind, expression.operator == "$list")
-    return Apply(expression.operator, tuple(map(_term, expression.arguments)), kind)
+    return Apply(expression.operator, tuple(map(_engine_expression, expression.arguments)), kind)
 
 
 def event_of(work: LoadWork) -> stored.LoadEvent:

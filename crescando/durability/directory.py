@@ -18,7 +18,15 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.durability.checkpoint import MANIFEST, read_manifest
-from crescando.durability.disk import DRAFT, Disk, LocalDisk, Source, damaged, make_directory, unwritable
+from crescando.durability.disk import (
+    TEMP_SUFFIX,
+    Disk,
+    LocalDisk,
+    ReadableDisk,
+    damaged,
+    make_directory,
+    unwritable,
+)
 from crescando.durability.format import MARKER as MARKER
 from crescando.durability.format import VERSION, Marker
 from crescando.durability.journal import DiskJournal
@@ -47,7 +55,7 @@ _OTHER_KIND = {
     SET_ASIDE: "holds files that were set aside; open a copy of it as an embedded store",
 }
 
-_IGNORED = {LOCK, MARKER + DRAFT, "lost+found", ".DS_Store"}
+_IGNORED = {LOCK, MARKER + TEMP_SUFFIX, "lost+found", ".DS_Store"}
 
 _log = logging.getLogger(__name__)
 
@@ -56,7 +64,7 @@ class _Version(msgspec.Struct):
     format: int
 
 
-def read_marker(source: Source) -> Marker | None:
+def read_marker(source: ReadableDisk) -> Marker | None:
     """Return a data directory's marker, or None if the directory is empty.
 
     Raises
@@ -142,7 +150,7 @@ class DataDirectory:
     def begin(self, recovery: Recovery) -> None:
         """Start the generation after the recovered one, discarding an interrupted attempt at it."""
         self._generation = generation = recovery.generation + 1
-        self._mark(replace(self.marker, prepared=""))
+        self._write_marker(replace(self.marker, prepared=""))
         for number in self._generations():
             if number > generation:
                 raise damaged(self.disk, MARKER, f"is older than {generation_path(number)}")
@@ -160,20 +168,24 @@ class DataDirectory:
             set_aside_generation(self.disk, self.marker.store, generation)
         self.disk.remove(root)
 
-    def found(
+    def recover(
         self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
     ) -> tuple[Engine, DiskJournal]:
         """Recover an initial storage process's rows and write its first checkpoint."""
-        engine, same = make_engine(), None
+        engine, reusable = make_engine(), None
         if recovery.state.routing is None:
-            same = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
+            reusable = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
         else:
             recovery.restore_tables(
                 me, {x.id for x in config.tables if config.stores(me, x.id)}, engine, make_engine
             )
         journal = self.journal(me)
-        local = (same.folder, same.manifest) if same is not None and same.source is self.disk else None
-        journal.found(config, recovery.position, engine, local)
+        local = (
+            (reusable.folder, reusable.manifest)
+            if reusable is not None and reusable.source is self.disk
+            else None
+        )
+        journal.initialize(config, recovery.position, engine, local)
         return engine, journal
 
     def journal(self, me: ProcessId) -> DiskJournal:
@@ -187,17 +199,17 @@ class DataDirectory:
             set_aside_segment(self.disk, segment)
         self._remove_replaced()
         replaced = recovery.generation if self.disk in recovery.sources else 0
-        self._mark(replace(self.marker, prepared=start, replaced=replaced))
+        self._write_marker(replace(self.marker, prepared=start, replaced=replaced))
 
     def commit(self, store: str, generation: int, start: str = "") -> None:
         """Make a generation the current one, and delete or set aside the earlier ones."""
         old = self.marker
-        self._mark(old)
+        self._write_marker(old)
         self._remove_replaced()
         if start and start not in (old.start, old.prepared) and generation in self._generations():
             set_aside_generation(self.disk, old.store, generation)
         replaced = old.replaced if start == old.prepared and old.replaced < generation else 0
-        self._mark(Marker(VERSION, store, generation, self._kind, start, "", replaced))
+        self._write_marker(Marker(VERSION, store, generation, self._kind, start, "", replaced))
         self._generation = generation
         self._remove_replaced()
         for number in self._generations():
@@ -214,7 +226,7 @@ class DataDirectory:
         numbers = (x.removeprefix("generation-") for x in self.disk.names("") if x.startswith("generation-"))
         return [int(number) for number in numbers if number.isdecimal()]
 
-    def _mark(self, marker: Marker) -> None:
+    def _write_marker(self, marker: Marker) -> None:
         """Store a marker, unless the directory is no longer the one that was opened."""
         if read_marker(self.disk) != self.marker:
             raise DiskError(

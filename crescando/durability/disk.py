@@ -14,7 +14,7 @@ from typing import Protocol
 from crescando.errors import DiskError
 
 
-class Source(Protocol):
+class ReadableDisk(Protocol):
     """Read access to a data directory. Paths are relative, with forward slashes; errors are `DiskError`."""
 
     def describe(self, path: str) -> str:
@@ -30,7 +30,7 @@ class Source(Protocol):
         ...
 
 
-class Disk(Source, Protocol):
+class Disk(ReadableDisk, Protocol):
     """Write access. Everything except `append` is durable when it returns."""
 
     def write(self, path: str, data: bytes | memoryview) -> None:
@@ -54,7 +54,7 @@ class Disk(Source, Protocol):
         ...
 
 
-DRAFT = ".tmp"
+TEMP_SUFFIX = ".tmp"
 """Suffix of a file that `Disk.write` has not renamed yet."""
 
 
@@ -119,13 +119,13 @@ class LocalDisk:
 
     def write(self, path: str, data: bytes | memoryview) -> None:
         with self._writing(path):
-            target, draft = self.root / path, self.root / (path + DRAFT)
+            target, temporary = self.root / path, self.root / (path + TEMP_SUFFIX)
             make_directory(target.parent)
-            with draft.open("wb") as file:
+            with temporary.open("wb") as file:
                 file.write(data)
                 file.flush()
                 _sync(file.fileno())
-            draft.replace(target)
+            temporary.replace(target)
             _sync_directory(target.parent)
 
     def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
@@ -199,7 +199,7 @@ def unwritable(path: str, error: OSError) -> DiskError:
     )
 
 
-def damaged(source: Source, path: str, problem: str) -> DiskError:
+def damaged(source: ReadableDisk, path: str, problem: str) -> DiskError:
     """Return the error for a corrupt or missing file."""
     return DiskError(source.describe(path), f"{problem}; restore the data directory from a backup")
 

@@ -21,7 +21,7 @@ from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publi
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.roles.storage.bulk.migration_worker import writes_of
-from crescando.roles.storage.persistence import Checkpoint, Configured, JournalStatus, JournalStep, Trim
+from crescando.roles.storage.persistence import Checkpoint, JournalStatus, JournalStep, LogConfig, Trim
 from crescando.routing.store import StoreConfig
 from crescando.scopes import merged
 from crescando.spec import Durability
@@ -49,19 +49,19 @@ class DiskJournal:
         """The part of `_logged_bytes` that belongs to each open load."""
         self._replay_s = 0.0
         self._writing: tuple[CheckpointWriter, Image] | None = None
-        self._next_piece = 0
+        self._next_chunk = 0
 
-    def found(
-        self, config: StoreConfig, position: int, engine: Engine, same: tuple[str, stored.Manifest] | None
+    def initialize(
+        self, config: StoreConfig, position: int, engine: Engine, reusable: tuple[str, stored.Manifest] | None
     ) -> None:
         """Write a generation's first checkpoint, or link `reusable`, a local one with the same rows."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
-        if same is None:
+        if reusable is None:
             self._begin_checkpoint(engine, self._keeps)
             while self._writing is not None:
                 self._continue_checkpoint(1)
             return
-        folder, old = same
+        folder, old = reusable
         source, target = checkpoint_path(folder, old.number), checkpoint_path(self._folder, 1)
         for file in old.files:
             self._disk.link(f"{source}/{file.name}", f"{target}/{file.name}")
@@ -70,8 +70,8 @@ class DiskJournal:
         self._completed(manifest)
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
-        if isinstance(step, Configured):
-            self._configured(step)
+        if isinstance(step, LogConfig):
+            self._log_config(step)
         elif isinstance(step, Checkpoint):
             self._flush()
             self._log.roll()
@@ -130,7 +130,7 @@ class DiskJournal:
             )
         return stored.Write(operation.position, operation.step, known[0], operation.parameters, ())
 
-    def _configured(self, step: Configured) -> None:
+    def _log_config(self, step: LogConfig) -> None:
         state, keeps = state_of(step.config), step.config.wanted(self._me)
         if self._manifest is None:  # This process has just joined and holds nothing.
             self._manifest = stored.Manifest(1, step.position, state, ())
@@ -155,20 +155,20 @@ class DiskJournal:
     def _begin_checkpoint(self, engine: Engine, held: Scope) -> None:
         manifest = stored.Manifest(self._log.number, self._position, self._state, merged(held))
         self._writing = CheckpointWriter(self._disk, self._folder, manifest), engine.image(held)
-        self._next_piece, self._logged_bytes, self._replay_s = 0, 0, 0.0
+        self._next_chunk, self._logged_bytes, self._replay_s = 0, 0, 0.0
         self._staged_bytes.clear()
 
     def _continue_checkpoint(self, n_bytes: int) -> None:
         if self._writing is None:
             return
-        writer, image = self._writing
-        while n_bytes > 0 and self._next_piece < image.n_pieces:
-            piece = image.piece(self._next_piece)
-            writer.add(piece)
-            self._next_piece += 1
-            n_bytes -= piece.n_bytes
+        writer, snapshot = self._writing
+        while n_bytes > 0 and self._next_chunk < snapshot.n_chunks:
+            chunk = snapshot.chunk(self._next_chunk)
+            writer.add(chunk)
+            self._next_chunk += 1
+            n_bytes -= chunk.n_bytes
         if n_bytes > 0:
-            image.close()
+            snapshot.close()
             self._writing = None
             self._completed(writer.finish())
 

@@ -17,7 +17,7 @@ from zlib import crc32
 
 import msgspec
 
-from crescando.durability.disk import Disk, Source, damaged
+from crescando.durability.disk import Disk, ReadableDisk, damaged
 from crescando.durability.format import Record
 
 SEGMENT_BYTES = 16 << 20
@@ -36,7 +36,7 @@ def segment_path(folder: str, number: int) -> str:
     return f"{folder}/log-{number:06}"
 
 
-def segments(source: Source, folder: str) -> list[int]:
+def segments(source: ReadableDisk, folder: str) -> list[int]:
     """Return the numbers of a directory's segments, ascending."""
     return sorted(int(name[4:]) for name in source.names(folder) if re.fullmatch(r"log-[0-9]+", name))
 
@@ -91,7 +91,7 @@ class LogReader:
         If a segment is missing or corrupt.
     """
 
-    def __init__(self, source: Source, folder: str, first: int) -> None:
+    def __init__(self, source: ReadableDisk, folder: str, first: int) -> None:
         self.torn = ""
         self._source = source
         self._folder = folder

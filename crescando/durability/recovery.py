@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from itertools import chain
 
 from crescando.durability import format as stored
-from crescando.durability.checkpoint import MANIFEST, load_records, read_manifest, read_pieces
+from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks, read_manifest
 from crescando.durability.convert import directory_of, schemas_of, scope_of, step_of
-from crescando.durability.disk import DRAFT, Source, damaged
+from crescando.durability.disk import TEMP_SUFFIX, ReadableDisk, damaged
 from crescando.durability.log import LogReader, segment_path, segments
-from crescando.durability.replay import Stream, batches, entries_of, interleaved, reclaiming
+from crescando.durability.replay import Stream, batches, entries_of, merge_logs, reclaiming
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
@@ -39,10 +39,10 @@ class MissingReplicaError(DiskError):
 
 
 @dataclass(slots=True)
-class Replica:
+class StoredReplica:
     """One storage process's directory; `position`, `state` and `scope` are as of the end of its log."""
 
-    source: Source
+    source: ReadableDisk
     folder: str
     manifest: stored.Manifest
     position: int
@@ -53,7 +53,7 @@ class Replica:
     """The path of the segment that ends in an invalid record, if any."""
 
     @classmethod
-    def read(cls, source: Source, folder: str) -> Replica:
+    def read(cls, source: ReadableDisk, folder: str) -> StoredReplica:
         """Read a directory's manifest and verify its log."""
         manifest = read_manifest(source, folder)
         replica = cls(source, folder, manifest, manifest.position, manifest.state, scope_of(manifest.ranges))
@@ -109,11 +109,11 @@ class Recovery:
         If a file is damaged, or no up-to-date replica holds some key range.
     """
 
-    def __init__(self, sources: Sequence[Source], generation: int, *, partial: bool = False) -> None:
+    def __init__(self, sources: Sequence[ReadableDisk], generation: int, *, partial: bool = False) -> None:
         self.sources, self.generation = sources, generation
         root = generation_path(generation)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
-        self._replicas = [Replica.read(*each) for each in folders if _has_data(*each)]
+        self._replicas = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         latest = max(self._replicas, key=lambda replica: replica.position, default=None)
         self.position = -1 if latest is None else latest.position
         self.state = stored.State() if latest is None else latest.state
@@ -131,32 +131,32 @@ class Recovery:
             error.nodes = self.missing
             raise error
 
-    def torn_segments(self, source: Source) -> list[str]:
+    def torn_segments(self, source: ReadableDisk) -> list[str]:
         """Return the log segments in one source whose last record was skipped."""
         return [x.torn_segment for x in self._replicas if x.source is source and x.torn_segment]
 
     def restore(
-        self, me: ProcessId, arcs: Scope, engine: Engine, scratch: Callable[[], Engine]
-    ) -> Replica | None:
+        self, me: ProcessId, ranges: Scope, engine: Engine, scratch: Callable[[], Engine]
+    ) -> StoredReplica | None:
         """Fill an empty engine; return the replica whose checkpoint holds exactly these rows, if any."""
-        lacking, same, is_first = list(arcs), None, True
+        missing, reusable, is_first = list(ranges), None, True
         for replica in self._preferred(me):
-            part = tuple(common(lacking, replica.scope))
+            part = tuple(common(missing, replica.scope))
             if not part:
                 continue
-            lacking = subtract(lacking, part)
+            missing = subtract(missing, part)
             target = engine if is_first else scratch()
             _rebuild(target, replica, part, self._tail(replica))
             if is_first:
-                engine.set_arcs(arcs)
+                engine.set_ranges(ranges)
                 is_unchanged = not (replica.has_log or replica.manifest.loads or any(self._tail(replica)))
-                same = replica if is_unchanged and merged(arcs) == replica.scope else None
+                reusable = replica if is_unchanged and merged(ranges) == replica.scope else None
             else:
                 _copy(target, part, engine)
             is_first = False
         if is_first:
-            self._create_tables(engine, arcs)
-        return same
+            self._create_tables(engine, ranges)
+        return reusable
 
     def restore_tables(
         self, me: ProcessId, tables: set[int], engine: Engine, scratch: Callable[[], Engine]
@@ -172,33 +172,33 @@ class Recovery:
                     source.drop_table(table)
                 _copy(source, (FULL_RING,), engine)
 
-    def _create_tables(self, engine: Engine, arcs: Scope) -> None:
-        engine.set_arcs(arcs)
+    def _create_tables(self, engine: Engine, ranges: Scope) -> None:
+        engine.set_ranges(ranges)
         for schema in schemas_of(self.state).values():
             engine.create_table(schema)
 
-    def _preferred(self, me: ProcessId) -> list[Replica]:
+    def _preferred(self, me: ProcessId) -> list[StoredReplica]:
         """Return the replicas to read from, the local one first."""
         node = directory_of(me).rpartition(".")[0]
         return sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
 
-    def _tail(self, replica: Replica) -> Stream:
+    def _tail(self, replica: StoredReplica) -> Stream:
         """Return what other processes logged after the end of a replica's log."""
-        return interleaved(
+        return merge_logs(
             [x.after(replica.position) for x in self._replicas if x.position > replica.position]
         )
 
 
 def _copy(source: Engine, scope: Scope, target: Engine) -> None:
-    image = source.image(scope)
-    for index in range(image.n_pieces):
-        target.take_in(image.piece(index))
-    image.close()
+    snapshot = source.image(scope)
+    for index in range(snapshot.n_chunks):
+        target.import_chunk(snapshot.chunk(index))
+    snapshot.close()
 
 
-def _has_data(source: Source, folder: str) -> bool:
+def _has_data(source: ReadableDisk, folder: str) -> bool:
     """Return False for a process that never joined, and for a directory that its successor was deleting."""
-    names = {name for name in source.names(folder) if not name.endswith(DRAFT)}
+    names = {name for name in source.names(folder) if not name.endswith(TEMP_SUFFIX)}
     if MANIFEST in names or not names:
         return bool(names)
     root, _, own = folder.rpartition("/")
@@ -210,15 +210,15 @@ def _has_data(source: Source, folder: str) -> bool:
     return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
 
 
-def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: Stream) -> None:
+def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream) -> None:
     manifest = replica.manifest
-    engine.set_arcs(scope)
+    engine.set_ranges(scope)
     tables = schemas_of(manifest.state)
     for schema in tables.values():
         engine.create_table(schema)
-    engine.take_in(load_records(manifest.loads))
-    for piece in read_pieces(replica.source, replica.folder, manifest, scope):
-        engine.take_in(piece)
+    engine.import_chunk(load_records(manifest.loads))
+    for chunk in read_chunks(replica.source, replica.folder, manifest, scope):
+        engine.import_chunk(chunk)
     loads = {load.begin.load for load in manifest.loads}
     for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):
         if isinstance(step, stored.Change):
@@ -227,7 +227,7 @@ def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: Stream) -> No
             before, tables = tables, schemas_of(step.state)
             for table in sorted(before.keys() | tables.keys()):
                 if before.get(table) != tables.get(table):
-                    TableChange(before.get(table), tables.get(table)).carry_out(engine)
+                    TableChange(before.get(table), tables.get(table)).apply(engine)
             continue
         for failed in (each for result in engine.execute(step) for each in result.failed if each.number > 0):
             raise damaged(
@@ -237,4 +237,4 @@ def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: Stream) -> No
             )
     # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
     engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
-    engine.take_in(load_records(()))
+    engine.import_chunk(load_records(()))

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from crescando.durability import format as stored
 from crescando.durability.convert import Replayed, replayed, schemas_of
-from crescando.engine.base import Engine, Reclaiming
+from crescando.engine.base import Engine, ReclaimingEngine
 from crescando.engine.plan import make_plan
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.shape import Column, Operation, Parameter, Shape
@@ -48,7 +48,7 @@ def entries_of(records: Iterable[stored.Record], after: int = -1) -> Iterator[Re
         yield None
 
 
-def interleaved(logs: Sequence[Stream]) -> Iterator[Replayed | None]:
+def merge_logs(logs: Sequence[Stream]) -> Iterator[Replayed | None]:
     """Merge the logs of several processes by position, with each entry once and few of them in memory."""
     positions, steps = array("q"), array("q")
     # A chunk whose bytes arrived late follows entries with higher positions, but precedes its commit.
@@ -131,7 +131,7 @@ def _size(parameters: Iterable[Any]) -> int:
     n_bytes = 0
     for each in parameters:
         if isinstance(each, Column):
-            n_bytes += each.values.nbytes + each.texts.n_bytes
+            n_bytes += each.values.nbytes + each.strings.n_bytes
         elif isinstance(each, tuple):
             n_bytes += _size(each)
         else:
@@ -141,7 +141,7 @@ def _size(parameters: Iterable[Any]) -> int:
 
 def reclaiming(engine: Engine, steps: Iterable[T]) -> Iterator[T]:
     """Yield steps, and free deleted rows and strings between them, so that replay fits the memory limit."""
-    if not isinstance(engine, Reclaiming):
+    if not isinstance(engine, ReclaimingEngine):
         yield from steps
         return
     floor = engine.statistics().get("bytes", 0)

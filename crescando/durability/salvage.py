@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from crescando.durability import format as stored
 from crescando.durability.checkpoint import CheckpointWriter
 from crescando.durability.convert import Replayed, directory_of
-from crescando.durability.disk import MemoryDisk, Source
+from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.log import LogWriter
-from crescando.durability.recovery import Recovery, Replica, generation_path
+from crescando.durability.recovery import Recovery, StoredReplica, generation_path
 from crescando.engine.base import Engine
 from crescando.types import FULL_RING, ProcessId, Scope
 
@@ -22,12 +22,12 @@ def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held
     """Return a directory with a checkpoint of an idle engine."""
     disk, folder = MemoryDisk(), f"{generation_path(0)}/{directory_of(me)}"
     manifest = stored.Manifest(LogWriter(disk, folder).number, position, state, held)
-    writer, image = CheckpointWriter(disk, folder, manifest), engine.image(held)
+    writer, snapshot = CheckpointWriter(disk, folder, manifest), engine.image(held)
     try:
-        for index in range(image.n_pieces):
-            writer.add(image.piece(index))
+        for index in range(snapshot.n_chunks):
+            writer.add(snapshot.chunk(index))
     finally:
-        image.close()
+        snapshot.close()
     writer.finish()
     return disk
 
@@ -35,12 +35,12 @@ def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held
 class Salvage(Recovery):
     """Recovery from the directories that `dump` returned. A range that none of them holds is empty."""
 
-    def __init__(self, sources: Sequence[Source]) -> None:
+    def __init__(self, sources: Sequence[ReadableDisk]) -> None:
         super().__init__(sources, 0)
 
-    def _preferred(self, me: ProcessId) -> list[Replica]:
+    def _preferred(self, me: ProcessId) -> list[StoredReplica]:
         return sorted(super()._preferred(me), key=lambda replica: -replica.position)
 
-    def _tail(self, replica: Replica) -> list[Replayed]:
+    def _tail(self, replica: StoredReplica) -> list[Replayed]:
         # There is no log to complete a replica from, but it must have the newest tables.
         return [stored.Change(self.position, self.state, (FULL_RING,), ())]

@@ -7,7 +7,7 @@ from itertools import count
 
 import msgspec
 
-from crescando.durability.disk import Disk, Source
+from crescando.durability.disk import Disk, ReadableDisk
 from crescando.durability.format import MARKER, VERSION, Marker
 from crescando.durability.recovery import generation_path
 
@@ -33,7 +33,7 @@ def set_aside_segment(disk: Disk, segment: str) -> None:
     disk.write(next(path for path in paths if path not in taken or disk.read(path) == data), data)
 
 
-def set_aside_paths(source: Source) -> tuple[str, ...]:
+def set_aside_paths(source: ReadableDisk) -> tuple[str, ...]:
     """Return the full path of everything that was set aside in a data directory."""
     return tuple(source.describe(f"{SET_ASIDE}/{name}") for name in source.names(SET_ASIDE))
 

@@ -19,7 +19,6 @@ from crescando.engine.base import (
     Image,
     Migration,
     Partials,
-    Piece,
     PinnedRead,
     PinnedTables,
     Pins,
@@ -27,6 +26,7 @@ from crescando.engine.base import (
     Results,
     Rows,
     Strips,
+    TransferChunk,
 )
 from crescando.engine.changes import Captured, ChangeCapture, Events
 from crescando.engine.expressions.aggregate import States
@@ -66,7 +66,6 @@ __all__ = [
     "Operation",
     "Parameter",
     "Partials",
-    "Piece",
     "PinnedRead",
     "PinnedTables",
     "Pins",
@@ -78,6 +77,7 @@ __all__ = [
     "Shape",
     "States",
     "Strips",
+    "TransferChunk",
     "Workers",
     "Written",
     "capabilities",

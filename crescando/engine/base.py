@@ -147,8 +147,8 @@ class Results(msgspec.Struct, frozen=True, array_like=True, tag="results"):
     def n_bytes(self) -> int:
         """Approximate memory use in bytes; failures count as a fixed size each."""
         written = sum(each.n_bytes for each in self.written)
-        answers = sum(rows.n_bytes for rows in self.rows) + sum(each.n_bytes for each in self.partials)
-        return answers + written + OUTCOME_BYTES * len(self.failed)
+        reads = sum(rows.n_bytes for rows in self.rows) + sum(each.n_bytes for each in self.partials)
+        return reads + written + OUTCOME_BYTES * len(self.failed)
 
 
 class AccessPath(msgspec.Struct, frozen=True, array_like=True):
@@ -211,14 +211,14 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
             f"{self.kernels} kernels",
             *(f"{number}. {step}" for number, step in enumerate(self.steps, 1)),
             *(
-                f"{'unused' if place else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
-                for place, path in enumerate(self.paths)
+                f"{'unused' if index else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
+                for index, path in enumerate(self.paths)
             ),
         ]
         return "\n  ".join(lines)
 
 
-class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
+class TransferChunk(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
     """A chunk of a range transfer: rows of one table, or the load records.
 
     Attributes
@@ -266,9 +266,9 @@ class Image(Protocol):
     def n_bytes(self) -> int: ...
 
     @property
-    def n_pieces(self) -> int: ...
+    def n_chunks(self) -> int: ...
 
-    def piece(self, index: int) -> Piece:
+    def chunk(self, index: int) -> TransferChunk:
         """Return chunk `index`. Repeated calls return equal chunks."""
         ...
 
@@ -369,7 +369,7 @@ class CapabilityError(PluginError):
 class BasicEngine(Protocol):
     """The methods that every storage engine must implement: key ranges, tables and execution."""
 
-    def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
+    def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine, which must be disjoint, ascending and not wrap around.
 
         Called before the first table is created, and between batches. Rows in both the old and
@@ -433,7 +433,7 @@ class Migration(Protocol):
         """Take a range snapshot of some of this engine's key ranges, without copying rows."""
         ...
 
-    def beside(self, arcs: Sequence[KeyRange]) -> Self:
+    def shadow(self, ranges: Sequence[KeyRange]) -> Self:
         """Return a shadow engine for additional key ranges, with the same tables and no rows.
 
         The shadow later replays everything this engine executes from now on, including catalog
@@ -442,7 +442,7 @@ class Migration(Protocol):
         """
         ...
 
-    def take_in(self, piece: Piece) -> None:
+    def import_chunk(self, chunk: TransferChunk) -> None:
         """Import a chunk of another engine's range snapshot. Its rows must be in the owned key ranges."""
         ...
 
@@ -491,7 +491,7 @@ class Engine(BasicEngine, Migration, Pins, BulkLoad, Protocol):
 
 
 @runtime_checkable
-class Reclaiming(Protocol):
+class ReclaimingEngine(Protocol):
     """An engine that retains the memory of deleted data until it is needed."""
 
     def reclaim(self) -> None:
@@ -524,7 +524,7 @@ class DeferredScan(Protocol):
         """
         ...
 
-    def cancel(self, names: Collection[tuple[ProcessId, int]]) -> None:
+    def cancel(self, reads: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads by sender and number. After `start`, it may be called during `resume`."""
         ...
 
@@ -533,7 +533,7 @@ class DeferredScan(Protocol):
         ...
 
 
-class Deferring(Protocol):
+class DeferringEngine(Protocol):
     """The capability to answer long reads later, while further operations execute."""
 
     def execute_or_defer(

@@ -10,7 +10,7 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.aggregate import column_bytes
-from crescando.engine.expressions.distinct import factorise, words
+from crescando.engine.expressions.distinct import equality_keys, factorise
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType, TableSchema
@@ -20,7 +20,7 @@ CAPTURED_MAX = 1 << 18
 
 HAS_AFTER, HAS_BEFORE = 1, 2
 
-_HEAD = 4
+_N_HEADER = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +64,13 @@ class Events:
 
     def has(self, side: int) -> Mask:
         """Return where the row exists before (`HAS_BEFORE`) or after (`HAS_AFTER`) the change."""
-        found: Mask = (self.columns[2].values & side) != 0
-        return found
+        mask: Mask = (self.columns[2].values & side) != 0
+        return mask
 
     def image(self, side: int) -> tuple[Column, ...]:
         """Return the table's columns before or after the change."""
-        middle = (_HEAD + len(self.columns)) // 2
-        return self.columns[_HEAD:middle] if side == HAS_BEFORE else self.columns[middle:]
+        middle = (_N_HEADER + len(self.columns)) // 2
+        return self.columns[_N_HEADER:middle] if side == HAS_BEFORE else self.columns[middle:]
 
     @property
     def n_bytes(self) -> int:
@@ -79,7 +79,7 @@ class Events:
 
     def take(self, rows: I64) -> Events:
         """Return a copy of some events."""
-        return Events(tuple(taken(column, rows) for column in self.columns))
+        return Events(tuple(take_rows(column, rows) for column in self.columns))
 
     def with_purged(self, purged: I64) -> Events:
         """Return the events with another `purged` column."""
@@ -91,7 +91,7 @@ class Events:
         return key_numbers([after[schema.column_names.index(name)] for name in schema.primary_key])
 
 
-def taken(column: Column, rows: I64) -> Column:
+def take_rows(column: Column, rows: I64) -> Column:
     """Return a copy of some rows, with only the strings that they use."""
     if column.type.is_textual:
         return to_column(from_column(column).take(rows))
@@ -100,7 +100,7 @@ def taken(column: Column, rows: I64) -> Column:
 
 def key_numbers(keys: Sequence[Column]) -> I64:
     """Return an integer per row that is equal for rows with the same values in `keys`."""
-    return factorise([word for column in keys for word in words(from_column(column))])[1]
+    return factorise([word for column in keys for word in equality_keys(from_column(column))])[1]
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.string_heap import Texts, offsets_of
+from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.kernels.texts import gather_slices
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.validate import parameters_of
@@ -40,21 +40,21 @@ _PADDING = 16
 # Markers. A call is an array of three: shape index, encoded parameters and an empty array of further writes.
 _CALL, _NO_MORE_STEPS, _NIL, _FALSE, _TRUE, _FLOAT = 0x93, 0x90, 0xC0, 0xC2, 0xC3, 0xCB
 
-_ODD = 255
+_INVALID = 255
 """The width table entry for a marker of another type."""
 
 
-def _table(default: int, *some: tuple[int, int, int]) -> U8:
+def _marker_table(default: int, *spans: tuple[int, int, int]) -> U8:
     """Return a 256-entry lookup table, filled from (first marker, last marker, value) spans."""
     table = np.full(256, default, np.uint8)
-    for first, last, byte in some:
+    for first, last, byte in spans:
         table[first : last + 1] = byte
     return table
 
 
 # For each marker, the width in bytes of the integer or length that follows it.
-_INTEGER = _table(
-    _ODD,
+_INTEGER = _marker_table(
+    _INVALID,
     (0x00, 0x7F, 0),
     (0xE0, 0xFF, 0),
     (0xCC, 0xCC, 1),
@@ -67,8 +67,10 @@ _INTEGER = _table(
     (0xD3, 0xD3, 8),
     (_NIL, _NIL, 0),
 )
-_STRING = _table(_ODD, (0xA0, 0xBF, 0), (0xD9, 0xD9, 1), (0xDA, 0xDA, 2), (0xDB, 0xDB, 4), (_NIL, _NIL, 0))
-_BINARY = _table(_ODD, (0xC4, 0xC4, 1), (0xC5, 0xC5, 2), (0xC6, 0xC6, 4), (_NIL, _NIL, 0))
+_STRING = _marker_table(
+    _INVALID, (0xA0, 0xBF, 0), (0xD9, 0xD9, 1), (0xDA, 0xDA, 2), (0xDB, 0xDB, 4), (_NIL, _NIL, 0)
+)
+_BINARY = _marker_table(_INVALID, (0xC4, 0xC4, 1), (0xC5, 0xC5, 2), (0xC6, 0xC6, 4), (_NIL, _NIL, 0))
 
 _UINT64 = 0xCF
 _SIGNED = 0xD0
@@ -76,7 +78,7 @@ _SIGNED = 0xD0
 
 
 @dataclass(slots=True)
-class Calls:
+class CallBatch:
     """The payloads of a delivery, parsed as far as their parameters.
 
     Attributes
@@ -95,7 +97,7 @@ class Calls:
     stop: I64
 
 
-def read_calls(payload: bytes, offsets: I64) -> Calls | None:
+def read_calls(payload: bytes, offsets: I64) -> CallBatch | None:
     """Parse the payloads ``payload[offsets[i]:offsets[i + 1]]``; None unless all are single operations."""
     payload += bytes(_PADDING)
     data = np.frombuffer(payload, np.uint8)
@@ -103,121 +105,121 @@ def read_calls(payload: bytes, offsets: I64) -> Calls | None:
     if (end - start < 5).any():
         return None
     shape = data[start + 1]
-    size = _sized(data, start + 2, _BINARY)
+    size = _string_spans(data, start + 2, _BINARY)
     if size is None or (data[start] != _CALL).any() or (shape >= SHAPES_MAX).any():
         return None
     begin, length, present = size
     stop = begin + length
     if not present.all() or (stop + 1 != end).any() or (data[stop] != _NO_MORE_STEPS).any():
         return None
-    return Calls(data, shape.astype(np.int64), begin, stop)
+    return CallBatch(data, shape.astype(np.int64), begin, stop)
 
 
-def read_columns(calls: Calls, places: I64, layout: tuple[DataType, ...]) -> tuple[Column, ...] | None:
+def read_columns(calls: CallBatch, indexes: I64, types: tuple[DataType, ...]) -> tuple[Column, ...] | None:
     """Decode the parameters of the calls at `indexes` into columns; None unless they have these types."""
-    data, at, stop = calls.data, calls.start[places], calls.stop[places]
-    n = len(layout)
-    head = bytes([0x90 | n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")
-    for byte in head:
-        if (at >= stop).any() or (data[at] != byte).any():
+    data, offset, stop = calls.data, calls.start[indexes], calls.stop[indexes]
+    n = len(types)
+    header = bytes([0x90 | n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")
+    for byte in header:
+        if (offset >= stop).any() or (data[offset] != byte).any():
             return None
-        at = at + 1
+        offset = offset + 1
     columns = []
-    for kind in layout:
-        if (at >= stop).any():
+    for kind in types:
+        if (offset >= stop).any():
             return None
-        found = _read(data, at, stop, kind)
-        if found is None:
+        decoded = _read_column(data, offset, stop, kind)
+        if decoded is None:
             return None
-        column, at = found
+        column, offset = decoded
         columns.append(column)
-    return tuple(columns) if (at == stop).all() else None
+    return tuple(columns) if (offset == stop).all() else None
 
 
-def _read(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
+def _read_column(data: U8, offset: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
     """Decode the value at each offset. Return the column and the next offsets, or None on a mismatch."""
     if kind.is_textual:
-        return _read_texts(data, at, stop, kind)
-    head = data[at]
-    missing = head == _NIL
+        return _read_strings(data, offset, stop, kind)
+    marker = data[offset]
+    missing = marker == _NIL
     valid = ~missing if missing.any() else None
     if kind is DataType.BOOL:
-        is_true = head == _TRUE
-        is_odd = ~(is_true | missing | (head == _FALSE))
-        return None if is_odd.any() else (Column(kind, is_true, valid), at + 1)
+        is_true = marker == _TRUE
+        is_invalid = ~(is_true | missing | (marker == _FALSE))
+        return None if is_invalid.any() else (Column(kind, is_true, valid), offset + 1)
     if kind.is_float:
-        return _read_floats(data, at, kind, valid)
-    width = _INTEGER[head]
-    if (width == _ODD).any():
+        return _read_floats(data, offset, kind, valid)
+    width = _INTEGER[marker]
+    if (width == _INVALID).any():
         return None
-    raw = _words(data, at + 1)
-    if ((head == _UINT64) & (raw > np.uint64(np.iinfo(np.int64).max))).any():
+    raw = _words_at(data, offset + 1)
+    if ((marker == _UINT64) & (raw > np.uint64(np.iinfo(np.int64).max))).any():
         return None
     # The integer occupies the high bytes of the big-endian word.
     shift = np.where(width == 0, 0, 64 - 8 * width.astype(np.int64))
-    signed = (head >= _SIGNED) & (head < 0xE0)
+    signed = (marker >= _SIGNED) & (marker < 0xE0)
     number = np.where(signed, raw.view(np.int64) >> shift, (raw >> shift.astype(np.uint64)).view(np.int64))
-    number = np.where(width == 0, head.view(np.int8), number)
+    number = np.where(width == 0, marker.view(np.int8), number)
     if valid is not None:
         number[missing] = 0
     physical = PHYSICAL[kind]
     bounds = np.iinfo(physical)
     if len(number) and (int(number.min()) < bounds.min or int(number.max()) > bounds.max):
         return None
-    return Column(kind, number.astype(physical), valid), at + 1 + width
+    return Column(kind, number.astype(physical), valid), offset + 1 + width
 
 
-def _read_floats(data: U8, at: I64, kind: DataType, valid: Mask | None) -> tuple[Column, I64] | None:
-    there = np.ones(len(at), np.bool_) if valid is None else valid
-    if (data[at[there]] != _FLOAT).any():
+def _read_floats(data: U8, offset: I64, kind: DataType, valid: Mask | None) -> tuple[Column, I64] | None:
+    present = np.ones(len(offset), np.bool_) if valid is None else valid
+    if (data[offset[present]] != _FLOAT).any():
         return None
-    number = np.where(there, _words(data, at + 1).view(np.float64), 0.0)
+    number = np.where(present, _words_at(data, offset + 1).view(np.float64), 0.0)
     if kind is DataType.FLOAT32:
         with np.errstate(over="ignore"):
             single = number.astype(np.float32)
         if ((single != number) & ~np.isnan(number)).any():
             return None
         number = single
-    return Column(kind, number, valid), at + 1 + 8 * there
+    return Column(kind, number, valid), offset + 1 + 8 * present
 
 
-def _read_texts(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
+def _read_strings(data: U8, offset: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
     """Decode strings without deduplication: each row has its own dictionary entry."""
-    size = _sized(data, at, _BINARY if kind is DataType.BYTES else _STRING)
+    size = _string_spans(data, offset, _BINARY if kind is DataType.BYTES else _STRING)
     if size is None:
         return None
     start, length, present = size
     if (start + length > stop).any():
         return None
     heap = kernels.selected(gather_slices)(data, start, length)
-    texts = Texts(heap, offsets_of(length), kind is DataType.BYTES)
+    strings = StringArray(heap, offsets_of(length), kind is DataType.BYTES)
     try:
-        texts.check()
+        strings.check()
     except TypeMismatchError:
         return None
-    codes = np.arange(len(at), dtype=np.int32)
-    return Column(kind, codes, None if present.all() else present, texts), start + length
+    codes = np.arange(len(offset), dtype=np.int32)
+    return Column(kind, codes, None if present.all() else present, strings), start + length
 
 
-def _sized(data: U8, at: I64, widths: U8) -> tuple[I64, I64, Mask] | None:
+def _string_spans(data: U8, offset: I64, widths: U8) -> tuple[I64, I64, Mask] | None:
     """Return the start, length and validity of each string; None if a value is not a string or NULL."""
-    head = data[at]
-    width = widths[head].astype(np.int64)
-    if (width == _ODD).any():
+    marker = data[offset]
+    width = widths[marker].astype(np.int64)
+    if (width == _INVALID).any():
         return None
-    present = head != _NIL
-    long = (_words(data, at + 1) >> (64 - 8 * np.maximum(width, 1)).astype(np.uint64)).view(np.int64)
-    short = np.where(present, head & 0x1F, 0)
-    return at + 1 + width, np.where(width == 0, short, long), present
+    present = marker != _NIL
+    long = (_words_at(data, offset + 1) >> (64 - 8 * np.maximum(width, 1)).astype(np.uint64)).view(np.int64)
+    short = np.where(present, marker & 0x1F, 0)
+    return offset + 1 + width, np.where(width == 0, short, long), present
 
 
-def _words(data: U8, at: I64) -> NDArray[np.uint64]:
+def _words_at(data: U8, offset: I64) -> NDArray[np.uint64]:
     """Return the big-endian 64-bit word at each offset."""
     words: NDArray[Any] = np.ndarray((len(data) - 7,), ">u8", data, 0, (1,))
-    return words[at].astype(np.uint64)
+    return words[offset].astype(np.uint64)
 
 
-def layout_of(shape: Shape) -> tuple[DataType, ...] | None:
+def parameter_types(shape: Shape) -> tuple[DataType, ...] | None:
     """Return a shape's parameter types by index, or None if it cannot be decoded into columns."""
     if shape.kind in (Kind.INSERT, Kind.UPSERT):
         return None

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.texts import mix
-from crescando.engine.statement.partition import canonical_words, hash_list
+from crescando.engine.statement.partition import canonical_words, hash_strings
 from crescando.engine.statement.shape import Column
 
 U64 = NDArray[np.uint64]
@@ -40,9 +40,9 @@ def combine(digests: Sequence[bytes]) -> bytes:
     """Combine the digests of disjoint sets of rows into the digest of their union."""
     totals = [0, 0, 0]
     for digest in digests:
-        for place in range(3):
-            part = int.from_bytes(digest[8 * place : 8 * place + 8], "little")
-            totals[place] = (totals[place] + part) & 0xFFFF_FFFF_FFFF_FFFF
+        for index in range(3):
+            part = int.from_bytes(digest[8 * index : 8 * index + 8], "little")
+            totals[index] = (totals[index] + part) & 0xFFFF_FFFF_FFFF_FFFF
     return _pack(*totals)
 
 
@@ -55,9 +55,9 @@ def _column_words(column: Column) -> U64:
         if not column.dictionary:
             words = np.zeros(len(column), np.uint64)
         else:
-            texts = hash_list(column.texts, 0)
+            hashes = hash_strings(column.strings, 0)
             codes = column.values if column.valid is None else np.where(column.valid, column.values, 0)
-            words = texts[codes]
+            words = hashes[codes]
     else:
         words = mix(canonical_words(column.type, column.values))
     if column.valid is not None:

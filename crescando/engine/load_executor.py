@@ -21,7 +21,7 @@ import numpy as np
 
 from crescando.engine.base import Failed
 from crescando.engine.digest import digest_columns
-from crescando.engine.load_state import Records, Refused, check_stage
+from crescando.engine.load_state import LoadRefused, LoadRegistry, check_stage
 from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
@@ -75,7 +75,7 @@ class StepCounts(ABC):
     def _rejected(self) -> Mapping[int, tuple[int, Rejection]]:
         """Return the rejected row count and smallest key, indexed by ``count * n_ranges + range_index``."""
 
-    def written(self, step: LoadStep) -> Written:
+    def result(self, step: LoadStep) -> Written:
         """Return the result of the step, with one entry for each `LoadCount` that it reports."""
         counts, rejected, n_ranges = _REPORTED[type(step.work)], self._rejected(), len(self._ranges)
         remarks = tuple(
@@ -108,7 +108,7 @@ class LoadExecutor(ABC, Generic[T, C]):
     def __init__(self, tables: dict[int, T], counts_type: type[C]) -> None:
         self._tables, self._counts_type = tables, counts_type
         self._ranges: tuple[KeyRange, ...] = ()
-        self._records = Records()
+        self._records = LoadRegistry()
 
     @property
     def n_open(self) -> int:
@@ -117,9 +117,9 @@ class LoadExecutor(ABC, Generic[T, C]):
 
     def records(self) -> LoadRecords:
         """Return the open loads and the committed jobs."""
-        return self._records.state()
+        return self._records.export()
 
-    def set_arcs(self, ranges: tuple[KeyRange, ...]) -> None:
+    def set_ranges(self, ranges: tuple[KeyRange, ...]) -> None:
         """Set the key ranges that the engine owns."""
         self._ranges = ranges
         if not ranges:
@@ -127,7 +127,7 @@ class LoadExecutor(ABC, Generic[T, C]):
 
     def restore(self, records: LoadRecords) -> None:
         """Replace the records with another engine's and drop all staged rows."""
-        self._records.take(records)
+        self._records.restore(records)
         self._clear_staged()
         for load in records.loads:
             self._open(load)
@@ -145,9 +145,9 @@ class LoadExecutor(ABC, Generic[T, C]):
         if self._ranges:
             try:
                 self._apply(step.work, step.position, counts)
-            except Refused as refused:
+            except LoadRefused as refused:
                 return Failed(step.number, step.position, step.scope, refused.kind, (), str(refused))
-        return counts.written(step)
+        return counts.result(step)
 
     def digest(self, key_range: KeyRange) -> bytes:
         """Return a digest of the records and of the rows staged in a key range."""
@@ -167,23 +167,23 @@ class LoadExecutor(ABC, Generic[T, C]):
             records.begin(work, position, self._schema(work.table))
             self._open(records.loads[work.load])
         elif isinstance(work, Stage):
-            load, schema = records.open(work.load, self._schema)
+            load, schema = records.get_open(work.load, self._schema)
             if load.sealed_at >= 0:
-                raise Refused("load", f"load {work.load!r} is sealed; nothing more can be staged")
+                raise LoadRefused("load", f"load {work.load!r} is sealed; nothing more can be staged")
             check_stage(work, load.begin, schema)
             self._stage(load.begin, work, position, counts)
         elif isinstance(work, Abort):
             if work.load in records.loads:
                 self._abort(records.loads.pop(work.load).begin, counts)
         elif isinstance(work, Seal):
-            load, _ = records.to_end(work, self._schema)
+            load, _ = records.check_finish(work, self._schema)
             if load.sealed_at >= 0:  # A retry after the first result was lost.
                 self._count_staged(load.begin, LoadCount.RESERVED, counts)
             else:
                 self._seal(load.begin, work, counts)
                 records.seal(load, position)
         else:
-            load, _ = records.to_end(work, self._schema)
+            load, _ = records.check_finish(work, self._schema)
             self._commit(load.begin, work, counts)
             records.commit(work, position)
 

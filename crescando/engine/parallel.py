@@ -28,7 +28,7 @@ class Workers(Protocol):
         ...
 
 
-class InTurn:
+class SerialWorkers:
     """Runs tasks one after another in the calling thread."""
 
     width = 1
@@ -38,12 +38,12 @@ class InTurn:
         return [task() for task in tasks]
 
 
-IN_TURN = InTurn()
+SERIAL = SerialWorkers()
 
 VALUES_MIN = 1 << 16
 """Below this total number of values to copy, dispatching to threads costs more than it saves."""
 
 
-def worth(workers: Workers, n_values: int) -> Workers:
+def workers_for(workers: Workers, n_values: int) -> Workers:
     """Return `workers` if copying `n_values` values is worth parallelising, otherwise `SERIAL`."""
-    return workers if n_values >= VALUES_MIN else IN_TURN
+    return workers if n_values >= VALUES_MIN else SERIAL

@@ -33,7 +33,7 @@ def _has_point(comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class ColumnPath:
     """A conjunction of comparisons between one column and constants.
 
     Attributes
@@ -55,12 +55,12 @@ class Access:
     rest: tuple[Term, ...]
     others: tuple[Term, ...]
     is_point: bool = field(init=False, compare=False)
-    form: tuple[int, tuple[tuple[str, Parameter], ...]] = field(init=False, compare=False)
+    signature: tuple[int, tuple[tuple[str, Parameter], ...]] = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
         # Precomputed, because every cycle uses them.
         renumbered = tuple((op, Parameter(i, p.type, p.many)) for i, (op, p) in enumerate(self.comparisons))
-        object.__setattr__(self, "form", (self.column, renumbered))
+        object.__setattr__(self, "signature", (self.column, renumbered))
         object.__setattr__(self, "is_point", _has_point(self.comparisons))
 
     @property
@@ -70,24 +70,24 @@ class Access:
         return not operators.isdisjoint((">", ">=")) and not operators.isdisjoint(("<", "<="))
 
     @property
-    def parts(self) -> tuple[Access, ...]:
+    def parts(self) -> tuple[ColumnPath, ...]:
         """This path alone, for uniformity with `CompositePath.parts`."""
         return (self,)
 
 
 @dataclass(frozen=True, slots=True)
-class Composite:
+class CompositePath:
     """An access path over several columns.
 
     `parts` are equalities, optionally followed by one closed range. `rest` holds the remaining conjuncts.
     """
 
-    parts: tuple[Access, ...]
+    parts: tuple[ColumnPath, ...]
     rest: tuple[Term, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Computed:
+class ComputedPath:
     """A conjunction of comparisons between one expression and constants.
 
     Unlike a column, the expression can raise an error; see `engine.scan.match.computed`.
@@ -105,7 +105,7 @@ class Computed:
     term: Apply
     comparisons: tuple[tuple[str, Parameter], ...]
     rest: tuple[Term, ...]
-    whole: tuple[Term, ...]
+    conjuncts: tuple[Term, ...]
     is_point: bool = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -113,7 +113,7 @@ class Computed:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ShapePlan:
     """A validated shape and its analysis.
 
     Attributes
@@ -143,54 +143,54 @@ class Plan:
 
     shape: Shape
     conjuncts: tuple[Term, ...]
-    accesses: tuple[Access, ...]
-    comparisons: tuple[Access, ...]
+    column_paths: tuple[ColumnPath, ...]
+    comparisons: tuple[ColumnPath, ...]
     residual: tuple[Term, ...]
     output: bytes
-    composites: tuple[Composite, ...]
-    computed: tuple[Computed, ...]
+    composites: tuple[CompositePath, ...]
+    computed: tuple[ComputedPath, ...]
     parameters: tuple[Parameter, ...]
-    tests_constants: bool
+    has_where_parameters: bool
     tested: frozenset[int]
     assigned: frozenset[int]
     used: frozenset[int]
     is_read: bool
-    gives_rows: bool
+    is_insert: bool
     fixes_key: bool
     is_simple: bool
-    condenses: bool
+    reduces_rows: bool
 
 
-def make_plan(shape: Shape, schema: TableSchema) -> Plan:
+def make_plan(shape: Shape, schema: TableSchema) -> ShapePlan:
     """Validate and plan a shape. Raises `StaleShape` or `StatementError`, as `validate_shape` does."""
     validate_shape(shape, schema)
     conjuncts = () if shape.where is None else tuple(_flatten(shape.where))
     assigned = {assignment.column for assignment in shape.assignments} | set(shape.columns)
     used = assigned.union(*(columns_of(term) for term in terms_of(shape)))
-    accesses = _accesses(conjuncts)
-    plain = [(access, places) for access, places in accesses if _is_plain(*access.comparisons[0])]
+    paths = _column_paths(conjuncts)
+    intervals = [(path, indexes) for path, indexes in paths if _is_interval(*path.comparisons[0])]
     output = msgspec.structs.replace(shape, where=None, names=0)
-    residual = _without(conjuncts, frozenset().union(*(places for _, places in plain)))
-    equal = {access.column for access, _ in plain if access.is_point}
-    return Plan(
+    residual = _without(conjuncts, frozenset().union(*(indexes for _, indexes in intervals)))
+    equal = {path.column for path, _ in intervals if path.is_point}
+    return ShapePlan(
         shape=shape,
         conjuncts=conjuncts,
-        accesses=tuple(access for access, _ in accesses),
-        comparisons=tuple(access for access, _ in plain),
+        column_paths=tuple(path for path, _ in paths),
+        comparisons=tuple(path for path, _ in intervals),
         residual=residual,
         output=b"" if parameters_of(output) else output.encode(),
-        composites=_composites(accesses, conjuncts),
-        computed=_computed(conjuncts),
+        composites=_composite_paths(paths, conjuncts),
+        computed=_computed_paths(conjuncts),
         parameters=parameters_of(shape),
-        tests_constants=shape.where is not None and bool(parameters_in((shape.where,))),
+        has_where_parameters=shape.where is not None and bool(parameters_in((shape.where,))),
         tested=frozenset().union(*map(columns_of, conjuncts)),
         assigned=frozenset(assigned),
         used=frozenset(used),
         is_read=shape.kind is Kind.READ,
-        gives_rows=shape.kind in (Kind.INSERT, Kind.UPSERT),
+        is_insert=shape.kind in (Kind.INSERT, Kind.UPSERT),
         fixes_key=bool(schema.primary_key) and all(schema.column(n).id in equal for n in schema.primary_key),
         is_simple=not residual and _has_simple_output(output),
-        condenses=shape.is_grouped or shape.limit is not None,
+        reduces_rows=shape.is_grouped or shape.limit is not None,
     )
 
 
@@ -206,7 +206,7 @@ def _has_simple_output(shape: Shape) -> bool:
     )
 
 
-def _is_plain(op: str, parameter: Parameter) -> bool:
+def _is_interval(op: str, parameter: Parameter) -> bool:
     return op == "=" or (op in _FLIPPED and not parameter.type.is_textual)
 
 
@@ -227,48 +227,48 @@ def _flatten(term: Term) -> list[Term]:
     return [term]
 
 
-def _accesses(conjuncts: tuple[Term, ...]) -> list[tuple[Access, frozenset[int]]]:
+def _column_paths(conjuncts: tuple[Term, ...]) -> list[tuple[ColumnPath, frozenset[int]]]:
     """Return the column paths, equalities and IN lists first, each with the indexes of its conjuncts."""
     found = [
-        (term.column, comparisons, places)
-        for term, comparisons, places in _compared(conjuncts)
+        (term.column, comparisons, indexes)
+        for term, comparisons, indexes in _group_comparisons(conjuncts)
         if isinstance(term, ColumnRef)
     ]
     found.extend(
-        (term.args[0].column, (("like", term.args[1]),), frozenset({place}))
-        for place, term in enumerate(conjuncts)
+        (term.args[0].column, (("like", term.args[1]),), frozenset({index}))
+        for index, term in enumerate(conjuncts)
         if isinstance(term, Apply)
         and term.op == "like"
         and len(term.args) == 2  # The prefix search does not interpret escapes.
         and isinstance(term.args[0], ColumnRef)
         and isinstance(term.args[1], Parameter)
     )
-    found.sort(key=lambda one: not any(op in ("=", "in") for op, _ in one[1]))
-    accesses = []
-    for column, comparisons, places in found[:PATHS_MAX]:
-        others = _without(conjuncts, places)
+    found.sort(key=lambda entry: not any(op in ("=", "in") for op, _ in entry[1]))
+    paths = []
+    for column, comparisons, indexes in found[:PATHS_MAX]:
+        others = _without(conjuncts, indexes)
         # The index matches only the pattern's prefix, so the candidates are checked against all of it.
         rest = conjuncts if comparisons[0][0] == "like" else others
-        accesses.append((Access(column, comparisons, rest, others), places))
-    return accesses
+        paths.append((ColumnPath(column, comparisons, rest, others), indexes))
+    return paths
 
 
-def _computed(conjuncts: tuple[Term, ...]) -> tuple[Computed, ...]:
+def _computed_paths(conjuncts: tuple[Term, ...]) -> tuple[ComputedPath, ...]:
     found = [
-        (term, comparisons, places)
-        for term, comparisons, places in _compared(conjuncts)
+        (term, comparisons, indexes)
+        for term, comparisons, indexes in _group_comparisons(conjuncts)
         if isinstance(term, Apply)
         and not term.type.is_textual
         and columns_of(term)
         and not any(parameter.many for parameter in parameters_in((term,)))
     ]
     return tuple(
-        Computed(term, comparisons, _without(conjuncts, places), conjuncts)
-        for term, comparisons, places in found[:PATHS_MAX]
+        ComputedPath(term, comparisons, _without(conjuncts, indexes), conjuncts)
+        for term, comparisons, indexes in found[:PATHS_MAX]
     )
 
 
-def _compared(
+def _group_comparisons(
     conjuncts: tuple[Term, ...],
 ) -> list[tuple[Term, tuple[tuple[str, Parameter], ...], frozenset[int]]]:
     """Group comparisons with constants by their other operand; each IN is a group of its own.
@@ -277,46 +277,46 @@ def _compared(
     """
     by_term: dict[Term, dict[int, tuple[str, Parameter]]] = {}
     lists: list[tuple[int, Term, Parameter]] = []
-    for place, conjunct in enumerate(conjuncts):
+    for index, conjunct in enumerate(conjuncts):
         found = comparison_of(conjunct)
         if found is None:
             continue
         term, op, parameter = found
         if op == "in":
-            lists.append((place, term, parameter))
+            lists.append((index, term, parameter))
         else:
-            by_term.setdefault(term, {})[place] = (op, parameter)
+            by_term.setdefault(term, {})[index] = (op, parameter)
     for term, parts in by_term.items():
         # Index only the equalities, if any; ranges are then checked on the few matching rows.
-        points = {place: part for place, part in parts.items() if part[0] == "="}
+        points = {index: part for index, part in parts.items() if part[0] == "="}
         by_term[term] = points or parts
     compared = [(term, tuple(parts.values()), frozenset(parts)) for term, parts in by_term.items()]
-    compared.extend((term, (("in", parameter),), frozenset({place})) for place, term, parameter in lists)
+    compared.extend((term, (("in", parameter),), frozenset({index})) for index, term, parameter in lists)
     return compared
 
 
-def _composites(
-    accesses: list[tuple[Access, frozenset[int]]], conjuncts: tuple[Term, ...]
-) -> tuple[Composite, ...]:
+def _composite_paths(
+    paths: list[tuple[ColumnPath, frozenset[int]]], conjuncts: tuple[Term, ...]
+) -> tuple[CompositePath, ...]:
     """Return all equalities combined with each closed range, and on their own if there are several."""
-    equalities = [one for one in accesses if one[0].comparisons[0][0] == "="]
-    ranges = [one for one in accesses if not one[0].is_point and one[0].is_closed]
+    equalities = [entry for entry in paths if entry[0].comparisons[0][0] == "="]
+    ranges = [entry for entry in paths if not entry[0].is_point and entry[0].is_closed]
     if not equalities:
         return ()
-    found = [[*equalities, one] for one in ranges]
+    found = [[*equalities, entry] for entry in ranges]
     if len(equalities) > 1:
         found.append(equalities)
     return tuple(
-        Composite(
-            tuple(access for access, _ in parts),
-            _without(conjuncts, frozenset().union(*(places for _, places in parts))),
+        CompositePath(
+            tuple(path for path, _ in parts),
+            _without(conjuncts, frozenset().union(*(indexes for _, indexes in parts))),
         )
         for parts in found
     )
 
 
-def _without(conjuncts: tuple[Term, ...], places: frozenset[int]) -> tuple[Term, ...]:
-    return tuple(term for place, term in enumerate(conjuncts) if place not in places)
+def _without(conjuncts: tuple[Term, ...], indexes: frozenset[int]) -> tuple[Term, ...]:
+    return tuple(term for index, term in enumerate(conjuncts) if index not in indexes)
 
 
 def comparison_of(term: Term) -> tuple[Term, str, Parameter] | None:

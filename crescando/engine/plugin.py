@@ -49,7 +49,7 @@ def missing_methods(engine: object, contract: type) -> list[str]:
 
 def capabilities(engine: object) -> frozenset[str]:
     """Return which of ``migration``, ``pins``, ``bulk load`` and ``change capture`` an engine implements."""
-    if isinstance(engine, _Adapter):
+    if isinstance(engine, _EngineAdapter):
         engine = engine._inner
     return frozenset(name for name, each in _CAPABILITIES.items() if not missing_methods(engine, each))
 
@@ -64,7 +64,7 @@ def create_engine(plugin: Plugin, workers: Workers, node: str, *, durable: bool 
             f"{plugin} returned a {type(engine).__name__} that lacks {', '.join(missing)}; "
             "implement crescando.engine.BasicEngine"
         )
-    adapter = _Adapter(engine, plugin)
+    adapter = _EngineAdapter(engine, plugin)
     if durable:
         adapter.require("migration", "a data directory")
     if hasattr(engine, "open"):
@@ -75,7 +75,7 @@ def create_engine(plugin: Plugin, workers: Workers, node: str, *, durable: bool 
     return cast("Engine", adapter)
 
 
-class _Attributed:
+class _PluginProxy:
     """Forwards calls to a plug-in's object and converts its exceptions to a `PluginError` that names it."""
 
     def __init__(self, inner: Any, plugin: Plugin) -> None:
@@ -95,10 +95,10 @@ class _Attributed:
             raise PluginError(
                 f"{self._plugin} failed in {name}(): {type(error).__name__}: {error}"
             ) from error
-        return _Attributed(result, self._plugin) if name in _RETURN_HANDLES else result
+        return _PluginProxy(result, self._plugin) if name in _RETURN_HANDLES else result
 
 
-class _Adapter(_Attributed):
+class _EngineAdapter(_PluginProxy):
     """Supplies defaults for optional methods and refuses work that needs a missing capability."""
 
     def __init__(self, inner: Any, plugin: Plugin) -> None:
@@ -131,8 +131,8 @@ class _Adapter(_Attributed):
         return results
 
     def _refuse(self, step: LoadStep) -> Results:
-        text = self._refusal("bulk load", "an atomic load")
-        failed = Failed(step.number, step.position, step.scope, "invalid", (), text)
+        message = self._refusal("bulk load", "an atomic load")
+        failed = Failed(step.number, step.position, step.scope, "invalid", (), message)
         return Results(ProcessId("", ""), step.sender, step.position, failed=(failed,))
 
     def statistics(self) -> dict[str, int]:
@@ -169,8 +169,8 @@ class _Adapter(_Attributed):
     def digest(self, *arguments: Any) -> Any:
         return self._migrate("digest", *arguments)
 
-    def beside(self, arcs: Scope) -> _Adapter:
-        return _Adapter(self._migrate("beside", arcs), self._plugin)
+    def shadow(self, ranges: Scope) -> _EngineAdapter:
+        return _EngineAdapter(self._migrate("shadow", ranges), self._plugin)
 
-    def adopt(self, other: _Adapter) -> None:
+    def adopt(self, other: _EngineAdapter) -> None:
         self._migrate("adopt", other._inner)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import Source
+from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.values import Value, concatenate, to_column
 from crescando.engine.statement.shape import Column, Returned
 
@@ -35,28 +35,30 @@ class ReturnedRows:
     def __init__(self, outputs: Sequence[Returned]) -> None:
         self._outputs = outputs
         self._cells: list[I64] = []
-        self._pieces: list[list[Value]] = []
+        self._parts: list[list[Value]] = []
 
-    def look(self, source: Source, rows: I64, exists: Mask | bool, *, is_before: bool) -> dict[int, Value]:
+    def outputs_from(
+        self, source: RowSource, rows: I64, exists: Mask | bool, *, is_before: bool
+    ) -> dict[int, Value]:
         """Return the outputs, by index, that come from the old (`is_before`) or the new version of `rows`.
 
         `source` must hold that version. Outputs are NULL where `exists` is false.
         """
         found = {}
-        for place, output in enumerate(self._outputs):
+        for index, output in enumerate(self._outputs):
             if output.is_before is is_before:
                 value = source.column(output.column.column).take(rows)
                 if exists is not True:
-                    there = np.broadcast_to(exists, len(rows))
-                    value.valid = there if value.valid is None else value.valid & there
-                found[place] = value
+                    present = np.broadcast_to(exists, len(rows))
+                    value.valid = present if value.valid is None else value.valid & present
+                found[index] = value
         return found
 
     def add(self, cells: I64, before: dict[int, Value], after: dict[int, Value]) -> None:
         """Add rows, given the cell of each and the two results of `outputs_from`."""
         outputs = before | after
         self._cells.append(cells)
-        self._pieces.append([outputs[place] for place in range(len(self._outputs))])
+        self._parts.append([outputs[index] for index in range(len(self._outputs))])
 
     def by_cell(self) -> dict[int, tuple[Column, ...]]:
         """Return the rows of each cell in no particular order, omitting cells above `RETURNED_MAX`."""
@@ -64,23 +66,22 @@ class ReturnedRows:
             return {}
         lengths = [len(cells) for cells in self._cells]
         cells = np.concatenate(self._cells)
-        whole = [
-            concatenate([piece[place] for piece in self._pieces], lengths)
-            for place in range(len(self._outputs))
+        joined = [
+            concatenate([part[index] for part in self._parts], lengths) for index in range(len(self._outputs))
         ]
         order = np.argsort(cells, kind="stable")
         ordered = cells[order]
         starts = np.append(True, ordered[1:] != ordered[:-1]).nonzero()[0]
         stops = np.append(starts[1:], len(ordered))
-        whole = [value.take(order) for value in whole]
+        joined = [value.take(order) for value in joined]
         # String columns get a dictionary per cell; other columns are sliced.
-        plain = {place: to_column(value) for place, value in enumerate(whole) if value.pool is None}
+        plain = {index: to_column(value) for index, value in enumerate(joined) if value.dictionary is None}
         rows = np.arange(len(order))
 
         def cell(start: int, stop: int) -> tuple[Column, ...]:
             return tuple(
-                plain[place].slice(start, stop) if place in plain else to_column(value.take(rows[start:stop]))
-                for place, value in enumerate(whole)
+                plain[index].slice(start, stop) if index in plain else to_column(value.take(rows[start:stop]))
+                for index, value in enumerate(joined)
             )
 
         return {

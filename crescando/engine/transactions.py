@@ -26,7 +26,7 @@ This keeps the hidden key (log position, ordinal) of a table without a primary k
 """
 
 
-class Transactions:
+class WriteBatchFailures:
     """The write batches refused during one execution, each with its first failure."""
 
     def __init__(self) -> None:
@@ -37,21 +37,21 @@ class Transactions:
         """The log positions of the refused batches."""
         return tuple(self._refused)
 
-    def refuse(self, sender: ProcessId, step: int, failed: Failed) -> None:
+    def refuse(self, sender: ProcessId, step: int, failures: Failed) -> None:
         """Record that write number `step` of a batch is invalid."""
-        known = self._refused.get(failed.position)
-        if known is None or step < known[1]:
-            text = f"write {step + 1} of the transaction: {failed.text}"
-            self._refused[failed.position] = sender, step, msgspec.structs.replace(failed, text=text)
+        previous = self._refused.get(failures.position)
+        if previous is None or step < previous[1]:
+            message = f"write {step + 1} of the transaction: {failures.text}"
+            self._refused[failures.position] = sender, step, msgspec.structs.replace(failures, text=message)
 
-    def failed(self) -> Iterator[tuple[ProcessId, Failed]]:
+    def failures(self) -> Iterator[tuple[ProcessId, Failed]]:
         """Yield the sender and failure of each refused batch, in log order."""
         for position in sorted(self._refused):
             sender, _, failed = self._refused[position]
             yield sender, failed
 
 
-def units(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
+def atomic_units(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
     """Yield each write batch as one group, and every other operation as a group of one."""
     start = 0
     while start < len(operations):

@@ -17,10 +17,10 @@ import msgspec
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.base import Piece
+from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.constants import is_single
-from crescando.engine.kernels.coding import NO_MASK, are_within
+from crescando.engine.expressions.constants import is_float32
+from crescando.engine.kernels.coding import NO_MASK, codes_in_range
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
@@ -67,12 +67,12 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     """
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
-    _Walk(schema).shape(shape)
+    _ShapeValidator(schema).shape(shape)
     if shape.names and shape.schema_version != schema.version and shape.names != _names_digest(shape, schema):
         raise StaleShape(f"the columns of table {schema.name!r} have changed")
 
 
-def with_names(shape: Shape, schema: TableSchema) -> Shape:
+def with_name_check(shape: Shape, schema: TableSchema) -> Shape:
     """Return a shape that becomes stale when its column names, or ``*``, would resolve differently.
 
     Other schema changes do not affect it, so that it keeps its position in the session's order.
@@ -179,7 +179,7 @@ def fits(kind: DataType, value: Any) -> bool:
         return False
     if type(value) is not int:
         # An inexact float32 would be compared as a float64 but rounded by a cast.
-        return kind is not DataType.FLOAT32 or is_single(value)
+        return kind is not DataType.FLOAT32 or is_float32(value)
     if kind.is_decimal:
         return bool(abs(value) < 10**kind.precision)
     return value >> 8 * PHYSICAL[kind].itemsize - 1 in (0, -1)
@@ -216,32 +216,32 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
         length = len(values)
 
 
-def validate_piece(piece: Piece, schema: TableSchema) -> None:
+def validate_chunk(chunk: TransferChunk, schema: TableSchema) -> None:
     """Check that a chunk from another engine matches the table's schema version and columns."""
     what = f"a chunk of table {schema.name!r}"
-    _check_version(what, piece, schema)
+    _check_version(what, chunk, schema)
     kinds = [(column.name, column.type) for column in schema.columns]
     if not schema.primary_key:
         kinds += [("hidden key", DataType.INT64)] * 2
-    _validate_kinds(what, piece, kinds)
+    _validate_chunk_columns(what, chunk, kinds)
 
 
-def validate_staged(piece: Piece, schema: TableSchema, kinds: list[tuple[int, DataType]]) -> None:
+def validate_staged(chunk: TransferChunk, schema: TableSchema, kinds: list[tuple[int, DataType]]) -> None:
     """Check that a chunk of staged rows matches the schema version and the (column id, type) pairs."""
     what = f"a staged chunk of table {schema.name!r}"
-    _check_version(what, piece, schema)
-    _validate_kinds(what, piece, [(str(column_id), kind) for column_id, kind in kinds])
+    _check_version(what, chunk, schema)
+    _validate_chunk_columns(what, chunk, [(str(column_id), kind) for column_id, kind in kinds])
 
 
-def _check_version(what: str, piece: Piece, schema: TableSchema) -> None:
-    if piece.version != schema.version:
+def _check_version(what: str, chunk: TransferChunk, schema: TableSchema) -> None:
+    if chunk.version != schema.version:
         raise InvariantError(
-            f"{what} has schema version {piece.version}, but the current version is {schema.version}"
+            f"{what} has schema version {chunk.version}, but the current version is {schema.version}"
         )
 
 
-def _validate_kinds(what: str, piece: Piece, kinds: list[tuple[str, DataType]]) -> None:
-    positions, columns = piece.position, piece.columns
+def _validate_chunk_columns(what: str, chunk: TransferChunk, kinds: list[tuple[str, DataType]]) -> None:
+    positions, columns = chunk.position, chunk.columns
     if len(columns) != len(kinds) or positions.dtype != np.uint64 or positions.ndim != 1:
         raise InvariantError(
             f"{what} has {len(columns)} columns (expected {len(kinds)}) or invalid ring positions"
@@ -251,8 +251,8 @@ def _validate_kinds(what: str, piece: Piece, kinds: list[tuple[str, DataType]]) 
             raise InvariantError(f"{what} has a column {name!r} of the wrong type or length")
         try:
             _validate_column(name, column)
-        except TypeMismatchError as fault:
-            raise InvariantError(f"{what} is malformed: {fault}") from fault
+        except TypeMismatchError as error:
+            raise InvariantError(f"{what} is malformed: {error}") from error
 
 
 def _validate_column(name: str, column: Column) -> None:
@@ -264,13 +264,13 @@ def _validate_column(name: str, column: Column) -> None:
     if not column.type.is_textual:
         return
     try:
-        column.texts.check()
-    except TypeMismatchError as fault:
-        raise TypeMismatchError(f"column {name!r}: {fault}") from fault
-    if len(column.texts) and column.texts.binary is not (column.type is DataType.BYTES):
+        column.strings.check()
+    except TypeMismatchError as error:
+        raise TypeMismatchError(f"column {name!r}: {error}") from error
+    if len(column.strings) and column.strings.binary is not (column.type is DataType.BYTES):
         raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
-    if not kernels.selected(are_within)(np.ascontiguousarray(values), mask, len(column.dictionary)):
+    if not kernels.selected(codes_in_range)(np.ascontiguousarray(values), mask, len(column.dictionary)):
         raise TypeMismatchError(f"column {name!r} has codes outside its dictionary")
 
 
@@ -281,29 +281,29 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
     """
     if len(set(begin.columns)) != len(begin.columns):
         raise StatementError("a column is specified twice")
-    given = set()
+    supplied = set()
     for column_id in begin.columns:
         column = schema.column_by_id(column_id)
         if column is None:
             raise StaleShape(f"column {column_id} does not exist")
-        given.add(column.name)
+        supplied.add(column.name)
     name, write = f"table {schema.name!r}", begin.write
-    missing = schema.key_columns - given
+    missing = schema.key_columns - supplied
     if missing:
         raise StatementError(f"key column {min(missing)!r} of {name} is missing")
     if not schema.primary_key and write not in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
         raise StatementError(f"{name} has no primary key, which {write.value} requires")
-    if write is LoadWrite.DELETE and given != schema.key_columns:
+    if write is LoadWrite.DELETE and supplied != schema.key_columns:
         raise StatementError(f"a bulk delete from {name} takes only key columns; remove the others")
-    if write is LoadWrite.UPDATE and given == schema.key_columns:
+    if write is LoadWrite.UPDATE and supplied == schema.key_columns:
         raise StatementError(f"a bulk update of {name} requires at least one non-key column")
     if write in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
-        lacking = [each.name for each in schema.columns if not each.nullable and each.name not in given]
+        lacking = [each.name for each in schema.columns if not each.nullable and each.name not in supplied]
         if lacking:
             raise StatementError(f"column {lacking[0]!r} of {name} is not nullable and must be supplied")
 
 
-class _Walk:
+class _ShapeValidator:
     """Checks the clauses and types of a shape in one pass, and limits its size."""
 
     def __init__(self, schema: TableSchema) -> None:
@@ -311,7 +311,7 @@ class _Walk:
         self.n_nodes = 0
 
     def shape(self, shape: Shape) -> None:
-        self._fields(shape)
+        self._clauses(shape)
         if shape.where is not None and self.term(shape.where) is not DataType.BOOL:
             raise TypeMismatchError("a predicate must be of type bool")
         for returned in shape.returning:
@@ -332,7 +332,7 @@ class _Walk:
         for aggregate in shape.aggregates:
             aggregate_type(aggregate.function, None if aggregate.term is None else self.term(aggregate.term))
 
-    def _fields(self, shape: Shape) -> None:
+    def _clauses(self, shape: Shape) -> None:
         """Check that the shape has exactly the clauses that its kind allows."""
         outputs = (shape.projections, shape.aggregates, shape.group_by, shape.assignments, shape.columns)
         if max(map(len, (*outputs, shape.order, shape.returning))) > OUTPUTS_MAX:
@@ -342,14 +342,14 @@ class _Walk:
         names += [returned.name for returned in shape.returning]
         if sum(map(len, names)) > NAMES_MAX:
             raise StatementError(f"output names exceed {NAMES_MAX} characters in total; use shorter aliases")
-        wanted = {
+        expected = {
             Kind.READ: (bool(shape.projections), bool(shape.aggregates), bool(shape.group_by), False, False),
             Kind.UPDATE: (False, False, False, True, False),
             Kind.DELETE: (False, False, False, False, False),
             Kind.INSERT: (False, False, False, False, True),
             Kind.UPSERT: (False, False, False, False, True),
         }[shape.kind]
-        if tuple(map(bool, outputs)) != wanted or (shape.projections and shape.is_grouped):
+        if tuple(map(bool, outputs)) != expected or (shape.projections and shape.is_grouped):
             raise StatementError(f"{shape.kind.value} statement has missing or unsupported clauses")
         if shape.kind is Kind.READ:
             self._read(shape)
@@ -419,8 +419,8 @@ class _Walk:
 
     def _apply(self, term: Apply, depth: int) -> DataType:
         kinds = []
-        for place, argument in enumerate(term.args):
-            if term.op == "in" and place == 1:
+        for index, argument in enumerate(term.args):
+            if term.op == "in" and index == 1:
                 self.n_nodes += 1
                 if not isinstance(argument, Parameter):
                     raise PredicateError("IN takes a list of constants")

@@ -44,7 +44,7 @@ class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Index of the write within its write batch."""
 
 
-class Report(msgspec.Struct, frozen=True, gc=False):
+class WriteReport(msgspec.Struct, frozen=True, gc=False):
     """The result of one write or write batch, with a `Count` per step and key range."""
 
     number: int
@@ -97,8 +97,8 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
     def of(cls, number: int, position: int, counts: Sequence[Count], step: int = 0) -> Written:
         """Return the result of a single write, from its count in each key range."""
         remarks = tuple(
-            Remark(0, arc, count.rejected, count.rejection, count.returned)
-            for arc, count in enumerate(counts)
+            Remark(0, index, count.rejected, count.rejection, count.returned)
+            for index, count in enumerate(counts)
             if count.rejected or count.returned
         )
         return cls(
@@ -122,9 +122,9 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
     @property
     def begins(self) -> Mask:
         """A mask of the writes that stand alone or begin a write batch."""
-        fresh = np.ones(len(self), np.bool_)
-        fresh[1:] = self.number[1:] != self.number[:-1]
-        return fresh
+        is_first = np.ones(len(self), np.bool_)
+        is_first[1:] = self.number[1:] != self.number[:-1]
+        return is_first
 
     def matrix(self) -> I64:
         """Return the affected row counts with shape (n, n_ranges)."""
@@ -135,9 +135,9 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
         number = self.number[writes]
         remarks: tuple[Remark, ...] = ()
         if self.remarks:
-            place = np.full(len(self), -1)
-            place[writes] = np.arange(len(number))
-            moved = zip(self.remarks, place[[each.write for each in self.remarks]].tolist(), strict=True)
+            new_index = np.full(len(self), -1)
+            new_index[writes] = np.arange(len(number))
+            moved = zip(self.remarks, new_index[[each.write for each in self.remarks]].tolist(), strict=True)
             remarks = tuple(msgspec.structs.replace(each, write=to) for each, to in moved if to >= 0)
             remarks = tuple(sorted(remarks, key=attrgetter("write", "arc")))
         affected = self.matrix()[writes].ravel()
@@ -149,24 +149,28 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
 
     def within(self, scope: Scope) -> Written:
         """Return the results for the key ranges that lie entirely within a scope."""
-        return self._of_arcs([place for place, arc in enumerate(self.arcs) if _is_within(arc, scope)])
+        return self._select_ranges(
+            [index for index, key_range in enumerate(self.arcs) if _is_within(key_range, scope)]
+        )
 
     def touching(self, scope: Scope) -> Written:
         """Return the results for the key ranges that overlap a scope."""
-        return self._of_arcs([place for place, arc in enumerate(self.arcs) if _touches(arc, scope)])
+        return self._select_ranges(
+            [index for index, key_range in enumerate(self.arcs) if _touches(key_range, scope)]
+        )
 
-    def _of_arcs(self, kept: list[int]) -> Written:
+    def _select_ranges(self, kept: list[int]) -> Written:
         if len(kept) == len(self.arcs):
             return self
-        places = {arc: place for place, arc in enumerate(kept)}
+        new_index = {old: new for new, old in enumerate(kept)}
         return msgspec.structs.replace(
             self,
-            arcs=tuple(self.arcs[arc] for arc in kept),
+            arcs=tuple(self.arcs[old] for old in kept),
             affected=self.matrix()[:, kept].ravel(),
             remarks=tuple(
-                msgspec.structs.replace(remark, arc=places[remark.arc])
+                msgspec.structs.replace(remark, arc=new_index[remark.arc])
                 for remark in self.remarks
-                if remark.arc in places
+                if remark.arc in new_index
             ),
         )
 
@@ -178,46 +182,48 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
         )
         return msgspec.structs.replace(self, remarks=remarks)
 
-    def reports(self) -> Iterator[Report]:
+    def reports(self) -> Iterator[WriteReport]:
         """Yield one report per write or write batch."""
-        told, numbers, positions = self._counts(), self.number.tolist(), self.position.tolist()
+        per_write, numbers, positions = self._counts(), self.number.tolist(), self.position.tolist()
         if len(set(numbers)) == len(numbers):
-            yield from map(Report, numbers, positions, told)
+            yield from map(WriteReport, numbers, positions, per_write)
             return
         starts = self.begins.nonzero()[0].tolist()
         for start, stop in zip(starts, [*starts[1:], len(numbers)], strict=True):
-            counts = tuple(count for some in told[start:stop] for count in some)
-            yield Report(numbers[start], positions[start], counts)
+            counts = tuple(count for step_counts in per_write[start:stop] for count in step_counts)
+            yield WriteReport(numbers[start], positions[start], counts)
 
     def _counts(self) -> list[tuple[Count, ...]]:
         """Return the counts of each write; writes with equal counts share one tuple."""
-        known: dict[tuple[int, ...], tuple[Count, ...]] = {}
+        cache: dict[tuple[int, ...], tuple[Count, ...]] = {}
 
         def plain(row: tuple[int, ...]) -> tuple[Count, ...]:
-            told = known[row] = tuple(
-                Count(arc, affected, 0) for arc, affected in zip(self.arcs, row, strict=True)
+            per_write = cache[row] = tuple(
+                Count(key_range, affected, 0) for key_range, affected in zip(self.arcs, row, strict=True)
             )
-            return told
+            return per_write
 
-        n_arcs = len(self.arcs)
-        rows = zip(*[iter(self.affected.tolist())] * n_arcs, strict=True)
-        told = [known.get(row) or plain(row) for row in rows]
-        if not n_arcs:
-            told = [()] * len(self)
+        n_ranges = len(self.arcs)
+        rows = zip(*[iter(self.affected.tolist())] * n_ranges, strict=True)
+        per_write = [cache.get(row) or plain(row) for row in rows]
+        if not n_ranges:
+            per_write = [()] * len(self)
         for write, remarks in groupby(self.remarks, attrgetter("write")):
-            of_arc = {remark.arc: remark for remark in remarks}
-            told[write] = tuple(_remarked(count, of_arc.get(arc)) for arc, count in enumerate(told[write]))
+            by_range = {remark.arc: remark for remark in remarks}
+            per_write[write] = tuple(
+                _with_remark(count, by_range.get(index)) for index, count in enumerate(per_write[write])
+            )
         for write in self.step.nonzero()[0].tolist():
             step = int(self.step[write])
-            told[write] = tuple(msgspec.structs.replace(count, step=step) for count in told[write])
-        return told
+            per_write[write] = tuple(msgspec.structs.replace(count, step=step) for count in per_write[write])
+        return per_write
 
 
 _REMARK_BYTES = 256
 """Approximate size of a `Remark`, excluding returned rows."""
 
 
-def _remarked(count: Count, remark: Remark | None) -> Count:
+def _with_remark(count: Count, remark: Remark | None) -> Count:
     if remark is None:
         return count
     return Count(count.key_range, count.affected, remark.rejected, remark.rejection, remark.returned)
@@ -231,35 +237,35 @@ def _touches(key_range: KeyRange, scope: Scope) -> bool:
     return any(low <= key_range.high and key_range.low <= high for low, high in scope)
 
 
-def join_written(pieces: Sequence[Written]) -> Written:
+def join_written(parts: Sequence[Written]) -> Written:
     """Merge results that have the same key ranges into log order."""
-    if len(pieces) == 1:
-        return pieces[0]
-    starts = np.cumsum([0, *map(len, pieces)]).tolist()
-    whole = Written(
-        np.concatenate([piece.number for piece in pieces]),
-        np.concatenate([piece.position for piece in pieces]),
-        np.concatenate([piece.step for piece in pieces]),
-        pieces[0].arcs,
-        np.concatenate([piece.affected for piece in pieces]),
+    if len(parts) == 1:
+        return parts[0]
+    starts = np.cumsum([0, *map(len, parts)]).tolist()
+    joined = Written(
+        np.concatenate([part.number for part in parts]),
+        np.concatenate([part.position for part in parts]),
+        np.concatenate([part.step for part in parts]),
+        parts[0].arcs,
+        np.concatenate([part.affected for part in parts]),
         tuple(
             msgspec.structs.replace(remark, write=start + remark.write)
-            for start, piece in zip(starts, pieces, strict=False)
-            for remark in piece.remarks
+            for start, part in zip(starts, parts, strict=False)
+            for remark in part.remarks
         ),
     )
-    return whole.keep(np.lexsort((whole.step, whole.position)))
+    return joined.keep(np.lexsort((joined.step, joined.position)))
 
 
-def cut_written(written: Written, piece_bytes: int) -> list[Written]:
+def split_written(written: Written, page_bytes: int) -> list[Written]:
     """Split a result into pages with about `page_bytes` of returned rows, keeping write batches whole."""
     if not any(remark.returned for remark in written.remarks):
         return [written]
-    weights = np.zeros(len(written), np.int64)
+    sizes = np.zeros(len(written), np.int64)
     for remark in written.remarks:
-        weights[remark.write] += remark.returned_bytes
+        sizes[remark.write] += remark.returned_bytes
     begins = written.begins
-    pieces = (np.cumsum(weights) - weights) // piece_bytes
-    pieces = pieces[begins][np.cumsum(begins) - 1]
-    cuts = [0, *(np.diff(pieces).nonzero()[0] + 1).tolist(), len(written)]
+    pages = (np.cumsum(sizes) - sizes) // page_bytes
+    pages = pages[begins][np.cumsum(begins) - 1]
+    cuts = [0, *(np.diff(pages).nonzero()[0] + 1).tolist(), len(written)]
     return [written.keep(slice(start, stop)) for start, stop in pairwise(cuts)]

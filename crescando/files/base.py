@@ -70,7 +70,7 @@ class Findings:
     files: list[str] = field(default_factory=list)
     """The files of a folder or pattern; empty for a single file."""
 
-    def place(self, line: int) -> str:
+    def location(self, line: int) -> str:
         """Format a `Batch` line number for a message, with its file if there are several."""
         index, line = divmod(line, FILE_STRIDE)
         return (f"{self.files[index]}, " if self.files else "") + f"{self.unit} {line}"
@@ -120,7 +120,7 @@ class Cells(NamedTuple):
         return row, self.values[int(self.codes[row])].as_py()
 
 
-class Batch(NamedTuple):
+class RowBatch(NamedTuple):
     """Consecutive rows with their line numbers. Columns are `Cells`, or Arrow arrays once typed."""
 
     columns: dict[str, Any]
@@ -130,16 +130,16 @@ class Batch(NamedTuple):
 class Input(Protocol):
     """The rows of a load. Each batch passes through `observe`, `decide` and `convert`, driven by `load`."""
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start."""
 
-    def observe(self, batch: Batch) -> Batch:
+    def observe(self, batch: RowBatch) -> RowBatch:
         """Add a batch to type inference, and return it in the form that `convert` takes."""
 
     def decide(self) -> tuple[dict[str, DataType], bool]:
         """Return the types for the rows so far, and whether batches converted earlier are still correct."""
 
-    def convert(self, batch: Batch) -> Batch:
+    def convert(self, batch: RowBatch) -> RowBatch:
         """Return an observed batch as Arrow arrays."""
 
     def report(self) -> None:

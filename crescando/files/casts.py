@@ -22,7 +22,7 @@ def arrow_type(kind: DataType) -> Any:
     return arrow_table(["x"], [null_column(ColumnDef("x", kind), 0)]).schema.types[0]
 
 
-def is_spelled(stored: Any) -> bool:
+def is_formatted(stored: Any) -> bool:
     """Return whether an Arrow type is formatted for a string column even without ``--type``."""
     types = pa.types
     tests = is_wide, is_uuid, types.is_time, types.is_duration, types.is_nested
@@ -46,13 +46,13 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
         is_decimal = types.is_decimal(stored)
         is_special = is_decimal or is_uuid(stored) or types.is_nested(stored) or types.is_duration(stored)
         return spell(array) if is_special else array.cast(target)
-    is_moment = types.is_timestamp(stored) or types.is_date(stored)
+    is_temporal = types.is_timestamp(stored) or types.is_date(stored)
     if kind is DataType.DATE or kind.is_timestamp:
-        if is_moment:
-            return _moments(array, target, timezone)
+        if is_temporal:
+            return _cast_temporal(array, target, timezone)
         if stored != pa.string():
             raise pa.ArrowNotImplementedError  # A number has neither a unit nor an epoch.
-    elif is_moment:
+    elif is_temporal:
         raise pa.ArrowNotImplementedError
     is_number = types.is_integer(stored) or types.is_floating(stored) or types.is_decimal(stored)
     if kind.is_number and stored == pa.string() and not matches(array.drop_null(), _NUMBER).all():
@@ -78,7 +78,7 @@ def _exact(strings: Any, kind: DataType) -> Any:
     return pc.if_else(strings.is_valid(), converted, pa.scalar(None, converted.type))
 
 
-def _moments(array: Any, target: Any, timezone: str | None) -> Any:
+def _cast_temporal(array: Any, target: Any, timezone: str | None) -> Any:
     """Convert dates and timestamps. `timezone` applies to values without one; instants keep UTC."""
     is_zoned = getattr(array.type, "tz", None) is not None
     # An explicit type drops nanoseconds.

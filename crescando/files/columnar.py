@@ -15,10 +15,10 @@ import pyarrow.parquet as pq
 from crescando.client.data.inference import WIDE_SCALE, infer_type
 from crescando.errors import FileError, TypeMismatchError
 from crescando.files import casts
-from crescando.files.base import Batch, Findings, Options, find_name, shown
+from crescando.files.base import Findings, Options, RowBatch, find_name, shown
 from crescando.files.columns import Columns, first_failure
 from crescando.files.dataset import Dataset
-from crescando.files.source import BLOCK_BYTES, Source
+from crescando.files.source import BLOCK_BYTES, SourceFile
 from crescando.files.spelling import decoded
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -28,7 +28,7 @@ _BATCH_ROWS = 65_536
 class _File:
     """One file. `types` has its columns, including a named pandas index that is stored only as a range."""
 
-    def __init__(self, source: Source, format: str) -> None:
+    def __init__(self, source: SourceFile, format: str) -> None:
         self._source, self._format = source, format
         with self._reading():
             schema, n_rows, self._read = (_open_parquet if format == "parquet" else _open_arrow)(source)
@@ -38,11 +38,11 @@ class _File:
             raise FileError("the name occurs twice; rename one", column=name)
         ranges = {name: each for name, each in _index_ranges(schema) if name not in self.types}
         self.ranges = {name: each for name, each in ranges.items() if n_rows in (None, len(each))}
-        self.lost = ranges.keys() - self.ranges.keys()
+        self.partial_indexes = ranges.keys() - self.ranges.keys()
         """Range indexes that cover more rows than this file has, as in one part of a partitioned frame."""
         self.types = dict.fromkeys(self.ranges, pa.int64()) | self.types
 
-    def batches(self, wanted: Sequence[str]) -> Iterator[Batch]:
+    def batches(self, wanted: Sequence[str]) -> Iterator[RowBatch]:
         names, n_rows = [name for name in wanted if name in self.types and name not in self.ranges], 0
         with self._reading():
             for batch in self._read(names):
@@ -51,7 +51,7 @@ class _File:
                 for name in self.ranges.keys() & set(wanted):
                     columns[name] = pa.array(self.ranges[name].start + rows * self.ranges[name].step)
                 if len(rows):
-                    yield Batch(columns, rows + 1)
+                    yield RowBatch(columns, rows + 1)
                 n_rows += len(rows)
         if any(len(self.ranges[name]) != n_rows for name in self.ranges.keys() & set(wanted)):
             problem = "the pandas index in the metadata does not match the rows; omit it with --ignore"
@@ -70,7 +70,7 @@ _Opened = tuple[Any, int | None, Callable[[list[str]], Iterator[Any]]]
 """A schema, the row count if known, and a function that yields batches with at least the given columns."""
 
 
-def _open_parquet(source: Source) -> _Opened:
+def _open_parquet(source: SourceFile) -> _Opened:
     # Nanoseconds, the default unit of INT96, overflow outside the years 1677 to 2262.
     file = pq.ParquetFile(
         source.seekable(),
@@ -101,7 +101,7 @@ def _open_parquet(source: Source) -> _Opened:
     return zoned(file.schema_arrow), file.metadata.num_rows, read
 
 
-def _open_arrow(source: Source) -> _Opened:
+def _open_arrow(source: SourceFile) -> _Opened:
     file = source.seekable()
     magic, size = file.read(4), file.seek(0, 2)
     file.seek(0)
@@ -152,7 +152,7 @@ class ColumnarInput:
                 kind = DataType.TIMESTAMP
             self._types[name] = kind
             given = columns.option(name, options.types)
-            if given or (kind is DataType.STRING and casts.is_spelled(stored)):
+            if given or (kind is DataType.STRING and casts.is_formatted(stored)):
                 self._casts.add(name)
             if options.timezone and kind is DataType.TIMESTAMP and pa.types.is_timestamp(stored):
                 self._casts.add(name)
@@ -161,7 +161,7 @@ class ColumnarInput:
 
     def _merge(self, file: _File, columns: Columns) -> None:
         options, existing = self._options, columns.existing
-        for name in sorted(file.lost):
+        for name in sorted(file.partial_indexes):
             self._warn(name, "this pandas index is not stored with the rows; write it with index=True")
         for name, kind in file.types.items():
             if name in file.ranges and existing and not find_name(name, existing.column_names):
@@ -174,11 +174,11 @@ class ColumnarInput:
                 problem = f"the type is {kind} here, but {earlier} in an earlier file; specify --type"
                 raise FileError(problem, column=name)
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start."""
         return self._read(list(self._types))
 
-    def observe(self, batch: Batch) -> Batch:
+    def observe(self, batch: RowBatch) -> RowBatch:
         """Return the batch; its values cannot change the types."""
         return batch
 
@@ -186,7 +186,7 @@ class ColumnarInput:
         """Return the types."""
         return self._types, True
 
-    def convert(self, batch: Batch) -> Batch:
+    def convert(self, batch: RowBatch) -> RowBatch:
         """Apply the casts. Staging performs the lossless conversions."""
         arrays = dict(batch.columns)
         for name in [name for name in arrays if name in self._casts]:
@@ -202,13 +202,13 @@ class ColumnarInput:
                 problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
                 raise FileError(problem, int(batch.lines[row]), name) from None
             if pa.types.is_temporal(array.type):
-                self._check_moments(name, array, kind)
-        return Batch(arrays, batch.lines)
+                self._check_temporal(name, array, kind)
+        return RowBatch(arrays, batch.lines)
 
     def report(self) -> None:
         """Do nothing; findings are added as they arise."""
 
-    def _check_moments(self, name: str, array: Any, kind: DataType) -> None:
+    def _check_temporal(self, name: str, array: Any, kind: DataType) -> None:
         is_zoned = getattr(array.type, "tz", None) is not None
         if kind is DataType.TIMESTAMP and not is_zoned and not self._options.timezone:
             self._warn(name, "the values have no time zone and were read as UTC; see --timezone")
@@ -222,7 +222,7 @@ class ColumnarInput:
     def _warn(self, name: str, problem: str) -> None:
         self._findings.warn(FileError(problem, column=name))
 
-    def _read(self, names: list[str]) -> Iterator[Batch]:
+    def _read(self, names: list[str]) -> Iterator[RowBatch]:
         return self._dataset.batches(lambda source, _: _File(source, self._dataset.format).batches(names))
 
     def _infer(self, name: str, stored: Any) -> DataType:

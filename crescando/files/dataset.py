@@ -11,8 +11,8 @@ from pathlib import PurePath
 from urllib.parse import unquote
 
 from crescando.errors import FileError, counted
-from crescando.files.base import FILE_STRIDE, Batch, Findings
-from crescando.files.source import Source, format_of
+from crescando.files.base import FILE_STRIDE, Findings, RowBatch
+from crescando.files.source import SourceFile, format_of
 
 FILES_MAX = 1_000_000
 
@@ -31,14 +31,14 @@ class Dataset:
         self, stack: ExitStack, name: str, format: str | None, encoding: str | None, findings: Findings
     ) -> None:
         self._encoding, self._findings = encoding, findings
-        self._single: Source | None = None
+        self._single: SourceFile | None = None
         self.partitions: dict[str, list[str | None]] = {}
         self._warned: dict[object, tuple[str, set[str]]] = {}
         self._done = 0
         is_pattern = not os.path.lexists(name) and re.search(r"[*?[]", name)
         if name == "-" or not (is_pattern or os.path.isdir(name)):
             # A pipe cannot be opened again.
-            self._source = self._single = Source(stack, name, encoding, findings)
+            self._source = self._single = SourceFile(stack, name, encoding, findings)
             self.paths, self.size, self.format = [name], self._single.size, format or self._single.format()
             return
         root, found = _matches(name) if is_pattern else (name, [name])
@@ -56,7 +56,7 @@ class Dataset:
         return min(self.size, self._done + self._source.position)
 
     @contextmanager
-    def open(self, index: int) -> Iterator[tuple[Source, Findings]]:
+    def open(self, index: int) -> Iterator[tuple[SourceFile, Findings]]:
         """Open one file. Its errors and findings are attributed to it."""
         if self._single:
             yield self._single, self._findings
@@ -64,7 +64,7 @@ class Dataset:
         path, own = self.paths[index], Findings(unit=self._findings.unit)
         try:
             with ExitStack() as stack:
-                self._source = Source(stack, path, self._encoding, own)
+                self._source = SourceFile(stack, path, self._encoding, own)
                 yield self._source, own
         except FileError as error:
             error.path = error.path or path
@@ -74,7 +74,7 @@ class Dataset:
         for topic, warning in own.warnings.items():
             self._warn(topic, path, warning)
 
-    def batches(self, read: Callable[[Source, Findings], Iterable[Batch]]) -> Iterator[Batch]:
+    def batches(self, read: Callable[[SourceFile, Findings], Iterable[RowBatch]]) -> Iterator[RowBatch]:
         """Yield the rows of all files, with the line numbers that `Findings.locate` resolves."""
         first: tuple[str, set[str]] | None = None
         self._done = 0
@@ -83,7 +83,7 @@ class Dataset:
             with self.open(index) as (source, findings):
                 for columns, lines in read(source, findings):
                     names.update(columns)
-                    yield Batch(columns, lines + index * FILE_STRIDE)
+                    yield RowBatch(columns, lines + index * FILE_STRIDE)
             self._done += source.size
             # JSON writers omit NULL values, and with them whole columns.
             if names and "json" not in self.format:

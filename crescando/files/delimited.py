@@ -19,18 +19,25 @@ from pyarrow import csv
 from crescando.errors import FileError, counted
 from crescando.files.base import (
     SPACES,
-    Batch,
     Cells,
     Findings,
     Indices,
     Mask,
     Options,
+    RowBatch,
     as_numpy,
     shown,
 )
 from crescando.files.layout import STRAY_QUOTE, detect, quoted_field
 from crescando.files.rows import check_totals, filtered, without_headers
-from crescando.files.source import RECORD_BYTES_MAX, Block, Source, count_lines, line_ends, pieces
+from crescando.files.source import (
+    RECORD_BYTES_MAX,
+    LineBlock,
+    SourceFile,
+    count_lines,
+    line_ends,
+    split_lines,
+)
 
 # Placeholders for an opening quote and for NUL. Neither byte occurs in UTF-8.
 _QUOTED = b"\xff"
@@ -41,7 +48,7 @@ _SAMPLE_BYTES = 1 << 20
 _NONE = np.zeros(0, np.int64)
 
 
-class _Scan:
+class _BlockIndex:
     """The quote and record offsets of a block. `rest` is a trailing record whose quote is still open."""
 
     def __init__(self, data: bytes, line: int, delimiter: str, quote: str) -> None:
@@ -130,7 +137,7 @@ class DelimitedReader:
     """Reads a delimited file as batches of `Cells`."""
 
     def __init__(
-        self, source: Source, default: str, known: Collection[str], options: Options, findings: Findings
+        self, source: SourceFile, default: str, known: Collection[str], options: Options, findings: Findings
     ) -> None:
         self._source, self._options, self._findings = source, options, findings
         head = b""
@@ -142,7 +149,7 @@ class DelimitedReader:
                 break
         self.layout = detect(head, default, known, options, findings)
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start of the file."""
         layout, rest = self.layout, b""
         n_empty, last = 0, None
@@ -150,7 +157,7 @@ class DelimitedReader:
             data, line = rest + data, line - count_lines(rest)
             if data and not data.endswith((b"\n", b"\r")):
                 data += b"\n"
-            scan = _Scan(data, line, layout.delimiter, self._options.quote)
+            scan = _BlockIndex(data, line, layout.delimiter, self._options.quote)
             rest = scan.rest
             batch, n_records = self._parse(scan)
             if rest and (is_last or not scan.is_open or len(rest) > RECORD_BYTES_MAX):
@@ -172,7 +179,7 @@ class DelimitedReader:
             if len(batch.lines):
                 yield batch
 
-    def _blocks(self) -> Iterator[Block]:
+    def _blocks(self) -> Iterator[LineBlock]:
         """Yield the lines between the header and the footer."""
         skip = self.layout.start
         for data, line, is_last in self._source.blocks():
@@ -180,10 +187,10 @@ class DelimitedReader:
             data, skip = data[skip:], max(0, skip - len(data))
             data = self._without_footer(data) if is_last else data
             n_left = len(data)
-            for piece in pieces(data):
-                n_left -= len(piece)
-                yield Block(piece, line, is_last and not n_left)
-                line += count_lines(piece)
+            for part in split_lines(data):
+                n_left -= len(part)
+                yield LineBlock(part, line, is_last and not n_left)
+                line += count_lines(part)
 
     def _without_footer(self, data: bytes) -> bytes:
         for _ in range(self._options.skip_footer or 0):
@@ -192,7 +199,7 @@ class DelimitedReader:
             data = data[: max(data.rfind(b"\n"), data.rfind(b"\r")) + 1]
         return data
 
-    def _parse(self, scan: _Scan) -> tuple[Batch, int]:
+    def _parse(self, scan: _BlockIndex) -> tuple[RowBatch, int]:
         """Return the rows that are not empty, and the number of records."""
         # Arrow would store a value per column for each blank line.
         has_blanks = scan.data[:1] in b"\r\n" or any(x in scan.data for x in (b"\n\n", b"\n\r", b"\r\r"))
@@ -218,7 +225,7 @@ class DelimitedReader:
             blank = as_numpy(pc.binary_length(pc.utf8_trim(cells.values, SPACES))) == 0
             is_padding = self.layout.quotes_all and len(columns) > 1
             empty &= (blank if is_padding else blank & ~cells.quoted)[cells.codes]
-        batch = Batch(dict(zip(self.layout.names, columns, strict=True)), lines)
+        batch = RowBatch(dict(zip(self.layout.names, columns, strict=True)), lines)
         if has_breaks:
             self._check_quotes(batch)
         # Writers spell a row of NULL as empty fields, which in a single column is a blank line.
@@ -227,7 +234,7 @@ class DelimitedReader:
             self._findings.warnings.setdefault("empty", f"line {doubtful[0]} {problem}")
         return filtered(batch, ~empty) if empty.any() else batch, n_records
 
-    def _check_quotes(self, batch: Batch) -> None:
+    def _check_quotes(self, batch: RowBatch) -> None:
         """Warn about a field that has as many delimiters per line break as a row, as between stray quotes."""
         delimiter, per_row = self.layout.delimiter, len(batch.columns) - 1
         for name, cells in batch.columns.items():
@@ -256,7 +263,7 @@ class DelimitedReader:
         )
         return [each.chunk(0) if each.num_chunks == 1 else each.combine_chunks() for each in table.columns]
 
-    def _regular_records(self, scan: _Scan) -> Mask:
+    def _regular_records(self, scan: _BlockIndex) -> Mask:
         """Return which records have one field per column. All others must be blank."""
         names, delimiter, widths = self.layout.names, self.layout.delimiter, scan.widths()[:-1]
         for index in np.flatnonzero((widths != len(names)) & ~scan.are_blank()):

@@ -13,10 +13,10 @@ from itertools import chain, islice, repeat
 from typing import Any
 
 from crescando.errors import FileError, counted
-from crescando.files.base import Batch, Findings, Options, find_name, shown, unique_names
+from crescando.files.base import Findings, Options, RowBatch, find_name, shown, unique_names
 from crescando.files.jsonlines import JsonReader, decode, object_batches
-from crescando.files.jsonstream import Cursor
-from crescando.files.source import Source
+from crescando.files.jsonstream import JsonCursor
+from crescando.files.source import SourceFile
 from crescando.schema import COLUMNS_MAX
 
 ORIENTS = ("rows", "columns", "single")
@@ -47,7 +47,7 @@ class _Shape:
 class _Survey:
     """Outlines values in bounded memory."""
 
-    def __init__(self, cursor: Cursor) -> None:
+    def __init__(self, cursor: JsonCursor) -> None:
         self._cursor, self._n_nodes = cursor, 0
 
     def shape(self, depth: int = 0) -> _Shape:
@@ -76,8 +76,8 @@ class _Survey:
 
 
 def read_json(
-    source: Source, known: Collection[str], options: Options, findings: Findings
-) -> Iterator[Batch]:
+    source: SourceFile, known: Collection[str], options: Options, findings: Findings
+) -> Iterator[RowBatch]:
     """Yield the rows of a file with any JSON content. `known` are an existing table's columns."""
     if options.records is None and options.orient is None and _is_lines(source):
         if options.header is not None or options.names:
@@ -87,7 +87,7 @@ def read_json(
     return object_batches(_Document(source, known, options, findings).rows(), findings)
 
 
-def _is_lines(source: Source) -> bool:
+def _is_lines(source: SourceFile) -> bool:
     """Return whether the first line is a whole object and another one begins the next."""
     head = next(source.decoded())[0]
     if found := re.match(rb"\s*(\{[^\r\n]*\})[ \t]*[\r\n]\s*\{", head):
@@ -98,18 +98,20 @@ def _is_lines(source: Source) -> bool:
 
 
 class _Document:
-    def __init__(self, source: Source, known: Collection[str], options: Options, findings: Findings) -> None:
+    def __init__(
+        self, source: SourceFile, known: Collection[str], options: Options, findings: Findings
+    ) -> None:
         self._source, self._known, self._options, self._findings = source, known, options, findings
 
     def rows(self) -> _Rows:
-        cursor, options = Cursor(self._source), self._options
+        cursor, options = JsonCursor(self._source), self._options
         if not cursor.peek():
             return iter(())
         if cursor.peek() == "[" and options.records is None and options.orient is None:
             for _ in islice(cursor.items(), 1):
                 if cursor.peek() == "{":
                     return self._array(self._concatenated(), [])
-            cursor = Cursor(self._source)
+            cursor = JsonCursor(self._source)
         root = _Survey(cursor).shape()
         if not cursor.peek():
             return self._select(root)
@@ -121,18 +123,18 @@ class _Document:
 
     def _all(self) -> Iterator[tuple[int, Any]]:
         """Yield the top-level values."""
-        cursor = Cursor(self._source)
+        cursor = JsonCursor(self._source)
         while cursor.peek():
             yield cursor.line, cursor.value()
 
     def _concatenated(self) -> Iterator[tuple[int, Any]]:
         """Yield the elements of the top-level arrays, of which a paginated download has several."""
-        cursor = Cursor(self._source)
+        cursor = JsonCursor(self._source)
         while cursor.peek():
             yield from cursor.values()
 
-    def _at(self, path: _Path) -> Cursor:
-        cursor = Cursor(self._source)
+    def _at(self, path: _Path) -> JsonCursor:
+        cursor = JsonCursor(self._source)
         for step in path:
             for key in cursor.members():
                 if key == step:
@@ -297,7 +299,7 @@ class _Document:
         unique = unique_names(name or f"column{n}" for n, name in enumerate(names, 1))
         return unique, chain(head[bool(has_header) :], elements)
 
-    def _keyed(self, cursor: Cursor, shape: _Shape) -> _Rows:
+    def _keyed(self, cursor: JsonCursor, shape: _Shape) -> _Rows:
         """Yield a row per member, with its key."""
         is_taken = any("key" in each.members for each in shape.members.values())
         name = "_key" if is_taken else "key"
@@ -308,7 +310,7 @@ class _Document:
                 raise FileError("the name is needed for the members' keys; rename it", line, name)
             yield line, {name: key, **row}
 
-    def _columns(self, cursor: Cursor) -> _Rows:
+    def _columns(self, cursor: JsonCursor) -> _Rows:
         """Yield the rows of an object whose members are arrays, or objects that share an index."""
         start, columns = cursor.line, dict[str, Any]()
         for name in cursor.members():

@@ -34,7 +34,7 @@ _DAY = 86_400_000_000
 
 
 @dataclass(slots=True)
-class Rule:
+class ColumnRule:
     """How a column is parsed.
 
     `mark` is the decimal separator, and `order` is ``dmy`` or ``mdy``. They and `nulls` are set only once a
@@ -47,7 +47,7 @@ class Rule:
     nulls: dict[tuple[str, bool], bool] = field(default_factory=dict)
     """For a string column, whether each marker, quoted or not, is NULL."""
 
-    def extends(self, earlier: Rule) -> bool:
+    def extends(self, earlier: ColumnRule) -> bool:
         """Whether rows read under an earlier rule are still correct."""
         return (
             self.type is earlier.type
@@ -118,7 +118,7 @@ class Fields:
                 self.forms[name], rest, strings = rest[found], rest[~found], strings.filter(~found)
         return rest
 
-    def strings(self, rule: Rule, *, verbatim: bool) -> tuple[Any, dict[str, Indices]]:
+    def strings(self, rule: ColumnRule, *, verbatim: bool) -> tuple[Any, dict[str, Indices]]:
         """Return the column as strings, and the values that were changed."""
         values, quoted, codes, _ = self.cells
         changed = {}
@@ -134,7 +134,7 @@ class Fields:
             null[indices] = [rule.nulls[key] and values[index].as_py() == key[0] for index in indices]
         return values.take(pa.array(codes, mask=null[codes] if null.any() else None)), changed
 
-    def typed(self, rule: Rule, timezone: str | None) -> Any:
+    def typed(self, rule: ColumnRule, timezone: str | None) -> Any:
         """Return the column in a type other than string. All markers are NULL."""
         kind, strings = rule.type, self.trimmed.take(self.present)
         if not len(strings):
@@ -153,18 +153,18 @@ class Fields:
                 strings = numbers.plain(strings, rule.mark)
             values = self._numbers(strings, rule)
         elif is_date:
-            values = self._moments(rule, timezone)
+            values = self._temporal(rule, timezone)
         elif kind is DataType.BOOL:
             values = pa.array(matches(strings, _TRUE))
         else:
             values = pa.array([bytes.fromhex(each[2:]) for each in strings.to_pylist()], pa.binary())
         if self.markers:
-            places = np.full(len(self.trimmed), -1)
-            places[self.present] = np.arange(len(values))
-            values = values.take(pa.array(places, mask=places < 0))
+            indices = np.full(len(self.trimmed), -1)
+            indices[self.present] = np.arange(len(values))
+            values = values.take(pa.array(indices, mask=indices < 0))
         return pc.take(values, self.cells.codes, boundscheck=False)
 
-    def _numbers(self, strings: Any, rule: Rule) -> Any:
+    def _numbers(self, strings: Any, rule: ColumnRule) -> Any:
         convert = partial(numbers.convert, kind=rule.type)
         try:
             return convert(strings)
@@ -179,7 +179,7 @@ class Fields:
                 problem += f", or specify --decimal {other!r} if {rule.mark!r} separates thousands"
         raise self._error(index, problem)
 
-    def _moments(self, rule: Rule, timezone: str | None) -> Any:
+    def _temporal(self, rule: ColumnRule, timezone: str | None) -> Any:
         opposite = "dmy" if rule.order == "mdy" else "mdy"
         self._reject(opposite, f"is not a date in the order {rule.order}; correct it, or check --date-order")
         micros = self._micros[int(rule.order == "mdy")].copy()

@@ -18,10 +18,10 @@ import pyarrow as pa
 
 from crescando.errors import FileError
 from crescando.files import dates, numbers
-from crescando.files.base import MARKERS, NULL, Batch, Findings, Indices, Options, matches, shown
+from crescando.files.base import MARKERS, NULL, Findings, Indices, Options, RowBatch, matches, shown
 from crescando.files.columns import Columns, first_failure
-from crescando.files.fields import Fields, Rule
-from crescando.files.layout import Layout
+from crescando.files.fields import ColumnRule, Fields
+from crescando.files.layout import FileLayout
 from crescando.schema import DIGITS_MAX, DataType
 
 _FAMILIES = (
@@ -96,7 +96,7 @@ class _Profile:
             try:
                 strings.cast(pa.int64())
             except pa.ArrowInvalid:
-                first = first_failure(lambda some: some.cast(pa.int64()), strings)
+                first = first_failure(lambda sample: sample.cast(pa.int64()), strings)
                 self._add("huge", fields, indices[first : first + 1])
 
     def _observe_separators(self, fields: Fields, name: str, indices: Indices, scale: int) -> None:
@@ -105,9 +105,9 @@ class _Profile:
             self.fractions.add(1)
         elif name in _DOTTED or name in _LISTED:
             # In most numeric columns, the first few values settle it.
-            for some in (indices[:100], indices):
-                strings = fields.trimmed.take(some)
-                self._add("numeral", fields, some[matches(strings, _NUMERAL)])
+            for sample in (indices[:100], indices):
+                strings = fields.trimmed.take(sample)
+                self._add("numeral", fields, sample[matches(strings, _NUMERAL)])
                 if "numeral" in self.facts:
                     return
             if name in _DOTTED:
@@ -125,7 +125,7 @@ class _Profile:
         """Return those of `facts` that hold, in the order of their first lines."""
         return sorted((fact for fact in facts if fact in self.facts), key=self.facts.__getitem__)
 
-    def about(self, fact: str, problem: str) -> FileError:
+    def message(self, fact: str, problem: str) -> FileError:
         """Return a message about the first value with a fact."""
         line, value = self.facts[fact]
         return FileError(f"{shown(value)} {problem}", line, self.name)
@@ -144,8 +144,8 @@ class StringInput:
 
     def __init__(
         self,
-        batches: Callable[[], Iterator[Batch]],
-        layout: Layout | None,
+        batches: Callable[[], Iterator[RowBatch]],
+        layout: FileLayout | None,
         columns: Columns,
         options: Options,
         findings: Findings,
@@ -156,17 +156,17 @@ class StringInput:
         self._layout = layout if layout and layout.delimiter else None
         self._delimiter = self._layout.delimiter if self._layout else ","
         self._profiles: dict[str, _Profile] = {}
-        self._rules: dict[str, Rule] = {}
+        self._rules: dict[str, ColumnRule] = {}
         self._decided = Findings()
         self._quotes_all = False
         if layout:
             self._add([name for name in layout.names if name not in layout.unnamed])
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start."""
         return self._batches()
 
-    def observe(self, batch: Batch) -> Batch:
+    def observe(self, batch: RowBatch) -> RowBatch:
         """Add a batch to the profiles, and return it in the form that `convert` takes."""
         markers = MARKERS if self._options.null is None else self._options.null
         found = {name: Fields(name, cells, batch.lines, markers) for name, cells in batch.columns.items()}
@@ -183,7 +183,7 @@ class StringInput:
         found = {name: fields for name, fields in found.items() if name in self._profiles}
         for name, fields in found.items():
             self._profiles[name].observe(fields)
-        return Batch(found, batch.lines)
+        return RowBatch(found, batch.lines)
 
     def _add(self, names: list[str]) -> None:
         columns = self._columns
@@ -232,7 +232,7 @@ class StringInput:
         types = {name: rule.type for name, rule in rules.items()}
         return types, all(rules[name].extends(rule) for name, rule in earlier.items())
 
-    def convert(self, batch: Batch) -> Batch:
+    def convert(self, batch: RowBatch) -> RowBatch:
         """Convert an observed batch under the current rules."""
         arrays, errors = {}, []
         for name, fields in batch.columns.items():
@@ -242,21 +242,22 @@ class StringInput:
                 errors.append(error)
         if errors:
             raise min(errors, key=lambda error: error.line or 0)
-        return Batch(arrays, batch.lines)
+        return RowBatch(arrays, batch.lines)
 
     def report(self) -> None:
         """Add the final decisions to the findings."""
         self._findings.notes |= self._decided.notes
         self._findings.warnings |= self._decided.warnings
 
-    def _convert(self, fields: Fields, rule: Rule) -> Any:
+    def _convert(self, fields: Fields, rule: ColumnRule) -> Any:
         if rule.type is not DataType.STRING:
             return fields.typed(rule, self._options.timezone)
         array, changed = fields.as_written().strings(rule, verbatim=self._options.raw or not self._layout)
         for change, indices in changed.items():
             if len(indices) and change not in self._findings.notes:
                 self._findings.notes[change] = (
-                    f"removed {_CHANGES[change]}, as on {self._findings.place(fields.example(indices)[0])}, "
+                    f"removed {_CHANGES[change]}, "
+                    f"as on {self._findings.location(fields.example(indices)[0])}, "
                     f"column {fields.name!r} (--raw keeps them)"
                 )
         return array
@@ -270,34 +271,36 @@ class StringInput:
             return "date"
         family = max(profile.families, key=lambda name: (profile.families[name], name), default="")
         if family in ("", "date") and "nanoseconds" in profile.facts and "other" not in profile.facts:
-            self._widen(profile, "nanoseconds", dates.TOO_PRECISE, "round the values to get timestamps")
+            self._fall_back(profile, "nanoseconds", dates.TOO_PRECISE, "round the values to get timestamps")
             return ""
         if not family:
             if "other" not in profile.facts and "short year" in profile.facts:
-                self._widen(profile, "short year", "has a two-digit year", "--date-format reads it as a date")
+                self._fall_back(
+                    profile, "short year", "has a two-digit year", "--date-format reads it as a date"
+                )
             elif "other" not in profile.facts and "decorated" in profile.facts:
-                self._widen(
+                self._fall_back(
                     profile, "decorated", "is not a plain number", "remove the symbols to get numbers"
                 )
             return ""
         forms, is_decided = profile.having(_FAMILIES), self._options.decimal == ","
         if outliers := [name for name in forms if _FAMILIES[name] != family]:
             fix = "specify --null if it stands for NULL, or --type to enforce a type"
-            self._widen(profile, outliers[0], f"is not a {family}", fix)
+            self._fall_back(profile, outliers[0], f"is not a {family}", fix)
         elif codes := profile.having(numbers.CODES):
             self._note(profile, f"string, to preserve codes such as {shown(profile.facts[codes[0]][1])}")
         elif self._layout and family == "number" and all(numbers.FORMS[name].is_weak for name in forms):
-            self._widen(profile, forms[0], "may be a code")
+            self._fall_back(profile, forms[0], "may be a code")
         elif self._layout and set(forms) == {"1", "1e5"}:
-            self._widen(profile, "1e5", "may be a code")
+            self._fall_back(profile, "1e5", "may be a code")
         elif self._layout and self._delimiter != ";" and set(forms) <= set(_GROUPED) and not is_decided:
-            self._widen(profile, forms[0], "may be a code", "--decimal ',' reads it as a number")
+            self._fall_back(profile, forms[0], "may be a code", "--decimal ',' reads it as a number")
         elif "time range" in profile.facts and not profile.having(("offset", "likely offset")):
-            self._widen(profile, "time range", "may be a range of times instead of having a UTC offset")
+            self._fall_back(profile, "time range", "may be a range of times instead of having a UTC offset")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
             if self._names and not self._layout:
                 # In a spreadsheet, text cells look like numeric ones, so this deserves a warning.
-                self._widen(profile, forms[0], "is in a text cell", "--type converts it")
+                self._fall_back(profile, forms[0], "is in a text cell", "--type converts it")
             else:
                 self._note(profile, "string, because its values are quoted (--type converts them)")
         else:
@@ -309,20 +312,24 @@ class StringInput:
             return False
         return not self._layout or any(self._delimiter not in profile.facts[name][1] for name in forms)
 
-    def _rule(self, profile: _Profile, family: str, marks: set[str], orders: dict[str, _Profile]) -> Rule:
+    def _rule(
+        self, profile: _Profile, family: str, marks: set[str], orders: dict[str, _Profile]
+    ) -> ColumnRule:
         if family == "number":
             return self._number_rule(profile, marks)
         if family == "date":
             return self._date_rule(profile, orders)
         inferred = DataType.BOOL if family == "Boolean" else DataType.BYTES if family else DataType.STRING
-        return Rule(profile.declared or inferred)
+        return ColumnRule(profile.declared or inferred)
 
-    def _number_rule(self, profile: _Profile, file_marks: set[str]) -> Rule:
+    def _number_rule(self, profile: _Profile, file_marks: set[str]) -> ColumnRule:
         marks, facts, kind = profile.marks(), profile.facts, profile.declared
         # JSON's own numbers always have a decimal point.
         mark = "." if not self._layout and "unquoted" in facts else self._options.decimal
         if len(marks) > 1 and not kind and not mark:
-            return self._widen(profile, list(marks.values())[1], "has another decimal separator than before")
+            return self._fall_back(
+                profile, list(marks.values())[1], "has another decimal separator than before"
+            )
         ambiguous = profile.having(numbers.AMBIGUOUS)
         mark = (
             mark
@@ -345,26 +352,26 @@ class StringInput:
                         other = "," if mark == "." else "."
                         problem = f"was read with the decimal separator {mark!r}, although the column is "
                         fix = f"if it separates thousands, specify --decimal {other!r}"
-                        self._warn(profile.about(name, f"{problem}{kind.value}; {fix}"))
+                        self._warn(profile.message(name, f"{problem}{kind.value}; {fix}"))
             if kind.is_float and "inexact" in facts:
-                self._warn(profile.about("inexact", f"was rounded to {kind.value}"))
-            return Rule(kind, mark)
+                self._warn(profile.message("inexact", f"was rounded to {kind.value}"))
+            return ColumnRule(kind, mark)
         if profile.whole == 5 and re.search(r"(?i)(?<![a-z])dat(e|um)$", profile.name):
             problem = "was loaded as a number; if it is a spreadsheet date, save it formatted as a date"
-            self._warn(profile.about(profile.having(numbers.FORMS)[0], problem))
+            self._warn(profile.message(profile.having(numbers.FORMS)[0], problem))
         if "huge" in facts and is_whole:
-            return self._widen(profile, "huge", "does not fit int64")
+            return self._fall_back(profile, "huge", "does not fit int64")
         grouped = profile.having(_GROUPED)
         if grouped and is_whole and not self._options.decimal:
             fix = f"specify {_as_string(profile.name)} to keep strings, or --decimal ',' to confirm numbers"
-            self._warn(profile.about(grouped[0], f"was read as an integer, but may be a code; {fix}"))
+            self._warn(profile.message(grouped[0], f"was read as an integer, but may be a code; {fix}"))
         if self._layout and not self._options.decimal and not profile.having(("numeral", "exponent")):
             self._check_separators(profile, mark)
         if is_whole or "inexact" not in facts:
-            return Rule(DataType.INT64 if is_whole else DataType.FLOAT64, mark)
+            return ColumnRule(DataType.INT64 if is_whole else DataType.FLOAT64, mark)
         if "exponent" not in facts and profile.whole + profile.scale <= DIGITS_MAX:
-            return Rule(DataType.decimal(DIGITS_MAX, profile.scale), mark)
-        return self._widen(profile, "inexact", "does not fit float64 exactly")
+            return ColumnRule(DataType.decimal(DIGITS_MAX, profile.scale), mark)
+        return self._fall_back(profile, "inexact", "does not fit float64 exactly")
 
     def _check_separators(self, profile: _Profile, mark: str) -> None:
         """Warn about numbers that may be lists or versions."""
@@ -374,12 +381,12 @@ class StringInput:
         if listed and not profile.having(_DOTTED) and (mark, self._delimiter) != (",", ";"):
             role = "decimal" if mark == "," else "thousands"
             problem = f"was read as a number with a {role} comma, but may be a list"
-            self._warn(profile.about(listed[0], f"{problem}; {fix}"))
+            self._warn(profile.message(listed[0], f"{problem}; {fix}"))
         # A program that writes numbers pads all fractions to one length, or none.
         padded = profile.having(f"padded to {length}" for length in sorted(profile.fractions)[1:])
         if padded and mark == ".":
             problem = "was read as a number, but its trailing zero may be significant, as in a version"
-            self._warn(profile.about(padded[0], f"{problem}; {fix}"))
+            self._warn(profile.message(padded[0], f"{problem}; {fix}"))
 
     def _guess(self, profile: _Profile, forms: list[str], file_marks: set[str]) -> str:
         """Choose the decimal separator of a column that has only values such as 1.234 or 1,234."""
@@ -390,38 +397,38 @@ class StringInput:
         if not file_marks and used == {usual} == {"."}:
             self._note(profile, f"{shown(profile.facts[forms[0]][1])} has a decimal point (see --decimal)")
             return "."
-        raise profile.about(
+        raise profile.message(
             forms[0], "can have a decimal or a thousands separator; specify --decimal '.' or --decimal ','"
         )
 
-    def _date_rule(self, profile: _Profile, file_orders: dict[str, _Profile]) -> Rule:
+    def _date_rule(self, profile: _Profile, file_orders: dict[str, _Profile]) -> ColumnRule:
         """`file_orders` has a column for each order of day and month that the file proves."""
         kinds, orders = profile.having(dates.KINDS), profile.having(("dmy", "mdy"))
         order = self._options.date_order or next(iter(orders), "")
         if not order and "either" in profile.facts:
-            raise profile.about(
+            raise profile.message(
                 "either", "can be day first or month first; specify --date-order dmy or --date-order mdy"
             )
         if not order and "dotted" in profile.facts and "mdy" in file_orders:
             order = "dmy" if "dmy" in file_orders else "mdy"
             problem = f"was read {_ORDERS[order]} first, like column {file_orders[order].name!r}"
-            self._warn(profile.about("dotted", f"{problem}; if that is wrong, specify --date-order"))
+            self._warn(profile.message("dotted", f"{problem}; if that is wrong, specify --date-order"))
         elif orders == ["mdy"] and "dmy" in file_orders and not self._options.date_order:
             problem = f"is month first, but column {file_orders['dmy'].name!r} is day first"
-            self._warn(profile.about("mdy", f"{problem}; check both, and specify --date-format"))
+            self._warn(profile.message("mdy", f"{problem}; check both, and specify --date-format"))
         if "time range" in profile.facts and "offset" not in profile.facts and not profile.declared:
             problem = f"was read with a UTC offset; if it is a range, specify {_as_string(profile.name)}"
-            self._warn(profile.about("time range", problem))
+            self._warn(profile.message("time range", problem))
         if doubt := dates.format_doubt(profile.date_format or "", self._options.timezone):
             self._warn(FileError(f"--date-format {doubt}", column=profile.name))
         if profile.having(("dmy", "mdy", "either", "dotted")):
             order = order or "dmy"
             self._note(profile, f"dates are {_ORDERS[order]} first (see --date-order)")
         if profile.declared:
-            return Rule(profile.declared, order=order)
+            return ColumnRule(profile.declared, order=order)
         if "zoned" in kinds or ("naive" in kinds and self._options.timezone):
-            return Rule(DataType.TIMESTAMP, order=order)
-        return Rule(DataType.TIMESTAMP_NTZ if "naive" in kinds else DataType.DATE, order=order)
+            return ColumnRule(DataType.TIMESTAMP, order=order)
+        return ColumnRule(DataType.TIMESTAMP_NTZ if "naive" in kinds else DataType.DATE, order=order)
 
     def _is_null(self, profile: _Profile, key: tuple[str, bool], proven: set[tuple[str, bool]]) -> bool:
         """Return whether a NULL marker is NULL in a string column. `proven` markers also occur in typed
@@ -444,9 +451,11 @@ class StringInput:
         self._warn(FileError(problem, profile.markers[key], profile.name))
         return False
 
-    def _widen(self, profile: _Profile, fact: str, problem: str, fix: str = "--type overrides this") -> Rule:
-        self._warn(profile.about(fact, f"{problem}, so the column is string; {fix}"))
-        return Rule(DataType.STRING)
+    def _fall_back(
+        self, profile: _Profile, fact: str, problem: str, fix: str = "--type overrides this"
+    ) -> ColumnRule:
+        self._warn(profile.message(fact, f"{problem}, so the column is string; {fix}"))
+        return ColumnRule(DataType.STRING)
 
     def _warn(self, message: FileError) -> None:
         self._decided.warn(message)

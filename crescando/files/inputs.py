@@ -9,7 +9,7 @@ from dataclasses import replace
 import numpy as np
 
 from crescando.errors import FileError
-from crescando.files.base import FILE_STRIDE, Batch, Cells, Findings, Input, Options
+from crescando.files.base import FILE_STRIDE, Cells, Findings, Input, Options, RowBatch
 from crescando.files.columnar import ColumnarInput
 from crescando.files.columns import Columns
 from crescando.files.dataset import Dataset
@@ -17,12 +17,12 @@ from crescando.files.delimited import DelimitedReader
 from crescando.files.documents import read_json
 from crescando.files.inference import StringInput
 from crescando.files.jsonlines import JsonReader
-from crescando.files.layout import Layout
-from crescando.files.source import Source
+from crescando.files.layout import FileLayout
+from crescando.files.source import SourceFile
 from crescando.files.workbook import SheetReader
 from crescando.schema import DataType
 
-_Read = Callable[[Source, Findings], Iterator[Batch]]
+_Read = Callable[[SourceFile, Findings], Iterator[RowBatch]]
 _LAID_OUT = ("csv", "tsv", "xlsx")
 _STRINGS = (*_LAID_OUT, "json", "jsonl")
 _APPLIES_TO = {
@@ -55,7 +55,7 @@ def _contents(dataset: Dataset, columns: Columns, options: Options, findings: Fi
     if format in ("parquet", "arrow"):
         return ColumnarInput(dataset, columns, options, findings)
 
-    def strings(read: _Read, layout: Layout | None = None) -> Input:
+    def strings(read: _Read, layout: FileLayout | None = None) -> Input:
         return StringInput(lambda: dataset.batches(read), layout, columns, options, findings)
 
     if format == "jsonl":
@@ -66,7 +66,7 @@ def _contents(dataset: Dataset, columns: Columns, options: Options, findings: Fi
         with dataset.open(0) as (source, own):
             sheet = SheetReader(source, known, options, own)
 
-        def read_sheet(other: Source, own: Findings) -> Iterator[Batch]:
+        def read_sheet(other: SourceFile, own: Findings) -> Iterator[RowBatch]:
             return (sheet if other is source else SheetReader(other, known, options, own)).batches()
 
         return strings(read_sheet, sheet.layout)
@@ -74,7 +74,7 @@ def _contents(dataset: Dataset, columns: Columns, options: Options, findings: Fi
     with dataset.open(0) as (source, own):
         first = DelimitedReader(source, default, known, options, own)
 
-    def read_delimited(other: Source, own: Findings) -> Iterator[Batch]:
+    def read_delimited(other: SourceFile, own: Findings) -> Iterator[RowBatch]:
         reader = first if other is source else DelimitedReader(other, default, known, options, own)
         # The delimiter is evidence for the decimal separator, which is decided once for all files.
         if reader.layout.delimiter != first.layout.delimiter:
@@ -93,7 +93,7 @@ class _Partitioned:
 
     def __init__(self, dataset: Dataset, columns: Columns, options: Options, findings: Findings) -> None:
         cells = {name: _partition_cells(values) for name, values in dataset.partitions.items()}
-        batch = Batch(cells, np.arange(len(dataset.paths)) * FILE_STRIDE + 1)
+        batch = RowBatch(cells, np.arange(len(dataset.paths)) * FILE_STRIDE + 1)
         self._folders = StringInput(lambda: iter([batch]), None, columns, replace(options, null=()), findings)
         batch = self._folders.observe(batch)
         self._types = self._folders.decide()[0]
@@ -101,10 +101,10 @@ class _Partitioned:
         self._contents = _contents(dataset, columns, options, findings)
         self._columns, self._findings = columns, findings
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         return self._contents.batches()
 
-    def observe(self, batch: Batch) -> Batch:
+    def observe(self, batch: RowBatch) -> RowBatch:
         self._columns.repeated.update(batch.columns)
         return self._contents.observe(batch)
 
@@ -112,9 +112,11 @@ class _Partitioned:
         types, is_compatible = self._contents.decide()
         return types | self._types, is_compatible
 
-    def convert(self, batch: Batch) -> Batch:
+    def convert(self, batch: RowBatch) -> RowBatch:
         arrays, lines = self._contents.convert(batch)
-        return Batch(arrays | {x: each.take(lines // FILE_STRIDE) for x, each in self._values.items()}, lines)
+        return RowBatch(
+            arrays | {x: each.take(lines // FILE_STRIDE) for x, each in self._values.items()}, lines
+        )
 
     def report(self) -> None:
         self._contents.report()

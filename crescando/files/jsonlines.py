@@ -20,8 +20,8 @@ import pyarrow.compute as pc
 from pyarrow import json as arrow_json
 
 from crescando.errors import FileError
-from crescando.files.base import Batch, Cells, Findings, as_numpy, matches, shown
-from crescando.files.source import Source, count_lines, pieces
+from crescando.files.base import Cells, Findings, RowBatch, as_numpy, matches, shown
+from crescando.files.source import SourceFile, count_lines, split_lines
 from crescando.schema import COLUMNS_MAX
 
 _FLAT = r"(?:\{[^{[\r\n]*\}\r?\n)+"
@@ -35,18 +35,18 @@ _CELLS_MAX = 1 << 22
 class JsonReader:
     """Reads JSON Lines as batches of `Cells`, in which strings count as quoted."""
 
-    def __init__(self, source: Source, findings: Findings) -> None:
+    def __init__(self, source: SourceFile, findings: Findings) -> None:
         self._source, self._findings = source, findings
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start of the file."""
         for block, line, _ in self._source.blocks():
-            for data in pieces(block):
+            for data in split_lines(block):
                 batch = self._read_flat(data.rstrip() + b"\n", line)
                 yield from [batch] if batch else object_batches(_parse_lines(data, line), self._findings)
                 line += count_lines(data)
 
-    def _read_flat(self, data: bytes, line: int) -> Batch | None:
+    def _read_flat(self, data: bytes, line: int) -> RowBatch | None:
         whole = pa.array([data], pa.binary())
         if not matches(whole, _FLAT)[0]:
             return None
@@ -76,10 +76,10 @@ class JsonReader:
             if each.type == pa.float64() or (each.type == pa.int64() and b"-0" in data):
                 read = partial(lambda name: _cells([row.get(name) for row in parsed()]), each.name)
                 columns[each.name] = columns[each.name]._replace(as_written=read)
-        return Batch(columns, np.arange(line, line + len(table)))
+        return RowBatch(columns, np.arange(line, line + len(table)))
 
 
-def object_batches(objects: Iterable[tuple[int, dict[str, Any]]], findings: Findings) -> Iterator[Batch]:
+def object_batches(objects: Iterable[tuple[int, dict[str, Any]]], findings: Findings) -> Iterator[RowBatch]:
     """Collect decoded objects with their line numbers into batches."""
     rows: list[tuple[int, dict[str, Any]]] = []
     names: dict[str, Any] = {}
@@ -97,7 +97,7 @@ def object_batches(objects: Iterable[tuple[int, dict[str, Any]]], findings: Find
         yield _batch(rows, names, findings)
 
 
-def _batch(rows: list[tuple[int, dict[str, Any]]], names: Iterable[str], findings: Findings) -> Batch:
+def _batch(rows: list[tuple[int, dict[str, Any]]], names: Iterable[str], findings: Findings) -> RowBatch:
     columns = {}
     for name in names:
         fields = [row.get(name) for _, row in rows]
@@ -105,7 +105,7 @@ def _batch(rows: list[tuple[int, dict[str, Any]]], names: Iterable[str], finding
             findings.notes["nested", name] = f"column {name!r}: nested values are JSON strings"
             fields = [_ENCODER.encode(x).decode() if type(x) in (dict, list) else x for x in fields]
         columns[name] = _cells(fields)
-    return Batch(columns, np.array([line for line, _ in rows]))
+    return RowBatch(columns, np.array([line for line, _ in rows]))
 
 
 def _cells(fields: list[Any]) -> Cells:

@@ -10,7 +10,7 @@ from typing import Any
 
 from crescando.errors import FileError
 from crescando.files.jsonlines import decode
-from crescando.files.source import RECORD_BYTES_MAX, Source
+from crescando.files.source import RECORD_BYTES_MAX, SourceFile
 
 _SPACE = re.compile(r"[ \t\r\n]*")
 _COMMA = re.compile(r"[ \t\r\n]*,[ \t\r\n]*")
@@ -18,10 +18,10 @@ _TOKEN_MAX = 16
 """A token that is cut by the end of a chunk fails, or ends early, within this many characters of it."""
 
 
-class Cursor:
+class JsonCursor:
     """A read position in a JSON file, with a buffer that holds the current chunk."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: SourceFile) -> None:
         self._chunks = source.decoded()
         self._text, self._at, self._is_last = "", 0, False
         self._line, self._counted = 1, 0

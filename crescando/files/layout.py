@@ -33,7 +33,7 @@ _VALUE = re.compile(r"(?i)[-+−]?[.,]?\d(?:[-+\d.,/: \xa0]|[TE](?=[-+\d]))*Z?|t
 """A field that looks like a number, date or Boolean, and so not like a column name."""
 
 
-class Record(NamedTuple):
+class CsvRecord(NamedTuple):
     """The fields of a record, with its byte range."""
 
     fields: list[str]
@@ -52,7 +52,7 @@ class Record(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class FileLayout:
     """The structure of a table.
 
     `start` is the byte offset of its first row. In a sheet it is the row number, and there is no delimiter.
@@ -73,7 +73,7 @@ def quoted_field(quote: str) -> str:
     return f"{mark}([^{mark}]*(?:{mark}{mark}[^{mark}]*)*)"
 
 
-def records(data: bytes, start: int, delimiter: str, quote: str) -> Iterator[Record]:
+def records(data: bytes, start: int, delimiter: str, quote: str) -> Iterator[CsvRecord]:
     """Yield the non-empty records. Misplaced quotes are tolerated, because the delimiter is a guess."""
     stop, pad = re.escape(delimiter), " *" * (delimiter != " ")
     quoted = f"{pad}{quoted_field(quote)}{re.escape(quote)}{pad}" if quote else "((?!))"
@@ -91,11 +91,13 @@ def records(data: bytes, start: int, delimiter: str, quote: str) -> Iterator[Rec
         fields.append(found[1].decode().replace(2 * quote, quote) if flags[-1] else found[2].decode())
         if not found[3]:
             if any(map(str.strip, fields)):
-                yield Record(fields, flags, start, at)
+                yield CsvRecord(fields, flags, start, at)
             fields, flags, start = [], [], at
 
 
-def detect(data: bytes, default: str, known: Collection[str], options: Options, findings: Findings) -> Layout:
+def detect(
+    data: bytes, default: str, known: Collection[str], options: Options, findings: Findings
+) -> FileLayout:
     """Return the layout of a file that begins with `data`. `known` are an existing table's columns."""
     start, delimiter = 0, options.delimiter
     if hint := re.match(rb'(?i)"?sep=([\t -~])"?[,;\t]*(\r\n?|\n)', data):
@@ -113,17 +115,17 @@ def detect(data: bytes, default: str, known: Collection[str], options: Options, 
     is_binary = sample and re.search(rb"[\0-\x08]", data[: sample[index].stop])
     if is_binary and delimiter >= "\t" and options.header is None:
         raise FileError("this looks like a binary file; check the file, --format and --encoding")
-    return arrange(sample, delimiter, lambda at: 1 + count_lines(data[:at]), known, options, findings)
+    return find_header(sample, delimiter, lambda at: 1 + count_lines(data[:at]), known, options, findings)
 
 
-def arrange(
-    sample: list[Record],
+def find_header(
+    sample: list[CsvRecord],
     delimiter: str,
     line_at: Callable[[int], int],
     known: Collection[str],
     options: Options,
     findings: Findings,
-) -> Layout:
+) -> FileLayout:
     """Find the header among the first records. `line_at` returns the line number of a record's start."""
     if not sample:
         raise FileError("there is no header and no data" + "; check --skip" * bool(options.skip))
@@ -177,12 +179,12 @@ def arrange(
         if name and name != new:
             findings.warnings["name", new] = f"the repeated column name {name!r} became {new!r}"
     unnamed = frozenset(new for name, new in zip(names, unique, strict=True) if not name)
-    return Layout(
+    return FileLayout(
         delimiter, unique, unnamed, start, quotes_all, [] if options.header is False else first.fields
     )
 
 
-def _names(header: Record, quotes_all: bool, known: Collection[str], options: Options) -> list[str]:
+def _names(header: CsvRecord, quotes_all: bool, known: Collection[str], options: Options) -> list[str]:
     names = []
     for name, quoted in zip(header.fields, header.quoted, strict=True):
         if quoted and not options.raw and re.match("'" + FORMULA, name):
@@ -192,7 +194,7 @@ def _names(header: Record, quotes_all: bool, known: Collection[str], options: Op
     return names
 
 
-def _width(sample: list[Record]) -> int:
+def _width(sample: list[CsvRecord]) -> int:
     """Return the number of fields in the table, or 1 if the delimiter occurs only incidentally."""
     widths = [len(record.fields) for record in sample]
     width, count = (Counter(each for each in widths if each > 1).most_common(1) or [(1, 0)])[0]
@@ -200,7 +202,7 @@ def _width(sample: list[Record]) -> int:
     return width if is_table else 1
 
 
-def _delimiter(samples: dict[str, list[Record]], default: str) -> str:
+def _delimiter(samples: dict[str, list[CsvRecord]], default: str) -> str:
     scores = {}
     for delimiter, sample in samples.items():
         if (width := _width(sample)) > 1:
@@ -221,11 +223,11 @@ def _delimiter(samples: dict[str, list[Record]], default: str) -> str:
     return best[0]
 
 
-def _header_index(sample: list[Record], known: Collection[str], options: Options) -> int:
+def _header_index(sample: list[CsvRecord], known: Collection[str], options: Options) -> int:
     return _first_record(sample, known) if options.skip is None and options.header is not False else 0
 
 
-def _first_record(sample: list[Record], known: Collection[str]) -> int:
+def _first_record(sample: list[CsvRecord], known: Collection[str]) -> int:
     """Return the index of the header. Records above it are skipped only on evidence."""
     if _is_known(sample[0], known):
         return 0
@@ -238,14 +240,14 @@ def _first_record(sample: list[Record], known: Collection[str]) -> int:
         above, body = sample[:index], sample[index + 1 :]
         if not record.fits(width):
             continue
-        rivals = [each for each in above if len(each.fields) >= width]
-        if len(rivals) > _PADDED_TITLES_MAX:
+        wide_above = [each for each in above if len(each.fields) >= width]
+        if len(wide_above) > _PADDED_TITLES_MAX:
             break
-        is_fuller = all(len(each.filled) < len(record.filled) for each in rivals)
+        is_fuller = all(len(each.filled) < len(record.filled) for each in wide_above)
         are_comments = all(each.fields[0].startswith("#") for each in above)
         is_apart = above[-1].stop < record.start or are_comments
-        is_titled = all(len(each.filled) == 1 for each in rivals) and (
-            is_apart or (bool(rivals) and len(record.filled) > 2)
+        is_titled = all(len(each.filled) == 1 for each in wide_above) and (
+            is_apart or (bool(wide_above) and len(record.filled) > 2)
         )
         if _is_data(record, body):
             if len(record.filled) == width:
@@ -259,11 +261,11 @@ def _first_record(sample: list[Record], known: Collection[str]) -> int:
     return chosen
 
 
-def _is_comment(record: Record) -> bool:
+def _is_comment(record: CsvRecord) -> bool:
     return record.fields[0].startswith("#") and not record.quoted[0]
 
 
-def _below_comments(sample: list[Record], known: Collection[str]) -> int:
+def _below_comments(sample: list[CsvRecord], known: Collection[str]) -> int:
     """Return the index of the header of a single column, where field counts give no evidence."""
     index = next((n for n, record in enumerate(sample) if not _is_comment(record)), 0)
     record, body = sample[index], sample[index + 1 :]
@@ -274,11 +276,11 @@ def _below_comments(sample: list[Record], known: Collection[str]) -> int:
     return index if is_prose or _is_known(record, known) or _names_values(record, body) else 0
 
 
-def _is_known(record: Record, known: Collection[str]) -> bool:
+def _is_known(record: CsvRecord, known: Collection[str]) -> bool:
     return len(record.filled) > len(known) / 2 and all(find_name(name, known) for name in record.filled)
 
 
-def _typed_columns(record: Record, body: list[Record]) -> Iterator[str]:
+def _typed_columns(record: CsvRecord, body: list[CsvRecord]) -> Iterator[str]:
     """Yield the record's fields in the columns where `body` has only numbers, dates or Booleans."""
     for index, field in enumerate(record.fields):
         below = {each.fields[index].strip() for each in body[:20] if index < len(each.fields)}
@@ -286,12 +288,12 @@ def _typed_columns(record: Record, body: list[Record]) -> Iterator[str]:
             yield field.strip()
 
 
-def _names_values(record: Record, body: list[Record]) -> bool:
+def _names_values(record: CsvRecord, body: list[CsvRecord]) -> bool:
     fields = set(_typed_columns(record, body)) - {"", *MARKERS}
     return bool(fields) and not any(map(_VALUE.fullmatch, fields))
 
 
-def _is_data(record: Record, body: list[Record]) -> bool:
+def _is_data(record: CsvRecord, body: list[CsvRecord]) -> bool:
     if record.quoted != (body[0].quoted if body else []) and any(record.quoted):
         # A name that looks like a value is quoted to mark it as a string.
         fields = [x for x, quoted in zip(record.fields, record.quoted, strict=True) if not quoted or "," in x]

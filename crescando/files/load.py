@@ -28,7 +28,7 @@ from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.type_names import read_type
 from crescando.client.futures.workers import Workers
@@ -45,7 +45,7 @@ from crescando.errors import (
     UnknownTableError,
     counted,
 )
-from crescando.files.base import Batch, Findings, Input, Options, as_numpy, shown
+from crescando.files.base import Findings, Input, Options, RowBatch, as_numpy, shown
 from crescando.files.columns import Columns
 from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
@@ -310,12 +310,12 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
             raise FileError(f"--{option} {value!r} is not valid; an example is {example}") from None
 
 
-def _prefetched(batches: Iterator[Batch]) -> Generator[Batch, None, None]:
+def _prefetched(batches: Iterator[RowBatch]) -> Generator[RowBatch, None, None]:
     """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
     reader = Workers(1, "crescando-file")
 
-    def read_next() -> Future[Batch | None]:
-        future: Future[Batch | None] = Future()
+    def read_next() -> Future[RowBatch | None]:
+        future: Future[RowBatch | None] = Future()
         reader.submit(future, lambda: next(batches, None))
         return future
 
@@ -388,7 +388,7 @@ class _Loader:
         schema, self._is_profiled = self._columns.schema(rows.decide()[0], is_empty), True
         return (part or self._begin(schema)) if is_staging else None
 
-    def _typed(self, schema: TableSchema, observed: Batch) -> Batch:
+    def _typed(self, schema: TableSchema, observed: RowBatch) -> RowBatch:
         """Return a batch with exactly the table's columns."""
         arrays, lines = self._rows.convert(observed)
         named = {self._columns.targets[name]: array for name, array in arrays.items()}
@@ -402,7 +402,7 @@ class _Loader:
                 raise FileError(
                     f"the value is missing, but the column is {reason}; add it", line, column.name
                 )
-        return Batch(arrays, lines)
+        return RowBatch(arrays, lines)
 
     def _begin(self, schema: TableSchema) -> StagedPart:
         if self._columns.existing is None:
@@ -437,7 +437,7 @@ class _Loader:
         lines: list[int] = []
         for batch in self._rows.batches():
             batch = self._typed(schema, self._rows.observe(batch))
-            taken = take_in(schema, {name: batch.columns[name] for name in key}, fills_missing=False)
+            taken = convert_rows(schema, {name: batch.columns[name] for name in key}, fills_missing=False)
             keys = arrow_table([each.name for each in taken.definitions], taken.columns)
             equal = [as_numpy(pc.equal(keys[x], pa.scalar(value, keys[x].type))) for x, value in key.items()]
             lines += batch.lines[np.all(equal, axis=0)][:2].tolist()
@@ -445,7 +445,7 @@ class _Loader:
                 break
         where = f"already in table {schema.name!r}"
         if len(lines) > 1:
-            where = f"also on {self._findings.place(lines[0])}"
+            where = f"also on {self._findings.location(lines[0])}"
         return FileError(
             f"duplicate key {shown(', '.join(map(str, key.values())))}, {where} "
             f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, "
@@ -455,7 +455,7 @@ class _Loader:
         )
 
 
-def _write(part: StagedPart, batch: Batch) -> None:
+def _write(part: StagedPart, batch: RowBatch) -> None:
     for name, array in batch.columns.items():
         if array.nbytes <= CHUNK_BYTES_MAX or array.type not in (pa.string(), pa.binary()):
             continue

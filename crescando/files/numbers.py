@@ -75,9 +75,9 @@ def plain(strings: Any, mark: str) -> Any:
 def inexact(strings: Any) -> Indices:
     """Return the index of the first plain number that loses digits as float64, if any."""
     long = np.flatnonzero(matches(strings, r".{16,}|.*[eE][-+]?\d{3,}"))
-    some = strings.take(long)
-    differs = as_numpy(pc.not_equal(some.cast(pa.float64()).cast(pa.string()), some))
-    for index, string in zip(long[differs], some.filter(differs).to_pylist(), strict=True):
+    candidates = strings.take(long)
+    differs = as_numpy(pc.not_equal(candidates.cast(pa.float64()).cast(pa.string()), candidates))
+    for index, string in zip(long[differs], candidates.filter(differs).to_pylist(), strict=True):
         exact, rounded = Decimal(string), float(string)
         # printf("%.17g") writes more digits than the shortest form, but the float determines all of them.
         spellings = repr(rounded), f"{rounded:.{len(exact.as_tuple().digits) - 1}e}"

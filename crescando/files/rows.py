@@ -9,23 +9,23 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando.errors import FileError
-from crescando.files.base import SPACES, TOTAL, Batch, Cells, Findings, Mask, as_numpy, shown
-from crescando.files.layout import Layout
+from crescando.files.base import SPACES, TOTAL, Cells, Findings, Mask, RowBatch, as_numpy, shown
+from crescando.files.layout import FileLayout
 
 FOOTER_ROWS = 10
 
 
-def filtered(batch: Batch, kept: Mask) -> Batch:
+def filtered(batch: RowBatch, kept: Mask) -> RowBatch:
     """Return the kept rows of a batch, and drop unused dictionary entries."""
     columns = {}
     for name, cells in batch.columns.items():
         codes = cells.codes[kept]
         used = np.bincount(codes, minlength=len(cells.values)) > 0
         columns[name] = Cells(cells.values.filter(used), cells.quoted[used], (np.cumsum(used) - 1)[codes])
-    return Batch(columns, batch.lines[kept])
+    return RowBatch(columns, batch.lines[kept])
 
 
-def without_headers(batch: Batch, layout: Layout, findings: Findings) -> Batch:
+def without_headers(batch: RowBatch, layout: FileLayout, findings: Findings) -> RowBatch:
     """Remove the rows that repeat the header, as in concatenated files."""
     # A byte order mark in the middle of a file also keeps the first field's quotes from being recognized.
     ignored = SPACES + '\ufeff"'
@@ -54,7 +54,7 @@ def without_headers(batch: Batch, layout: Layout, findings: Findings) -> Batch:
     return filtered(batch, ~is_same) if is_dropped else batch
 
 
-def check_totals(batch: Batch, trusts_quotes: bool, findings: Findings) -> None:
+def check_totals(batch: RowBatch, trusts_quotes: bool, findings: Findings) -> None:
     """Report a totals row at the end of the last batch. With `trusts_quotes`, a quoted label may be data."""
     for index in range(-min(FOOTER_ROWS, len(batch.lines)), 0):
         row = [

@@ -64,11 +64,11 @@ _UNICODE = {
 _NOT_WESTERN = re.compile(rb"[\xc2-\xde][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}|[\x80-\xff]{4}")
 """A UTF-8 sequence, or a word in another script."""
 
-_PIECE_LINES = 1 << 18
+_SPLIT_LINES = 1 << 18
 _DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, pa.ArrowInvalid)
 
 
-class Block(NamedTuple):
+class LineBlock(NamedTuple):
     """Whole lines, and the number of the first."""
 
     data: bytes
@@ -98,18 +98,18 @@ def line_ends(array: Indices) -> Indices:
     return np.flatnonzero(feeds | returns)
 
 
-def pieces(data: bytes) -> Iterator[bytes]:
+def split_lines(data: bytes) -> Iterator[bytes]:
     """Split whole lines so that readers' arrays with an entry per line stay small. Yields at least once."""
-    if len(data) <= _PIECE_LINES or count_lines(data) <= _PIECE_LINES:
+    if len(data) <= _SPLIT_LINES or count_lines(data) <= _SPLIT_LINES:
         yield data
     elif (middle := re.compile(rb"\r\n?|\n").search(data, len(data) // 2)) and middle.end() < len(data):
-        yield from pieces(data[: middle.end()])
-        yield from pieces(data[middle.end() :])
+        yield from split_lines(data[: middle.end()])
+        yield from split_lines(data[middle.end() :])
     else:
         # The last line is longer than all others together.
         cut = max(data.rfind(end, 0, len(data) // 2) for end in (b"\n", b"\r")) + 1
         cut += data[cut - 1 : cut + 1] == b"\r\n"
-        yield from pieces(data[:cut])
+        yield from split_lines(data[:cut])
         yield data[cut:]
 
 
@@ -124,7 +124,7 @@ def count_lines(data: bytes) -> int:
     return int(np.count_nonzero(ends))
 
 
-class Source:
+class SourceFile:
     """An open input file. `stack` closes it."""
 
     def __init__(self, stack: ExitStack, path: str, encoding: str | None, findings: Findings) -> None:
@@ -176,7 +176,7 @@ class Source:
         with self._open() as stream:
             return self._spooled(stream)
 
-    def blocks(self) -> Iterator[Block]:
+    def blocks(self) -> Iterator[LineBlock]:
         """Yield the content as whole lines."""
         rest, line = b"", 1
         for chunk, is_last in self.decoded():
@@ -187,7 +187,7 @@ class Source:
             if len(rest) > RECORD_BYTES_MAX:
                 raise FileError(f"the line exceeds {RECORD_BYTES_MAX >> 20} MiB; check the format", line)
             if data or is_last:
-                yield Block(data, line, is_last)
+                yield LineBlock(data, line, is_last)
                 line += count_lines(data)
 
     def decoded(self) -> Iterator[tuple[bytes, bool]]:

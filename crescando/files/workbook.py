@@ -15,10 +15,10 @@ from typing import Any
 import numpy as np
 
 from crescando.errors import FileError
-from crescando.files.base import Batch, Cells, Findings, Options, shown
-from crescando.files.layout import SAMPLE_RECORDS, Record, arrange
+from crescando.files.base import Cells, Findings, Options, RowBatch, shown
+from crescando.files.layout import SAMPLE_RECORDS, CsvRecord, find_header
 from crescando.files.rows import check_totals, without_headers
-from crescando.files.source import Source
+from crescando.files.source import SourceFile
 
 _BATCH_CELLS = 1 << 18
 _EMPTY = "", False
@@ -32,7 +32,9 @@ _Row = tuple[int, list[tuple[str, bool]]]
 class SheetReader:
     """Reads a sheet as batches of `Cells`."""
 
-    def __init__(self, source: Source, known: Collection[str], options: Options, findings: Findings) -> None:
+    def __init__(
+        self, source: SourceFile, known: Collection[str], options: Options, findings: Findings
+    ) -> None:
         self._source, self._options, self._findings = source, options, findings
         self._file = source.seekable()
         with _reading():
@@ -45,18 +47,18 @@ class SheetReader:
         sample = []
         for number, fields in rows:
             values = [value for value, _ in fields[self._left :]] + [""] * (width - len(fields))
-            sample.append(Record(values, [False] * len(values), number, number + 1))
-        self.layout = arrange(sample, "", int, known, options, findings)
+            sample.append(CsvRecord(values, [False] * len(values), number, number + 1))
+        self.layout = find_header(sample, "", int, known, options, findings)
         if found := next((cells for cells, row in merged.items() if row >= self.layout.start), None):
             problem = "only the first cell of a merged range has the value; unmerge and fill them if needed"
             findings.warnings["merged"] = f"cells {found}: {problem}"
 
-    def batches(self) -> Iterator[Batch]:
+    def batches(self) -> Iterator[RowBatch]:
         """Yield all rows from the start of the sheet."""
         rows = (row for row in self._rows() if row[0] >= self.layout.start)
         last = None
-        while some := list(islice(rows, 1 + _BATCH_CELLS // len(self.layout.names))):
-            last = self._batch(some)
+        while chunk := list(islice(rows, 1 + _BATCH_CELLS // len(self.layout.names))):
+            last = self._batch(chunk)
             if not self._options.raw:
                 last = without_headers(last, self.layout, self._findings)
             if len(last.lines):
@@ -65,7 +67,7 @@ class SheetReader:
         if last and self._options.skip_footer is None:
             check_totals(last, False, self._findings)
 
-    def _batch(self, rows: list[_Row]) -> Batch:
+    def _batch(self, rows: list[_Row]) -> RowBatch:
         left, right = self._left, self._left + len(self.layout.names)
         for number, fields in rows:
             if outside := [value for value, _ in fields[:left] + fields[right:] if value]:
@@ -73,7 +75,9 @@ class SheetReader:
                 raise FileError(problem, number)
         padded = ((fields + [_EMPTY] * (right - len(fields)))[left:right] for _, fields in rows)
         cells = (Cells.of(list(column)) for column in zip(*padded, strict=True))
-        return Batch(dict(zip(self.layout.names, cells, strict=True)), np.array([each for each, _ in rows]))
+        return RowBatch(
+            dict(zip(self.layout.names, cells, strict=True)), np.array([each for each, _ in rows])
+        )
 
     def _open(self, has_values: bool) -> Any:
         try:
@@ -123,7 +127,7 @@ class SheetReader:
 
     def _rows(self) -> Iterator[_Row]:
         """Yield the non-empty rows between the skipped ones."""
-        held: deque[_Row] = deque()
+        lookahead: deque[_Row] = deque()
         with _reading():
             formulas = self._open(has_values=False)[self._sheet.title].rows if self._has_gaps else repeat(())
             for number, (cells, written) in enumerate(zip(self._sheet.rows, formulas, strict=False), 1):
@@ -136,9 +140,9 @@ class SheetReader:
                 while fields and fields[-1] == _EMPTY:
                     fields.pop()
                 if any(value.strip() for value, _ in fields):
-                    held.append((number, fields))
-                if len(held) > (self._options.skip_footer or 0):
-                    yield held.popleft()
+                    lookahead.append((number, fields))
+                if len(lookahead) > (self._options.skip_footer or 0):
+                    yield lookahead.popleft()
 
     def _field(self, cell: Any) -> tuple[str, bool]:
         value = cell.value

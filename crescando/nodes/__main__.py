@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.lifecycle import END_S, FAILED, make_node, run_node
+from crescando.nodes.lifecycle import EXIT_FAILED, STOP_TIMEOUT_S, make_node, run_node
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -43,14 +43,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
             compiles=False,
         )
     except CrescandoError as error:
-        _say(failed=str(error))
-        return FAILED
+        _print_status(failed=str(error))
+        return EXIT_FAILED
     return run_node(
-        node, ready=lambda: _say(ready=str(node.me)), failed=lambda why: _say(failed=why), parent=_parent()
+        node,
+        ready=lambda: _print_status(ready=str(node.me)),
+        failed=lambda why: _print_status(failed=why),
+        parent=_watch_parent(),
     )
 
 
-def _parent() -> threading.Event:
+def _watch_parent() -> threading.Event:
     """Return an event that is set when standard input closes; force an exit `STOP_TIMEOUT_S` later."""
     gone = threading.Event()
 
@@ -59,14 +62,14 @@ def _parent() -> threading.Event:
         while os.read(0, 4096):
             pass
         gone.set()
-        time.sleep(END_S)
-        os._exit(FAILED)
+        time.sleep(STOP_TIMEOUT_S)
+        os._exit(EXIT_FAILED)
 
     threading.Thread(target=wait, name="crescando-parent", daemon=True).start()
     return gone
 
 
-def _say(**line: str) -> None:
+def _print_status(**line: str) -> None:
     print(json.dumps(line), flush=True)
 
 

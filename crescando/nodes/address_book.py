@@ -9,32 +9,38 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from crescando.protocol.discovery import NODE, Place
+from crescando.protocol.discovery import NODE, ProcessAddress
 from crescando.transport.handshake import Address
 from crescando.types import ProcessId
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import Seat
+    from crescando.nodes.clusterfile import NodeEntry
 
 
-def places_of(seats: Iterable[Seat]) -> tuple[Place, ...]:
+def addresses_of(entries: Iterable[NodeEntry]) -> tuple[ProcessAddress, ...]:
     """Return the addresses of cluster-file entries, for both the process and its node."""
-    return tuple(Place(role, seat.node, seat.host, seat.port) for seat in seats for role in (seat.role, NODE))
+    return tuple(
+        ProcessAddress(role, entry.node, entry.host, entry.port)
+        for entry in entries
+        for role in (entry.role, NODE)
+    )
 
 
 class AddressBook:
     """Maps role and node name to host and port."""
 
-    def __init__(self, places: Iterable[Place] = ()) -> None:
+    def __init__(self, places: Iterable[ProcessAddress] = ()) -> None:
         self._known: dict[tuple[str, str], tuple[str, int]] = {}
         self.learn(places)
 
-    def learn(self, places: Iterable[Place]) -> None:
+    def learn(self, places: Iterable[ProcessAddress]) -> None:
         """Add addresses, replacing earlier ones."""
         self._known.update({(place.role, place.node): (place.host, place.port) for place in places})
 
     def locate(self, process: ProcessId) -> Address | None:
         return self._known.get((process.role, process.node))
 
-    def places(self) -> tuple[Place, ...]:
-        return tuple(Place(role, node, host, port) for (role, node), (host, port) in self._known.items())
+    def places(self) -> tuple[ProcessAddress, ...]:
+        return tuple(
+            ProcessAddress(role, node, host, port) for (role, node), (host, port) in self._known.items()
+        )

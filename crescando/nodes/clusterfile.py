@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from crescando.composition.assembly import Names
+from crescando.composition.assembly import InitialProcesses
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
 from crescando.spec import COMPONENTS, ClusterSpec
@@ -35,9 +35,9 @@ MONITORING_OFFSET = 2000
 GROUP_MAX = 10_000
 """Limit on nodes per role, to catch typing errors."""
 
-_KINDS = {"routers": "router", "storages": "storage", "supers": "super"}
+_ROLES = {"routers": "router", "storages": "storage", "supers": "super"}
 _LETTERS = {"routers": "r", "storages": "s", "supers": "u"}
-_PARTS = {
+_SETTINGS_TABLES = {
     "consensus": "paxos",
     "ordering": "router",
     "storage": "storage",
@@ -65,7 +65,7 @@ _CLUSTER: dict[str, type] = {
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _MONITORING: dict[str, type] = {"enabled": bool, "host": str, "port_offset": int, "ports": dict}
 _TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
-_SAID = {
+_TYPE_NAMES = {
     int: "an integer",
     float: "a number",
     str: "a string",
@@ -76,7 +76,7 @@ _SAID = {
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class NodeEntry:
     """A node entry in the cluster file: role, name and address."""
 
     role: str
@@ -132,7 +132,7 @@ class ClusterFile:
     path: Path
     name: str
     spec: ClusterSpec
-    seats: tuple[Seat, ...]
+    seats: tuple[NodeEntry, ...]
     certificates: Path
     restart: bool
     listen: str = ""
@@ -142,9 +142,9 @@ class ClusterFile:
     without: tuple[str, ...] = ()
 
     @property
-    def remaining(self) -> tuple[Seat, ...]:
+    def remaining(self) -> tuple[NodeEntry, ...]:
         """The nodes that are not in `without`."""
-        return tuple(seat for seat in self.seats if seat.node not in self.without)
+        return tuple(entry for entry in self.seats if entry.node not in self.without)
 
     def leaving_out(self, nodes: Iterable[str]) -> ClusterFile:
         """Return this file with more nodes in `without`.
@@ -158,15 +158,15 @@ class ClusterFile:
         if without and self.data_dir is None:
             raise SpecError("only a cluster with cluster.data_dir can start without some of its nodes")
         file = replace(self, without=without)
-        for kind, role in _KINDS.items():
-            if all(seat.role != role for seat in file.remaining):
+        for kind, role in _ROLES.items():
+            if all(entry.role != role for entry in file.remaining):
                 raise SpecError(
                     f"no node of [{kind}] is left without {', '.join(without)}; assign one to another host "
                     "under [addresses]"
                 )
         return file
 
-    def seat(self, node: str) -> Seat:
+    def seat(self, node: str) -> NodeEntry:
         """Return the entry of the named node.
 
         Raises
@@ -174,11 +174,13 @@ class ClusterFile:
         SpecError
             If there is no such node.
         """
-        for seat in self.seats:
-            if node in (seat.node, f"{seat.role}/{seat.node}"):
-                return seat
-        names = tuple(seat.node for seat in self.seats)
-        raise SpecError(f"{self.path} has no process {node!r}{_or(node, names)}; it has {', '.join(names)}")
+        for entry in self.seats:
+            if node in (entry.node, f"{entry.role}/{entry.node}"):
+                return entry
+        names = tuple(entry.node for entry in self.seats)
+        raise SpecError(
+            f"{self.path} has no process {node!r}{_suggestion(node, names)}; it has {', '.join(names)}"
+        )
 
 
 def read_cluster_file(path: Path | str) -> ClusterFile:
@@ -204,16 +206,18 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
     except tomllib.TOMLDecodeError as error:
         raise SpecError(f"{path} is not valid TOML: {error}") from error
     try:
-        return _made(path, tables)
+        return _parse(path, tables)
     except SpecError as error:
         raise (PluginError if isinstance(error, PluginError) else SpecError)(f"{path}: {error}") from error
 
 
-def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
-    known = ("cluster", *_KINDS, "addresses", "network", "monitoring", "options", "labels", *_PARTS)
+def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
+    known = ("cluster", *_ROLES, "addresses", "network", "monitoring", "options", "labels", *_SETTINGS_TABLES)
     for name, table in tables.items():
         if name not in known:
-            raise SpecError(f"unknown table [{name}]{_or(name, known)}; valid tables are {', '.join(known)}")
+            raise SpecError(
+                f"unknown table [{name}]{_suggestion(name, known)}; valid tables are {', '.join(known)}"
+            )
         if not isinstance(table, dict):
             raise SpecError(f"{name} must be a table: write [{name}]")
     cluster = _checked("cluster", tables.get("cluster", {}), _CLUSTER)
@@ -221,7 +225,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         kind: _checked(
             kind, tables.get(kind, {}), _GROUP | ({"scan_threads": int} if kind == "storages" else {})
         )
-        for kind in _KINDS
+        for kind in _ROLES
     }
     for kind, group in groups.items():
         for key, least in (("count", 1), ("standby", 0), ("scan_threads", 1)):
@@ -238,8 +242,8 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         )
     if not cluster.get("data_dir") and ("data_dir" in cluster or tables.get("durability")):
         raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
-    seats = _seats(groups, spec, tables.get("addresses", {}))
-    _checked("labels", spec.labels, {seat.node: dict for seat in seats if seat.role == "storage"})
+    entries = _entries(groups, spec, tables.get("addresses", {}))
+    _checked("labels", spec.labels, {entry.node: dict for entry in entries if entry.role == "storage"})
     without = cluster.get("without", [])
     if not all(isinstance(node, str) for node in without):
         raise SpecError(f'cluster.without must be an array of node names, such as ["s2"], not {without!r}')
@@ -247,7 +251,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         path=path,
         name=name,
         spec=spec,
-        seats=_monitored(seats, tables.get("monitoring", {})),
+        seats=_with_monitoring(entries, tables.get("monitoring", {})),
         certificates=Path(cluster.get("certificates", "certs")),
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),
@@ -258,8 +262,8 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
 
 
 def _network(table: Mapping[str, Any]) -> SocketLimits:
-    given = _above_zero("network", _checked("network", table, _types_of(SocketLimits())))
-    limits = replace(SocketLimits(), **given)
+    values = _check_positive("network", _checked("network", table, _types_of(SocketLimits())))
+    limits = replace(SocketLimits(), **values)
     if not CLIENT_BYTES_MIN <= limits.client_bytes_max <= limits.message_bytes_max:
         raise SpecError(
             f"network.client_bytes_max must be at least {CLIENT_BYTES_MIN} and at most "
@@ -271,13 +275,13 @@ def _network(table: Mapping[str, Any]) -> SocketLimits:
 def _spec(
     cluster: Mapping[str, Any], groups: Mapping[str, Mapping[str, Any]], tables: Mapping[str, Any]
 ) -> ClusterSpec:
-    defaults = {part: field for part, field in _PARTS.items() if part in tables}
+    defaults = {part: field for part, field in _SETTINGS_TABLES.items() if part in tables}
     parts: dict[str, Any] = _choices(cluster, tables.get("options", {}))
     for part, name in defaults.items():
         default = getattr(ClusterSpec(), name)
-        given = _checked(part, tables[part], _types_of(default))
+        values = _checked(part, tables[part], _types_of(default))
         # Policies validate themselves, and some of their settings may be 0.
-        parts[name] = replace(default, **(given if part in _POLICIES else _above_zero(part, given)))
+        parts[name] = replace(default, **(values if part in _POLICIES else _check_positive(part, values)))
     with warnings.catch_warnings():
         # Many commands read the file, so warnings are left to `crescando doctor`.
         warnings.simplefilter("ignore")
@@ -295,23 +299,23 @@ def _spec(
         except PluginError:
             raise
         except SpecError as error:
-            raise SpecError(_in_the_file(str(error))) from error
+            raise SpecError(_with_file_names(str(error))) from error
 
 
 def _choices(cluster: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Choice]:
     """Return the plug-ins that ``[cluster]`` names, with their ``[options]``."""
     chosen = {kind: cluster[kind] for kind in COMPONENTS if kind in cluster}
-    for kind, given in _checked("options", options, dict.fromkeys(COMPONENTS, dict)).items():
+    for kind, values in _checked("options", options, dict.fromkeys(COMPONENTS, dict)).items():
         if kind not in chosen:
             raise SpecError(f"[options.{kind}] belongs to no plug-in; set cluster.{kind} to its name")
-        if given:
-            chosen[kind] = plugin(chosen[kind], **given)
+        if values:
+            chosen[kind] = plugin(chosen[kind], **values)
     return chosen
 
 
-def _in_the_file(text: str) -> str:
+def _with_file_names(text: str) -> str:
     """Rewrite the setting names in a `ClusterSpec` error message to their cluster-file names."""
-    for table, part in _PARTS.items():
+    for table, part in _SETTINGS_TABLES.items():
         text = re.sub(rf"\b{part}\.", f"{table}.", text)
     return text
 
@@ -321,58 +325,58 @@ def _types_of(part: Any) -> dict[str, type]:
     return {key.name: _TYPES.get(str(key.type), str) for key in fields(part)}
 
 
-def _seats(
+def _entries(
     groups: Mapping[str, Mapping[str, Any]], spec: ClusterSpec, addresses: Mapping[str, Any]
-) -> tuple[Seat, ...]:
-    names = Names.of(spec)
+) -> tuple[NodeEntry, ...]:
+    names = InitialProcesses.of(spec)
     founding = {"routers": names.routers, "storages": names.storages, "supers": names.supers}
-    seats: list[Seat] = []
-    for kind, role in _KINDS.items():
+    entries: list[NodeEntry] = []
+    for kind, role in _ROLES.items():
         group = groups[kind]
         n_standby = group.get("standby", 0)
         nodes = [process.node for process in founding[kind]]
         nodes += [f"{_LETTERS[kind]}{len(nodes) + i}" for i in range(1, n_standby + 1)]
         host, port = group.get("host", HOST), group.get("port", PORTS[kind])
-        for place, node in enumerate(nodes):
-            at = addresses.get(node, f"{host}:{port + place}")
-            seats.append(Seat(role, node, *parse_address(at, node), place < len(founding[kind])))
-    known = tuple(seat.node for seat in seats)
+        for index, node in enumerate(nodes):
+            at = addresses.get(node, f"{host}:{port + index}")
+            entries.append(NodeEntry(role, node, *parse_address(at, node), index < len(founding[kind])))
+    known = tuple(entry.node for entry in entries)
     for node in addresses:
         if node not in known:
-            raise SpecError(f"[addresses] refers to unknown process {node!r}{_or(node, known)}")
-    taken: dict[str, Seat] = {}
-    for seat in seats:
-        other = taken.setdefault(seat.address, seat)
-        if other is not seat:
-            raise SpecError(f"{other.node} and {seat.node} both listen at {seat.address}; change one port")
-    return tuple(seats)
+            raise SpecError(f"[addresses] refers to unknown process {node!r}{_suggestion(node, known)}")
+    taken: dict[str, NodeEntry] = {}
+    for entry in entries:
+        other = taken.setdefault(entry.address, entry)
+        if other is not entry:
+            raise SpecError(f"{other.node} and {entry.node} both listen at {entry.address}; change one port")
+    return tuple(entries)
 
 
-def _monitored(seats: tuple[Seat, ...], table: Mapping[str, Any]) -> tuple[Seat, ...]:
+def _with_monitoring(entries: tuple[NodeEntry, ...], table: Mapping[str, Any]) -> tuple[NodeEntry, ...]:
     """Return the entries with the addresses that ``[monitoring]`` assigns."""
-    given = _checked("monitoring", table, _MONITORING)
-    ports = _checked("monitoring.ports", given.get("ports", {}), {seat.node: int for seat in seats})
-    if given and "enabled" not in given:
+    values = _checked("monitoring", table, _MONITORING)
+    ports = _checked("monitoring.ports", values.get("ports", {}), {entry.node: int for entry in entries})
+    if values and "enabled" not in values:
         raise SpecError("[monitoring] has settings but is not enabled; add enabled = true or enabled = false")
-    if not given.get("enabled"):
-        return seats
-    host = given.get("host", HOST).removeprefix("[").removesuffix("]")
+    if not values.get("enabled"):
+        return entries
+    host = values.get("host", HOST).removeprefix("[").removesuffix("]")
     if not host:
         raise SpecError('monitoring.host must not be empty; use "0.0.0.0" to listen on every interface')
-    taken = {(seat.host, seat.port): seat.node for seat in seats}
+    taken = {(entry.host, entry.port): entry.node for entry in entries}
     monitored = []
-    for seat in seats:
+    for entry in entries:
         # Derived from the node's own port, so that adding a node renumbers no other.
-        port = ports.get(seat.node, seat.port + given.get("port_offset", MONITORING_OFFSET))
-        other = taken.get((seat.host, port))
+        port = ports.get(entry.node, entry.port + values.get("port_offset", MONITORING_OFFSET))
+        other = taken.get((entry.host, port))
         if other or not 1 <= port <= PORT_MAX:
             problem = f"is already used by {other}" if other else f"is not between 1 and {PORT_MAX}"
             raise SpecError(
-                f"monitoring port {port} of {seat.node} {problem}; change monitoring.port_offset or "
-                f"monitoring.ports.{seat.node}"
+                f"monitoring port {port} of {entry.node} {problem}; change monitoring.port_offset or "
+                f"monitoring.ports.{entry.node}"
             )
-        taken[seat.host, port] = seat.node
-        monitored.append(replace(seat, monitoring=(host, port)))
+        taken[entry.host, port] = entry.node
+        monitored.append(replace(entry, monitoring=(host, port)))
     return tuple(monitored)
 
 
@@ -382,25 +386,25 @@ def _checked(table: str, values: Mapping[str, Any], types: Mapping[str, type]) -
     for key, value in values.items():
         if key not in types:
             raise SpecError(
-                f"[{table}] has no key {key!r}{_or(key, known)}; valid keys are {', '.join(known)}"
+                f"[{table}] has no key {key!r}{_suggestion(key, known)}; valid keys are {', '.join(known)}"
             )
-        wanted = types[key]
-        fits = type(value) is wanted or (wanted is float and type(value) is int)
+        expected = types[key]
+        fits = type(value) is expected or (expected is float and type(value) is int)
         if not fits:
-            raise SpecError(f"{table}.{key} must be {_SAID[wanted]}, not {value!r}")
-        if wanted is float and not math.isfinite(value):
+            raise SpecError(f"{table}.{key} must be {_TYPE_NAMES[expected]}, not {value!r}")
+        if expected is float and not math.isfinite(value):
             raise SpecError(f"{table}.{key} must be a finite number, not {value!r}")
     return dict(values)
 
 
-def _above_zero(table: str, given: dict[str, Any]) -> dict[str, Any]:
+def _check_positive(table: str, values: dict[str, Any]) -> dict[str, Any]:
     """Return the values; raise `SpecError` unless all are positive."""
-    for key, value in given.items():
+    for key, value in values.items():
         if not value > 0:
             raise SpecError(f"{table}.{key} must be greater than 0, not {value!r}")
-    return given
+    return values
 
 
-def _or(name: str, known: tuple[str, ...]) -> str:
+def _suggestion(name: str, known: tuple[str, ...]) -> str:
     nearest = nearest_name(name, known)
     return f" (did you mean {nearest!r}?)" if nearest else ""

@@ -25,12 +25,12 @@ from crescando.composition.components import Components
 from crescando.durability.disk import LocalDisk
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
-from crescando.nodes.clusterfile import ClusterFile, Seat
-from crescando.nodes.files import certificate_for, client_credentials, file_of
-from crescando.nodes.health import Health, NodeHealth, look
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.files import certificate_for, certificate_path, client_credentials
+from crescando.nodes.health import Health, NodeHealth, fetch_health
 from crescando.nodes.inspection import VERSION
 from crescando.nodes.monitoring import missing_package
-from crescando.nodes.run_directory import FOLDER
+from crescando.nodes.run_directory import RUN_ROOT
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import VARIABLE, compiling
 
@@ -39,7 +39,7 @@ Grade = Literal["good", "warning", "fault"]
 FILES_MIN = 4096
 """Every client connects to every process, so each node needs one socket per client."""
 
-CLOCK_S = 2.0
+SKEW_MAX_S = 2.0
 """Tolerated clock skew. Clocks matter only for certificate validity and for comparing logs."""
 
 EXPIRES_SOON = datetime.timedelta(days=3)
@@ -49,7 +49,7 @@ JAVA_MIN = 17
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class CheckResult:
     """The result of one check.
 
     `what` is its category, such as ``certificates``, and `mend` the suggested fix, if any. The field names
@@ -59,80 +59,82 @@ class Finding:
     what: str
     grade: Grade
     text: str
-    mend: str = ""
+    fix: str = ""
 
     def __str__(self) -> str:
-        mend = f"\n           {self.mend}" if self.mend else ""
-        return f"{self.grade:<8} {self.what}: {self.text}{mend}"
+        hint = f"\n           {self.fix}" if self.fix else ""
+        return f"{self.grade:<8} {self.what}: {self.text}{hint}"
 
 
-def examine(file: ClusterFile, *, client: str) -> tuple[Finding, ...]:
+def run_checks(file: ClusterFile, *, client: str) -> tuple[CheckResult, ...]:
     """Run all checks, querying nodes as the named client."""
     return (
-        *_host(),
-        *_shape(file),
-        *_certificates(file),
-        *_nodes(file, client),
+        *_check_host(),
+        *_check_topology(file),
+        *_check_certificates(file),
+        *_check_nodes(file, client),
     )
 
 
-def _host() -> Iterator[Finding]:
+def _check_host() -> Iterator[CheckResult]:
     python = ".".join(map(str, sys.version_info[:3]))
-    yield Finding("versions", "good", f"crescando {VERSION}, Python {python}")
+    yield CheckResult("versions", "good", f"crescando {VERSION}, Python {python}")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < FILES_MIN:
-        most = "unlimited" if hard == resource.RLIM_INFINITY else f"{hard:,}"
-        yield Finding(
+        hard_limit = "unlimited" if hard == resource.RLIM_INFINITY else f"{hard:,}"
+        yield CheckResult(
             "file limit",
             "warning",
             f"a process can open only {soft:,} files and sockets",
-            f"raise it to {FILES_MIN:,} or more (the hard limit is {most}): ulimit -n {FILES_MIN}, "
+            f"raise it to {FILES_MIN:,} or more (the hard limit is {hard_limit}): ulimit -n {FILES_MIN}, "
             f"or LimitNOFILE={FILES_MIN} in a systemd unit",
         )
     else:
-        yield Finding("file limit", "good", f"{soft:,} files and sockets")
+        yield CheckResult("file limit", "good", f"{soft:,} files and sockets")
     if importlib.util.find_spec("numba") is None:
-        yield Finding("kernels", "warning", "numba is not installed: scans are slower", "pip install numba")
+        yield CheckResult(
+            "kernels", "warning", "numba is not installed: scans are slower", "pip install numba"
+        )
     elif os.environ.get(VARIABLE) == "numpy":
-        yield Finding("kernels", "good", f"using NumPy kernels, as set by {VARIABLE}")
+        yield CheckResult("kernels", "good", f"using NumPy kernels, as set by {VARIABLE}")
     elif compiling() is not None:
-        yield Finding(
+        yield CheckResult(
             "kernels", "good", "not compiled yet; `crescando up` compiles them once, in the background"
         )
     else:
-        yield Finding("kernels", "good", "compiled")
+        yield CheckResult("kernels", "good", "compiled")
     if importlib.util.find_spec("uvloop") is None:
-        yield Finding(
+        yield CheckResult(
             "sockets", "warning", "uvloop is not installed: networking uses more CPU", "pip install uvloop"
         )
-    yield java()
+    yield check_java()
 
 
-def java() -> Finding:
+def check_java() -> CheckResult:
     """Check the Java runtime that Spark would use."""
     home = os.environ.get("JAVA_HOME")
-    java = str(Path(home, "bin", "java")) if home else shutil.which("java")
-    mend = f"install Java {JAVA_MIN} or newer, or set JAVA_HOME; only Spark requires it"
-    if java is None or not Path(java).exists():
-        where = f"JAVA_HOME is {home}, but {java} does not exist" if home else "java was not found"
-        return Finding("Java", "warning", f"{where}: Spark cannot be used on this host", mend)
+    binary = str(Path(home, "bin", "java")) if home else shutil.which("java")
+    hint = f"install Java {JAVA_MIN} or newer, or set JAVA_HOME; only Spark requires it"
+    if binary is None or not Path(binary).exists():
+        where = f"JAVA_HOME is {home}, but {binary} does not exist" if home else "java was not found"
+        return CheckResult("Java", "warning", f"{where}: Spark cannot be used on this host", hint)
     try:
-        told = subprocess.run([java, "-version"], capture_output=True, text=True, timeout=20, check=False)
+        output = subprocess.run([binary, "-version"], capture_output=True, text=True, timeout=20, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Finding("Java", "warning", f"could not run {java}: {error}", mend)
-    found = re.search(r'version "(\d+)(?:\.(\d+))?', told.stderr + told.stdout)
+        return CheckResult("Java", "warning", f"could not run {binary}: {error}", hint)
+    found = re.search(r'version "(\d+)(?:\.(\d+))?', output.stderr + output.stdout)
     if found is None:
-        return Finding("Java", "warning", f"{java} did not report its version", mend)
+        return CheckResult("Java", "warning", f"{binary} did not report its version", hint)
     # Versions before 9 have the form 1.8.
     version = int(found[2] or 0) if found[1] == "1" else int(found[1])
     if version < JAVA_MIN:
-        return Finding("Java", "warning", f"{java} is version {version}", mend)
-    return Finding("Java", "good", f"{java} is version {version}")
+        return CheckResult("Java", "warning", f"{binary} is version {version}", hint)
+    return CheckResult("Java", "good", f"{binary} is version {version}")
 
 
-def _shape(file: ClusterFile) -> Iterator[Finding]:
+def _check_topology(file: ClusterFile) -> Iterator[CheckResult]:
     spec = file.spec
-    yield Finding(
+    yield CheckResult(
         "cluster",
         "good",
         f"{spec.routers} routers, {spec.storages} storage processes, {spec.supers} supervisors, replication "
@@ -140,40 +142,40 @@ def _shape(file: ClusterFile) -> Iterator[Finding]:
     )
     for what, n in (("routers", spec.routers), ("supers", spec.supers)):
         if n < 3:
-            yield Finding(
+            yield CheckResult(
                 "cluster",
                 "warning",
                 f"{what}.count = {n} tolerates no failure",
                 f"set {what}.count to 3",
             )
         elif n % 2 == 0:
-            yield Finding(
+            yield CheckResult(
                 "cluster",
                 "warning",
                 f"{n} {what} tolerate no more failures than {n - 1}",
                 f"set {what}.count to {n - 1} or {n + 1}",
             )
     if spec.replication < 2:
-        yield Finding(
+        yield CheckResult(
             "cluster",
             "warning",
             "rows are not replicated: a storage process failure loses data",
             "set cluster.replication to 3",
         )
-    if any(seat.monitoring for seat in file.seats) and (missing := missing_package()):
-        yield Finding("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
-    hosts = {seat.host for seat in file.seats}
+    if any(entry.monitoring for entry in file.seats) and (missing := missing_package()):
+        yield CheckResult("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
+    hosts = {entry.host for entry in file.seats}
     if len(hosts) == 1:
-        yield Finding(
+        yield CheckResult(
             "cluster", "good", f"all nodes are on {next(iter(hosts))}, which is a single point of failure"
         )
 
 
-def _certificates(file: ClusterFile) -> Iterator[Finding]:
+def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
     what = "certificates"
     folder = file.certificates
     if not folder.is_dir():
-        yield Finding(
+        yield CheckResult(
             what, "fault", f"directory {folder} does not exist", f"run: crescando certs init --dir {folder}"
         )
         return
@@ -183,26 +185,26 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
     n_good = 0
     elsewhere = []
     now = datetime.datetime.now(datetime.UTC)
-    for seat in file.seats:
-        path = file_of(folder, seat.role, seat.node)
+    for entry in file.seats:
+        path = certificate_path(folder, entry.role, entry.node)
         if not path.exists():
-            if not _is_here(seat):
-                elsewhere.append(seat.node)
+            if not _is_local(entry):
+                elsewhere.append(entry.node)
             elif not has_authority:
-                yield Finding(what, "fault", f"{path} is missing", _said_mend(file, seat.node))
+                yield CheckResult(what, "fault", f"{path} is missing", _certificate_hint(file, entry.node))
             # Otherwise the node issues it at startup.
             continue
         found = check(path)
-        names = f"{seat.role}/{seat.node}", f"node/{seat.node}"
+        names = f"{entry.role}/{entry.node}", f"node/{entry.node}"
         if found.fault:
-            yield Finding(what, "fault", f"{path}: {found.fault}")
+            yield CheckResult(what, "fault", f"{path}: {found.fault}")
         elif not set(names) <= set(found.names):
             together = f"crescando certs issue --dir {folder} --together {path} {' '.join(names)}"
-            yield Finding(
+            yield CheckResult(
                 what, "fault", f"{path} is valid only for {', '.join(found.names)}", f"run: {together}"
             )
         elif found.expires is not None and found.expires - now < EXPIRES_SOON:
-            yield Finding(
+            yield CheckResult(
                 what,
                 "warning",
                 f"{path} expires at {found.expires:%Y-%m-%d %H:%M} UTC",
@@ -211,14 +213,14 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
         else:
             n_good += 1
     if n_good:
-        yield Finding(what, "good", f"{n_good} valid node certificates in {folder}")
+        yield CheckResult(what, "good", f"{n_good} valid node certificates in {folder}")
     if elsewhere:
-        yield Finding(what, "good", f"not checked for nodes on other hosts: {', '.join(elsewhere)}")
+        yield CheckResult(what, "good", f"not checked for nodes on other hosts: {', '.join(elsewhere)}")
     elif has_authority:
-        yield Finding(what, "good", f"the CA is in {folder}; node certificates are issued at startup")
+        yield CheckResult(what, "good", f"the CA is in {folder}; node certificates are issued at startup")
 
 
-def _said_mend(file: ClusterFile, node: str) -> str:
+def _certificate_hint(file: ClusterFile, node: str) -> str:
     try:
         certificate_for(file, file.seat(node))
     except CrescandoError as error:
@@ -226,32 +228,32 @@ def _said_mend(file: ClusterFile, node: str) -> str:
     return ""
 
 
-def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
+def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
     credentials: FileCredentials | None = None
     try:
         credentials = client_credentials(file.certificates, client)
     except CrescandoError as error:
-        yield Finding("nodes", "warning", f"cannot query the nodes: {error}")
-    health = look(file, credentials) if credentials is not None else None
+        yield CheckResult("nodes", "warning", f"cannot query the nodes: {error}")
+    health = fetch_health(file, credentials) if credentials is not None else None
     reported = () if health is None else (path for node in health.nodes for path in node.set_aside)
     if paths := tuple(sorted({*set_aside_here(file), *reported})):
-        yield Finding("stored data", "warning", describe_set_aside(paths), HINT)
+        yield CheckResult("stored data", "warning", describe_set_aside(paths), HINT)
     if health is None or not any(node.described for node in health.nodes):
-        yield from _free_ports(file)
+        yield from _check_ports(file)
         return
     for problem in health.problems:
         grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
-        yield Finding("cluster", grade, problem.message, problem.hint)
+        yield CheckResult("cluster", grade, problem.message, problem.hint)
     for node in health.nodes:
         if node.is_removed:
-            yield Finding("nodes", "good", f"{node.seat.node} was removed from the cluster")
+            yield CheckResult("nodes", "good", f"{node.entry.node} was removed from the cluster")
         elif node.fault:
-            where = f"{node.seat.node} at {node.seat.address}"
-            yield Finding("nodes", "fault", f"{where} {node.fault}", _node_mend(file, node))
-    yield from _agreement(health)
+            where = f"{node.entry.node} at {node.entry.address}"
+            yield CheckResult("nodes", "fault", f"{where} {node.fault}", _node_hint(file, node))
+    yield from _check_versions_and_clocks(health)
     if health.config is not None and health.config.failed:
         failed = ", ".join(map(str, sorted(health.config.failed)))
-        yield Finding(
+        yield CheckResult(
             "nodes",
             "fault",
             f"failed and not yet replaced on the ring: {failed}",
@@ -264,20 +266,20 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
 def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
     """Return the files that were set aside in the data directories on this host."""
     paths: list[str] = []
-    for seat in file.seats:
-        if file.data_dir is not None and seat.role == "storage":
+    for entry in file.seats:
+        if file.data_dir is not None and entry.role == "storage":
             with suppress(DiskError):  # The directory may belong to the service's user.
-                paths += set_aside_paths(LocalDisk((file.data_dir / seat.node).expanduser().absolute()))
+                paths += set_aside_paths(LocalDisk((file.data_dir / entry.node).expanduser().absolute()))
     return tuple(paths)
 
 
-def _node_mend(file: ClusterFile, node: NodeHealth) -> str:
+def _node_hint(file: ClusterFile, node: NodeHealth) -> str:
     if node.described is None:
-        own = FOLDER / file.name / f"{node.seat.node}.log"
+        own = RUN_ROOT / file.name / f"{node.entry.node}.log"
         log = f"check {own}" if own.exists() else "check its log"
         return (
             f"{log}; if it is not restarted automatically, run: crescando up -f {file.path} --node "
-            f"{node.seat.node}"
+            f"{node.entry.node}"
         )
     if node.host is None:
         return "it needs the other founding nodes: start them, or check its log"
@@ -286,69 +288,71 @@ def _node_mend(file: ClusterFile, node: NodeHealth) -> str:
     return "check that a majority of the routers is running and reachable from this node"
 
 
-def _agreement(health: Health) -> Iterator[Finding]:
+def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
     """Compare the nodes' versions and clocks with this host's."""
-    asked = [node for node in health.nodes if node.described is not None]
-    versions = {node.described.version for node in asked if node.described is not None}
+    responding = [node for node in health.nodes if node.described is not None]
+    versions = {node.described.version for node in responding if node.described is not None}
     if versions == {VERSION}:
-        yield Finding("versions", "good", f"all {len(asked)} responding nodes run crescando {VERSION}")
+        yield CheckResult(
+            "versions", "good", f"all {len(responding)} responding nodes run crescando {VERSION}"
+        )
     else:
-        for node in asked:
+        for node in responding:
             if node.described is not None and node.described.version != VERSION:
-                yield Finding(
+                yield CheckResult(
                     "versions",
                     "warning",
-                    f"{node.seat.node} runs crescando {node.described.version}, but this host has {VERSION}",
+                    f"{node.entry.node} runs crescando {node.described.version}, but this host has {VERSION}",
                     "run the same version on every node; see the upgrade guide",
                 )
-    off = [node for node in asked if abs(node.clock_s) > CLOCK_S]
-    for node in off:
-        direction = "ahead of" if node.clock_s > 0 else "behind"
-        yield Finding(
+    skewed = [node for node in responding if abs(node.skew_s) > SKEW_MAX_S]
+    for node in skewed:
+        direction = "ahead of" if node.skew_s > 0 else "behind"
+        yield CheckResult(
             "clocks",
             "warning",
-            f"the clock of {node.seat.node} is {abs(node.clock_s):.1f} s {direction} this host's",
+            f"the clock of {node.entry.node} is {abs(node.skew_s):.1f} s {direction} this host's",
             "synchronise the clocks with NTP (chrony or systemd-timesyncd)",
         )
-    if not off:
-        yield Finding("clocks", "good", f"all node clocks are within {CLOCK_S:.0f} s of this host's")
+    if not skewed:
+        yield CheckResult("clocks", "good", f"all node clocks are within {SKEW_MAX_S:.0f} s of this host's")
 
 
-def _is_here(seat: Seat) -> bool:
+def _is_local(entry: NodeEntry) -> bool:
     """Return whether a node's address belongs to this host."""
-    with socket.socket(_family(seat), socket.SOCK_STREAM) as probe:
+    with socket.socket(_family(entry), socket.SOCK_STREAM) as probe:
         try:
-            probe.bind((seat.host, 0))
+            probe.bind((entry.host, 0))
         except OSError:
             return False
     return True
 
 
-def _family(seat: Seat) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in seat.host else socket.AF_INET
+def _family(entry: NodeEntry) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in entry.host else socket.AF_INET
 
 
-def _free_ports(file: ClusterFile) -> Iterator[Finding]:
+def _check_ports(file: ClusterFile) -> Iterator[CheckResult]:
     """Check that the local nodes' ports are free; used when no node responds."""
     if not Components.of(file.spec).uses_tcp:
         return
     n_free = 0
-    here = [seat for seat in file.remaining if file.listen or _is_here(seat)]
-    for seat in here:
-        with socket.socket(_family(seat), socket.SOCK_STREAM) as probe:
+    local = [entry for entry in file.remaining if file.listen or _is_local(entry)]
+    for entry in local:
+        with socket.socket(_family(entry), socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                probe.bind((file.listen or seat.host, seat.port))
+                probe.bind((file.listen or entry.host, entry.port))
             except OSError as error:
-                yield Finding(
+                yield CheckResult(
                     "ports",
                     "fault",
-                    f"{seat.node} cannot listen at {seat.address}: {error.strerror}",
+                    f"{entry.node} cannot listen at {entry.address}: {error.strerror}",
                     f"stop the process using that port, or choose another address in {file.path}",
                 )
             else:
                 n_free += 1
     if n_free:
-        yield Finding(
-            "ports", "good", f"no node is running; {n_free} of {len(here)} ports are free on this host"
+        yield CheckResult(
+            "ports", "good", f"no node is running; {n_free} of {len(local)} ports are free on this host"
         )

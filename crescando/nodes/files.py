@@ -11,33 +11,35 @@ from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import ADMINISTRATOR
 
 if TYPE_CHECKING:
-    from crescando.nodes.clusterfile import ClusterFile, Seat
+    from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 
 
-def file_of(folder: Path, role: str, node: str) -> Path:
+def certificate_path(folder: Path, role: str, node: str) -> Path:
     return folder / f"{role}-{node}.pem"
 
 
-def certificate_for(file: ClusterFile, seat: Seat) -> Path:
+def certificate_for(file: ClusterFile, entry: NodeEntry) -> Path:
     """Return a node's certificate file; raise `CredentialsError` if it is missing and cannot be issued."""
-    return _file(file.certificates, file.name, seat.role, seat.node, (f"{NODE}/{seat.node}",))
+    return _find_or_issue(file.certificates, file.name, entry.role, entry.node, (f"{NODE}/{entry.node}",))
 
 
-def client_credentials(place: Path | str, name: str = "app") -> FileCredentials:
+def client_credentials(location: Path | str, name: str = "app") -> FileCredentials:
     """Load a client's credentials from a certificate file or a ``crescando certs`` directory.
 
     In a directory, `name` selects the client. A certificate issued here for ``admin`` has the admin
     privilege.
     """
-    path = Path(place)
+    path = Path(location)
     if not path.exists():
         raise CredentialsError(str(path), "no such file or directory; run: crescando certs init")
     rights = (f"{ADMINISTRATOR}/{name}",) if name == ADMINISTRATOR else ()
-    return FileCredentials(_file(path, None, "client", name, rights) if path.is_dir() else path)
+    return FileCredentials(_find_or_issue(path, None, "client", name, rights) if path.is_dir() else path)
 
 
-def _file(folder: Path, cluster: str | None, role: str, node: str, further: tuple[str, ...]) -> Path:
-    path = file_of(folder, role, node)
+def _find_or_issue(
+    folder: Path, cluster: str | None, role: str, node: str, extra_names: tuple[str, ...]
+) -> Path:
+    path = certificate_path(folder, role, node)
     try:
         from crescando.certificates import AUTHORITY_KEY_FILE, Authority
     except ImportError:
@@ -51,9 +53,9 @@ def _file(folder: Path, cluster: str | None, role: str, node: str, further: tupl
             raise CredentialsError(
                 str(folder), f"the CA belongs to cluster {authority.cluster!r}, not {cluster!r}"
             )
-        return authority.ensure(f"{role}/{node}", *further)
+        return authority.ensure(f"{role}/{node}", *extra_names)
     if not path.exists():
-        names = " ".join((f"{role}/{node}", *further))
+        names = " ".join((f"{role}/{node}", *extra_names))
         raise CredentialsError(
             str(path),
             "certificate file not found; run: crescando certs init, or on the host with the CA: crescando "

@@ -13,13 +13,13 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Set
 
-from crescando.composition.hosting import Hosted
-from crescando.nodes.discovery import Asking
+from crescando.composition.hosting import HostedProcess
+from crescando.nodes.discovery import NodeClient
 from crescando.protocol.discovery import node_of
-from crescando.roles.membership import configure
+from crescando.roles.membership import submit_config
 from crescando.roles.storage.core import Storage
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.healing import planned
+from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.ring import Ring
@@ -39,7 +39,8 @@ ATTEMPTS = 3
 def holds_last_copy(me: ProcessId, ring: Ring, staying: Set[ProcessId]) -> bool:
     """Return whether `me` owns a key range that none of the `staying` processes owns."""
     return any(
-        me in owners and staying.isdisjoint(owners) for owners in map(ring.owners, range(len(ring.arcs)))
+        me in owners and staying.isdisjoint(owners)
+        for owners in map(ring.owners, range(len(ring.key_ranges)))
     )
 
 
@@ -49,7 +50,7 @@ def handover_moves(
     """Yield the feasible moves that take `me` off the ring, those that keep the ring's size first."""
     candidates: list[Transformation] = [Replace(me, by) for by in config.standbys]
     for candidate in (*candidates, Contract(me, force=True)):
-        move = planned(config, candidate)
+        move = plan_change(config, candidate)
         if (
             move is not None
             and all({copy.sender, copy.receiver} <= running for copy in move.copies)
@@ -65,8 +66,8 @@ class Handover:
     last replica of a range at the latest check.
     """
 
-    def __init__(self, hosted: Hosted, asking: Asking, grace_s: float) -> None:
-        self._hosted, self._asking, self._grace_s = hosted, asking, grace_s
+    def __init__(self, hosted: HostedProcess, rpc: NodeClient, grace_s: float) -> None:
+        self._hosted, self._rpc, self._grace_s = hosted, rpc, grace_s
         self._attempts: Counter[Transformation] = Counter()
         self.is_last = False
         self._submitted = 0
@@ -88,9 +89,7 @@ class Handover:
                 continue
             self.is_last = is_last = holds_last_copy(core.me, config.ring, staying)
             # A move in progress can make this process the last holder.
-            if core.following.is_expelled or not (
-                is_last or holds_last_copy(core.me, config.target, staying)
-            ):
+            if core.follower.is_expelled or not (is_last or holds_last_copy(core.me, config.target, staying)):
                 return ""
             if not self._hosted.is_running:
                 return self._hosted.reason if is_last else ""
@@ -110,7 +109,7 @@ class Handover:
 
     async def _poll(self, processes: Set[ProcessId]) -> tuple[set[ProcessId], set[ProcessId]]:
         """Return which of the processes are running, and which of those are not stopping."""
-        replies = await asyncio.gather(*(self._asking.ask(node_of(each.node)) for each in processes))
+        replies = await asyncio.gather(*(self._rpc.ask(node_of(each.node)) for each in processes))
         found = {
             host.process: reply.is_stopping
             for reply in replies
@@ -125,15 +124,15 @@ class Handover:
     ) -> str:
         """Start a move unless one is in progress; return the obstacle, if any."""
         if config.changes or core.multicast.acknowledged < self._submitted:
-            parties = frozenset(process for change in config.changes for process in change.parties())
+            parties = frozenset(process for change in config.changes for process in change.participants())
             silent = (parties or config.storages) - running
             return f"{min(silent)} is not responding and has not been expelled" if silent else ""
         for move in handover_moves(core.me, config, running, staying):
             if self._attempts[move.transformation] < ATTEMPTS:
                 self._attempts[move.transformation] += 1
-                self._submitted = configure(core.multicast, core.me, move)
+                self._submitted = submit_config(core.multicast, core.me, move)
                 assert self._hosted.pump is not None
-                self._hosted.pump.need_turn()
+                self._hosted.pump.schedule_turn()
                 if isinstance(move.transformation, Contract):
                     _log.warning(
                         "%s is contracting the ring; run 'crescando expand' after its restart", core.me

@@ -11,13 +11,13 @@ from typing import Any
 
 from msgspec import structs
 
-from crescando.administration.status import changes_of, extent, healing_obstacle, replication_of
+from crescando.administration.status import changes_of, describe_data, healing_obstacle, replication_of
 from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
-from crescando.nodes.clusterfile import ClusterFile, Seat
-from crescando.nodes.discovery import Heard, describe_all
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.discovery import NodeReply, describe_all
 from crescando.nodes.problems import Diagnosis, Problem
-from crescando.protocol.discovery import Described, Hosts
+from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.transport.credentials import FileCredentials
@@ -42,11 +42,11 @@ class NodeHealth:
         Whether it was removed from the cluster on request, so that its absence is not a fault.
     """
 
-    seat: Seat
-    host: Hosts | None
+    entry: NodeEntry
+    host: ProcessState | None
     fault: str
-    described: Described | None = None
-    clock_s: float = 0.0
+    described: NodeStatus | None = None
+    skew_s: float = 0.0
     is_removed: bool = False
 
     @property
@@ -79,7 +79,7 @@ class Health:
     min_replicas: int | None = None
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether every node is ready or removed, every range has all its replicas, and memory suffices."""
         return (
             all(not node.fault for node in self.nodes)
@@ -93,16 +93,16 @@ class Health:
         config = self.config
         return {
             "cluster": self.name,
-            "is_well": self.is_well,
+            "is_well": self.is_healthy,
             "problems": [asdict(problem) for problem in self.problems],
             "replication": None if config is None else replication_of(config),
             "min_replicas": self.min_replicas,
             "lead_router": None if self.lead is None else str(self.lead),
             "nodes": [
                 {
-                    "node": node.seat.node,
-                    "role": node.seat.role,
-                    "address": node.seat.address,
+                    "node": node.entry.node,
+                    "role": node.entry.role,
+                    "address": node.entry.address,
                     "process": None if node.host is None else str(node.host.process),
                     "pid": None if node.described is None else node.described.pid,
                     "fault": node.fault,
@@ -123,35 +123,35 @@ class Health:
         return "\n".join(self._lines())
 
     def _lines(self) -> Iterator[str]:
-        state = "healthy" if self.is_well else "unhealthy"
+        state = "healthy" if self.is_healthy else "unhealthy"
         yield f"cluster {self.name}: {state}; lead router: {self.lead or 'none'}"
         for problem in self.problems:
             yield f"  {problem.message}"
             yield f"    hint: {problem.hint}"
         for node in self.nodes:
             if node.set_aside:
-                yield f"  warning: on {node.seat.node}, {describe_set_aside(node.set_aside)}"
+                yield f"  warning: on {node.entry.node}, {describe_set_aside(node.set_aside)}"
                 yield f"    hint: {HINT}"
         for node in self.nodes:
             host = node.host
-            name = f"{node.seat.role}/{node.seat.node}" if host is None else str(host.process)
-            yield f"  {name:<26} {node.seat.address:<22} {self._state(node)}"
+            name = f"{node.entry.role}/{node.entry.node}" if host is None else str(host.process)
+            yield f"  {name:<26} {node.entry.address:<22} {self._state(node)}"
         config = self.config
         if isinstance(config, Rubberband):
             lost = ", ".join(str(process) for process in sorted(config.failed))
             ring = config.ring
             short = "" if ring.replication == ring.promised else f" of {ring.promised} configured"
             # The ring's replication factor still counts a failed process.
-            few = f", fewer for ranges on {lost} (failed, not yet replaced)" if lost else ""
+            suffix = f", fewer for ranges on {lost} (failed, not yet replaced)" if lost else ""
             if not lost and self.min_replicas is not None and self.min_replicas < ring.replication:
-                few = ", fewer for the ranges reported above"
-            yield f"  {ring.replication}{short} replicas of each row{few}"
+                suffix = ", fewer for the ranges reported above"
+            yield f"  {ring.replication}{short} replicas of each row{suffix}"
             if config.changes:
                 yield f"  ring changes in progress: {len(config.changes)}"
         elif config is not None:
             yield f"  {healing_obstacle(config) or config.plugin}"
             for each in config.replica_sets():
-                yield f"  {extent([each])}: {', '.join(map(str, each.owners))}"
+                yield f"  {describe_data([each])}: {', '.join(map(str, each.owners))}"
 
     def _state(self, node: NodeHealth) -> str:
         host = node.host
@@ -168,24 +168,26 @@ class Health:
         if pins:
             kept_bytes = host.counters.get("pinned_bytes", 0)
             details += [f"{pins:,} pins retaining {kept_bytes / 2**20:,.1f} MiB"]
-        if host.is_standby or (self.config is not None and host.process in _spares(self.config)):
+        if host.is_standby or (self.config is not None and host.process in _standbys(self.config)):
             details += ["on standby"]
         readiness = node.described.readiness if node.described else ""
         return ", ".join([f"not ready ({readiness})" if readiness else "ready", *details])
 
 
-def look(file: ClusterFile, credentials: FileCredentials) -> Health:
+def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
     """Query every node of a cluster file and assess the replies."""
-    told = describe_all(file, credentials, [seat.node for seat in file.seats])
-    config = _newest(told)
+    results = describe_all(file, credentials, [entry.node for entry in file.seats])
+    config = _newest_config(results)
     retired = set(() if config is None else config.retired)
-    replies = [heard.described for heard in told.values() if isinstance(heard, Heard)]
-    retired.update(node for reply in replies for node in reply.without if isinstance(told.get(node), str))
-    nodes = tuple(_health_of(seat, told[seat.node], is_retired=seat.node in retired) for seat in file.seats)
+    replies = [result.described for result in results.values() if isinstance(result, NodeReply)]
+    retired.update(node for reply in replies for node in reply.without if isinstance(results.get(node), str))
+    nodes = tuple(
+        _health_of(entry, results[entry.node], is_retired=entry.node in retired) for entry in file.seats
+    )
     return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)
 
 
-def embedded_health(described: Described, *, is_durable: bool) -> Health:
+def embedded_health(described: NodeStatus, *, is_durable: bool) -> Health:
     """Assess an embedded store as a cluster with one node for each process."""
     config = decode_config(described.config) if described.config else None
     routers = {router.node for router in described.routers}
@@ -194,8 +196,8 @@ def embedded_health(described: Described, *, is_durable: bool) -> Health:
         role, node, _ = host.process
         has_left = role == "router" and not host.is_running and node not in routers
         is_retired = config is not None and (has_left or node in config.retired)
-        heard = Heard(structs.replace(described, hosts=(host,)), described.now_s, described.now_s)
-        nodes.append(_health_of(Seat(role, node, "", 0), heard, is_retired=is_retired))
+        reply = NodeReply(structs.replace(described, hosts=(host,)), described.now_s, described.now_s)
+        nodes.append(_health_of(NodeEntry(role, node, "", 0), reply, is_retired=is_retired))
     health = _assess("embedded store", tuple(nodes), config, is_durable=is_durable)
     # The hints name commands that need a cluster file.
     return replace(health, problems=tuple(replace(problem, hint="") for problem in health.problems))
@@ -204,8 +206,8 @@ def embedded_health(described: Described, *, is_durable: bool) -> Health:
 def _assess(
     name: str, nodes: tuple[NodeHealth, ...], config: StoreConfig | None, *, is_durable: bool
 ) -> Health:
-    replies = {node.seat.node: node.described for node in nodes if node.described}
-    diagnosis = Diagnosis([node.seat for node in nodes], replies, config, is_durable=is_durable)
+    replies = {node.entry.node: node.described for node in nodes if node.described}
+    diagnosis = Diagnosis([node.entry for node in nodes], replies, config, is_durable=is_durable)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
     return Health(
         name=name,
@@ -217,13 +219,13 @@ def _assess(
     )
 
 
-def _health_of(seat: Seat, heard: Heard | str, *, is_retired: bool) -> NodeHealth:
+def _health_of(entry: NodeEntry, reply: NodeReply | str, *, is_retired: bool) -> NodeHealth:
     if is_retired:
-        return NodeHealth(seat, None, "", is_removed=True)
-    if isinstance(heard, str):
-        return NodeHealth(seat, None, f"is not responding: {heard}")
-    told = heard.described
-    host = told.hosts[-1] if told.hosts else None
+        return NodeHealth(entry, None, "", is_removed=True)
+    if isinstance(reply, str):
+        return NodeHealth(entry, None, f"is not responding: {reply}")
+    described = reply.described
+    host = described.hosts[-1] if described.hosts else None
     if host is None:
         fault = "is waiting for other nodes"
     elif not host.is_running:
@@ -231,20 +233,20 @@ def _health_of(seat: Seat, heard: Heard | str, *, is_retired: bool) -> NodeHealt
     else:
         fault = "" if host.is_ready or host.is_standby else "cannot reach a lead router"
     # A difference within the round trip cannot be attributed to the clock.
-    ahead_s = max(0.0, told.now_s - heard.told_s) - max(0.0, heard.asked_s - told.now_s)
-    return NodeHealth(seat, host, fault, told, ahead_s)
+    ahead_s = max(0.0, described.now_s - reply.received_s) - max(0.0, reply.sent_s - described.now_s)
+    return NodeHealth(entry, host, fault, described, ahead_s)
 
 
-def _spares(config: StoreConfig) -> Set[ProcessId]:
+def _standbys(config: StoreConfig) -> Set[ProcessId]:
     """Return the storage processes that hold no key range."""
     return config.storages - config.holders((FULL_RING,))
 
 
-def _newest(told: Mapping[str, Heard | str]) -> StoreConfig | None:
+def _newest_config(results: Mapping[str, NodeReply | str]) -> StoreConfig | None:
     found: tuple[int, bytes] = (-1, b"")
-    for heard in told.values():
-        if isinstance(heard, Heard) and heard.described.config:
-            described = heard.described
+    for reply in results.values():
+        if isinstance(reply, NodeReply) and reply.described.config:
+            described = reply.described
             position = max(
                 (host.position for host in described.hosts if host.process.role == "router"), default=-1
             )

@@ -15,7 +15,7 @@ from typing import Any
 
 from crescando.errors import ClosedError, SpecError
 from crescando.transport.addresses import PORT_MAX
-from crescando.transport.causes import words_of
+from crescando.transport.causes import error_message
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +68,8 @@ class HttpServer:
                 server = _Server(host, port, self._respond)
             except (OSError, TypeError) as error:  # TypeError: the host name cannot be encoded.
                 raise SpecError(
-                    f"cannot serve {name} at {shown}:{port}: {words_of(error)}; choose another host or port"
+                    f"cannot serve {name} at {shown}:{port}: {error_message(error)}; "
+                    "choose another host or port"
                 ) from error
             thread = threading.Thread(
                 target=server.serve_forever, args=(_SHUTDOWN_POLL_S,), name=f"crescando-{name}", daemon=True

@@ -8,10 +8,10 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from crescando.composition.hosting import Hosted, Processes
+from crescando.composition.hosting import HostedProcess, Processes
 from crescando.consensus.base import ReadRounds, Reconfiguration
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import Described, Hosts, Place
+from crescando.protocol.discovery import NodeStatus, ProcessAddress, ProcessState
 from crescando.routing.ecast.router import Router
 from crescando.types import NO_POSITION, ProcessId
 
@@ -33,16 +33,16 @@ def position_of(core: ProcessCore | None) -> int:
     return int(getattr(getattr(core, "multicast", None), "delivered", NO_POSITION))
 
 
-def stands_by(core: ProcessCore | None) -> bool:
+def is_standby_router(core: ProcessCore | None) -> bool:
     """Return whether a process is a router of which no incarnation is in the router group."""
     if not isinstance(core, Router):
         return False
     return all(member.node != core.me.node for member in core.broadcast.membership.members)
 
 
-def host_of(process: ProcessId, hosted: Hosted, counters: dict[str, int]) -> Hosts:
+def describe_process(process: ProcessId, hosted: HostedProcess, counters: dict[str, int]) -> ProcessState:
     lead = lead_of(hosted.core)
-    return Hosts(
+    return ProcessState(
         process=process,
         is_running=hosted.is_running,
         is_ready=hosted.is_running and lead is not None,
@@ -50,37 +50,37 @@ def host_of(process: ProcessId, hosted: Hosted, counters: dict[str, int]) -> Hos
         lead=lead,
         position=position_of(hosted.core),
         counters=counters,
-        is_standby=hosted.is_running and stands_by(hosted.core),
+        is_standby=hosted.is_running and is_standby_router(hosted.core),
     )
 
 
 def describe_processes(
     processes: Processes | None,
     routers: tuple[ProcessId, ...],
-    places: Iterable[Place],
+    places: Iterable[ProcessAddress],
     request_bytes: int,
-) -> Described:
+) -> NodeStatus:
     """Describe the local processes; `processes` is None before any has started.
 
     `routers` is the router group to report if no local process knows it. `request_bytes` is the size limit
     for client requests.
     """
-    hosts: list[Hosts] = []
+    hosts: list[ProcessState] = []
     config, problem = b"", None
     if processes is not None:
         counters = processes.counters()
         latest = [me for role in ("router", "storage", "super") for me in processes.of_role(role)]
-        hosts = [host_of(me, processes[me], counters.get(me, {})) for me in latest]
+        hosts = [describe_process(me, processes[me], counters.get(me, {})) for me in latest]
         reported = (getattr(router.broadcast, "problem", None) for router in processes.running_routers())
         problem = next(filter(None, reported), None)
-        newest = max(processes.running_routers(), key=_knowledge, default=None)
+        newest = max(processes.running_routers(), key=_recency, default=None)
         if newest is not None:
             config = newest.mseq.config.encode()
             routers = newest.broadcast.membership.members
         else:
             known = (getattr(processes[me].core, "multicast", None) for me in latest)
             routers = next((each.routers for each in known if each is not None), routers)
-    return Described(
+    return NodeStatus(
         version=VERSION,
         pid=os.getpid(),
         now_s=time.time(),
@@ -95,5 +95,5 @@ def describe_processes(
     )
 
 
-def _knowledge(router: Router[Any]) -> tuple[int, int]:
+def _recency(router: Router[Any]) -> tuple[int, int]:
     return router.broadcast.membership.number, int(router.mseq.position)

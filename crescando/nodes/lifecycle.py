@@ -20,10 +20,10 @@ from crescando.transport.credentials import FileCredentials
 
 _log = logging.getLogger(__name__)
 
-ENDED, FAILED, STOPPED = 0, 2, 3
+EXIT_OK, EXIT_FAILED, EXIT_STOPPED = 0, 2, 3
 """Exit statuses: stopped on request, failed to start, stopped by itself."""
 
-LOST = 4
+EXIT_DATA_LOST = 4
 """Exit status of a node that stopped with the last copy of some rows."""
 
 REPORT_S = 30.0
@@ -32,10 +32,10 @@ REPORT_S = 30.0
 READY_S = 120.0
 """How long a node may take to reach the routers, which may wait for nodes on other hosts."""
 
-END_S = 10.0
+STOP_TIMEOUT_S = 10.0
 """How long a node may take to stop before it is killed or kills itself."""
 
-LOOK_S = 0.05
+POLL_S = 0.05
 
 
 def make_node(
@@ -47,9 +47,9 @@ def make_node(
     compiles: bool = True,
 ) -> Node:
     """Create the named node. `certificate` overrides the file in the cluster's certificate directory."""
-    seat = file.seat(name)
-    path = certificate_for(file, seat) if certificate is None else certificate
-    return Node(file, seat, FileCredentials(path), incarnation=incarnation, compiles=compiles)
+    entry = file.seat(name)
+    path = certificate_for(file, entry) if certificate is None else certificate
+    return Node(file, entry, FileCredentials(path), incarnation=incarnation, compiles=compiles)
 
 
 def run_node(
@@ -78,31 +78,31 @@ def run_node(
     """
     signals: list[int] = []
 
-    def tell(number: int, _: FrameType | None) -> None:
+    def on_signal(number: int, _: FrameType | None) -> None:
         signals.append(number)
 
-    signal.signal(signal.SIGTERM, tell)
-    signal.signal(signal.SIGINT, tell)
+    signal.signal(signal.SIGTERM, on_signal)
+    signal.signal(signal.SIGINT, on_signal)
 
     is_cluster_stopping = (parent or threading.Event()).is_set
 
-    def is_over() -> bool:
+    def should_stop() -> bool:
         return bool(signals) or is_cluster_stopping()
 
     obstacle = ""
     try:
         node.start()
-        if node.wait_ready(ready_s, is_over):
+        if node.wait_ready(ready_s, should_stop):
             tune_interpreter()
-            if _await_readiness(node, is_over):
+            if _await_readiness(node, should_stop):
                 ready()
-        while not is_over() and not node.ended.is_set():
-            time.sleep(LOOK_S)
+        while not should_stop() and not node.ended.is_set():
+            time.sleep(POLL_S)
         if signals and not is_cluster_stopping():
             obstacle = node.hand_over(lambda: len(signals) > 1 or is_cluster_stopping())
     except CrescandoError as error:
         failed(str(error))
-        return FAILED
+        return EXIT_FAILED
     finally:
         # Read it first, because stopping sets a reason too.
         reason = node.reason
@@ -112,19 +112,19 @@ def run_node(
             f"DATA LOST: stopped with the last copy of a key range, because {obstacle}; "
             "set cluster.data_dir to keep rows across restarts"
         )
-        return LOST
-    if is_over():
-        return ENDED
+        return EXIT_DATA_LOST
+    if should_stop():
+        return EXIT_OK
     failed(reason)
     # A service manager must not restart a node that was removed from the cluster.
-    return ENDED if reason.startswith(LEFT) else STOPPED
+    return EXIT_OK if reason.startswith(LEFT) else EXIT_STOPPED
 
 
-def _await_readiness(node: Node, is_over: Callable[[], bool]) -> bool:
+def _await_readiness(node: Node, should_stop: Callable[[], bool]) -> bool:
     """Wait without a deadline, because exiting would discard the rows copied so far."""
     report_at_s = time.monotonic() + REPORT_S
     while reason := node.readiness():
-        if is_over() or node.ended.wait(LOOK_S):
+        if should_stop() or node.ended.wait(POLL_S):
             return False
         if time.monotonic() > report_at_s:
             report_at_s = time.monotonic() + REPORT_S

@@ -14,23 +14,23 @@ KEPT_BYTES = BYTES_MAX // 4
 _TAIL_BYTES = 1 << 16
 
 
-def cut_logs(folder: Path) -> None:
+def truncate_logs(folder: Path) -> None:
     """Truncate oversized logs to their tails, in place. Writers must use O_APPEND."""
     for path in folder.glob("*.log"):
         with suppress(OSError):
             if path.stat().st_size > BYTES_MAX:
-                _keep_end(path)
+                _keep_tail(path)
 
 
-def _keep_end(path: Path) -> None:
+def _keep_tail(path: Path) -> None:
     with path.open("r+b") as log:
         log.seek(-KEPT_BYTES, os.SEEK_END)
         # Skip the partial line.
         log.readline()
-        end = log.read()
+        tail = log.read()
         log.seek(0)
         log.truncate()
-        log.write(end)
+        log.write(tail)
 
 
 def last_lines(path: Path, n: int) -> list[str]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from crescando.administration.status import changes_of, replication_of
-from crescando.protocol.discovery import Described, Hosts
+from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.store import decode_config
 from crescando.types import FULL_RING
 
@@ -48,22 +48,22 @@ _PER_PROCESS = {
 }
 
 
-def exposition(described: Described, accept: str) -> tuple[str, bytes]:
+def exposition(described: NodeStatus, accept: str) -> tuple[str, bytes]:
     """Return the content type and body of a scrape, in the format that the Accept header selects."""
     from prometheus_client import CollectorRegistry, ProcessCollector
     from prometheus_client.exposition import choose_encoder
 
     # The global registry belongs to the application that embeds the store.
     registry = CollectorRegistry()
-    registry.register(_Collector(described))
+    registry.register(_MetricsCollector(described))
     ProcessCollector(registry=registry)
     encode, content_type = choose_encoder(accept)
     return content_type, encode(registry)
 
 
 @dataclass(eq=False)
-class _Collector:
-    described: Described
+class _MetricsCollector:
+    described: NodeStatus
 
     def collect(self) -> Iterator[Metric]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
@@ -85,7 +85,7 @@ class _Collector:
                 yield GaugeMetricFamily(f"crescando_cluster_{name}", description, value)
 
 
-def _values(host: Hosts) -> dict[str, float]:
+def _values(host: ProcessState) -> dict[str, float]:
     values: dict[str, float] = {
         **host.counters,
         "up": host.is_running,
@@ -99,7 +99,7 @@ def _values(host: Hosts) -> dict[str, float]:
     return {key: value for key, value in values.items() if value >= 0}
 
 
-def _cluster_values(described: Described) -> Iterator[tuple[str, str, int]]:
+def _cluster_values(described: NodeStatus) -> Iterator[tuple[str, str, int]]:
     config = decode_config(described.config)
     sets, changes = config.replica_sets(), changes_of(config)
     replicas = [len(set(each.owners) - config.pending) for each in sets]

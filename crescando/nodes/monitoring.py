@@ -14,7 +14,7 @@ from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.http_server import PLAIN, HttpServer, Response
 from crescando.nodes.inspection import describe_processes
 from crescando.nodes.metrics import exposition
-from crescando.protocol.discovery import Described
+from crescando.protocol.discovery import NodeStatus
 from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread
 
@@ -26,7 +26,7 @@ def missing_package() -> str:
     return ""
 
 
-class Monitor:
+class MonitoringServer:
     """An HTTP server that is idle until `start` is called.
 
     Parameters
@@ -37,7 +37,7 @@ class Monitor:
         Returns why they are not ready, or an empty string. Must be thread-safe.
     """
 
-    def __init__(self, describe: Callable[[], Described], readiness: Callable[[], str]) -> None:
+    def __init__(self, describe: Callable[[], NodeStatus], readiness: Callable[[], str]) -> None:
         self._describe = describe
         self._readiness = readiness
         self._server = HttpServer(
@@ -45,10 +45,10 @@ class Monitor:
         )
 
     @classmethod
-    def embedded(cls, loop: LoopThread, processes: Processes) -> Monitor:
+    def embedded(cls, loop: LoopThread, processes: Processes) -> MonitoringServer:
         """Return the monitor of a whole cluster that runs in one event loop."""
 
-        def describe() -> Described:
+        def describe() -> NodeStatus:
             return loop.call(lambda: describe_processes(processes, (), (), 0))
 
         return cls(describe, lambda: _cluster_readiness(describe()))
@@ -88,14 +88,14 @@ class Monitor:
         return status, PLAIN, f"{problem or 'ok'}\n".encode()
 
 
-def _liveness(described: Described) -> str:
+def _liveness(described: NodeStatus) -> str:
     # A node that waits for its peers has no process yet and is alive: restarting it would not help.
     running = {host.process.role for host in described.hosts if host.is_running}
     # The reason is omitted because it may quote row values, and this port is unauthenticated.
     return "; ".join(f"{x.process} has stopped" for x in described.hosts if x.process.role not in running)
 
 
-def _cluster_readiness(described: Described) -> str:
+def _cluster_readiness(described: NodeStatus) -> str:
     ready = {host.process for host in described.hosts if host.is_ready}
     if not described.config or 2 * len(ready.intersection(described.routers)) <= len(described.routers):
         return "no leader has a majority of the routers"

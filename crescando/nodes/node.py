@@ -26,23 +26,23 @@ from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
-from crescando.nodes.address_book import AddressBook, places_of
-from crescando.nodes.clusterfile import ClusterFile, Seat, read_cluster_file
-from crescando.nodes.discovery import Asking
+from crescando.nodes.address_book import AddressBook, addresses_of
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
+from crescando.nodes.discovery import NodeClient
 from crescando.nodes.handover import GRACE_S, Handover
 from crescando.nodes.inspection import describe_processes
-from crescando.nodes.monitoring import Monitor
+from crescando.nodes.monitoring import MonitoringServer
 from crescando.nodes.readiness import readiness_of
-from crescando.nodes.rescue import Rescue
-from crescando.nodes.startup import DurableStartup, Start
+from crescando.nodes.rescue import RecoveryParticipant
+from crescando.nodes.startup import DurableStartup, ProcessStart
 from crescando.process import ProcessCore
-from crescando.protocol.discovery import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
+from crescando.protocol.discovery import NO_LEADER, ChangeRouters, DiscoveryServer, NodeStatus, node_of
 from crescando.roles.storage.core import Storage
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.metering import Meter
-from crescando.runtime.scan_threads import ScanThreads, Team
+from crescando.runtime.scan_threads import HelperPool, ScanThreads
 from crescando.transport.base import NetworkTransport
-from crescando.transport.causes import words_of
+from crescando.transport.causes import error_message
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import Address
 from crescando.types import ProcessId
@@ -50,13 +50,13 @@ from crescando.warming import warm_kernels
 
 logger = logging.getLogger(__name__)
 
-LOOK_S = 0.02
+POLL_S = 0.02
 """Interval between checks of local state."""
 
-ASK_S = 0.1
+RETRY_S = 0.1
 """Interval between requests to nodes that have not responded."""
 
-PATIENCE_S = 20.0
+SLOW_WAIT_S = 20.0
 """A longer wait for other nodes is logged."""
 
 LISTEN_S = 10.0
@@ -86,32 +86,32 @@ class Node:
     def __init__(
         self,
         file: ClusterFile,
-        seat: Seat,
+        entry: NodeEntry,
         credentials: Credentials,
         *,
         incarnation: int = 1,
         compiles: bool = True,
     ) -> None:
-        if incarnation < 1 or (incarnation == 1 and not seat.is_founding):
+        if incarnation < 1 or (incarnation == 1 and not entry.is_founding):
             raise SpecError(
-                f"{seat.node} cannot start as incarnation {incarnation}; founding members start at 1, and "
+                f"{entry.node} cannot start as incarnation {incarnation}; founding members start at 1, and "
                 "standbys must join later (omit --found)"
             )
         self.file = file
-        self.me = ProcessId(seat.role, seat.node, incarnation)
+        self.me = ProcessId(entry.role, entry.node, incarnation)
         self.ended = threading.Event()
-        self._seat = seat
+        self._entry = entry
         self._compiles = compiles
-        self._stamp = _stamp_of(file)
-        self._book = AddressBook(places_of(file.seats))
+        self._file_mtime = _mtime_of(file)
+        self._book = AddressBook(addresses_of(file.seats))
         self._assembly = Assembly(file.spec)
         self._components = self._assembly.components
         self._scanner: ScanThreads | None = None
-        self._team: Team | None = None
-        self._startup = DurableStartup(file, seat, self._restart) if file.data_dir else None
+        self._team: HelperPool | None = None
+        self._startup = DurableStartup(file, entry, self._restart) if file.data_dir else None
         self._restart_reason = ""
         self._is_stopping = False
-        self._loop = LoopThread(f"crescando-{seat.node}", new_event_loop())
+        self._loop = LoopThread(f"crescando-{entry.node}", new_event_loop())
         try:
             self._transport = self._loop.call(lambda: self._make_transport(credentials))
         except BaseException:
@@ -119,23 +119,23 @@ class Node:
             if self._startup is not None:
                 self._startup.close()
             raise
-        describer = Describer(node_of(seat.node), self.describe, self._change_routers)
-        self._asking = Asking(describer, self._transport, self._loop)
-        self._rescue = Rescue(
+        describer = DiscoveryServer(node_of(entry.node), self.describe, self._change_routers)
+        self._rpc = NodeClient(describer, self._transport, self._loop)
+        self._recovery = RecoveryParticipant(
             file,
-            seat,
-            self._asking,
+            entry,
+            self._rpc,
             incarnation=incarnation,
             halt=self._halt,
-            begin=self._begin_again,
+            launch=self._relaunch,
             make_engine=self._make_engine,
         )
-        describer.on_startup = (self._startup or self._rescue).answer
-        describer.on_recover = None if self._startup else self._rescue.request
+        describer.on_startup = (self._startup or self._recovery).handle
+        describer.on_recover = None if self._startup else self._recovery.request
         self._processes: Processes | None = None
-        self._monitor = Monitor(lambda: self._loop.call(self.describe), self.readiness)
-        self._beginning: Future[None] = Future()
-        self._begins: asyncio.Task[None] | None = None
+        self._monitor = MonitoringServer(lambda: self._loop.call(self.describe), self.readiness)
+        self._launch_future: Future[None] = Future()
+        self._launch_task: asyncio.Task[None] | None = None
 
     def _make_transport(self, credentials: Credentials) -> NetworkTransport:
         return self._components.make_transport(
@@ -151,57 +151,57 @@ class Node:
             listening.result(LISTEN_S)
         except OSError as error:
             raise SpecError(
-                f"{self._seat.node} cannot listen at {self._seat.address}: {words_of(error)}"
+                f"{self._entry.node} cannot listen at {self._entry.address}: {error_message(error)}"
             ) from error
         except TimeoutError:
-            raise DeadlineError(f"{self._seat.node} did not start listening within {LISTEN_S} s") from None
-        if self._seat.monitoring:
-            self._monitor.start(*self._seat.monitoring)
-        self._beginning = self._run(self._begin())
+            raise DeadlineError(f"{self._entry.node} did not start listening within {LISTEN_S} s") from None
+        if self._entry.monitoring:
+            self._monitor.start(*self._entry.monitoring)
+        self._launch_future = self._run(self._launch())
 
     async def _listen(self) -> None:
-        await self._transport.listen((self.file.listen or self._seat.host, self._seat.port))
-        self._asking.start()
+        await self._transport.listen((self.file.listen or self._entry.host, self._entry.port))
+        self._rpc.start()
 
-    async def _begin(self, start: Start | None = None) -> None:
+    async def _launch(self, start: ProcessStart | None = None) -> None:
         """Recover from disk or wait for other nodes as needed, then run the process."""
-        self._begins = asyncio.current_task()
-        start = start or Start(self.me, self._assembly)
+        self._launch_task = asyncio.current_task()
+        start = start or ProcessStart(self.me, self._assembly)
         if self.me.role == "storage" and self._components.uses_kernels:
             warm_kernels(compiles=self._compiles)
         if self._startup is not None:
-            start = await self._startup.run(self._asking, self._make_engine)
+            start = await self._startup.run(self._rpc, self._make_engine)
         self.me, self._assembly = start.me, start.assembly
         is_first = self.me.incarnation == 1
-        routers = self._assembly.names.routers if is_first else await self._present_routers()
+        routers = self._assembly.names.routers if is_first else await self._current_routers()
         if is_first and self.me.role == "router" and self._startup is None:
-            await self._routers_are_there()
+            await self._wait_for_routers()
         elif is_first and self.me.role == "super":
-            await self._everybody_has_been_there()
-        self._host(routers, start)
+            await self._wait_for_supervised()
+        self._run_process(routers, start)
 
     async def _halt(self) -> tuple[Storage, Engine] | None:
         """Stop the process, but not the node, for a recovery; return its core and engine if it holds rows."""
-        self._beginning = Future()
-        if self._begins is not None:
-            self._begins.cancel()
-            await asyncio.wait([self._begins])
+        self._launch_future = Future()
+        if self._launch_task is not None:
+            self._launch_task.cancel()
+            await asyncio.wait([self._launch_task])
         if self._processes is None:
             return None
         hosted = self._processes[self.me]
         while isinstance(hosted.core, Storage) and not hosted.core.is_idle:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         core, engine, processes, self._processes = hosted.core, hosted.engine, self._processes, None
-        processes.end(self.me, "the cluster is being recovered")
-        if isinstance(core, Storage) and core.following.is_joined and engine is not None:
+        processes.stop(self.me, "the cluster is being recovered")
+        if isinstance(core, Storage) and core.follower.is_joined and engine is not None:
             return core, engine
         return None
 
-    def _begin_again(self, start: Start) -> None:
-        self._beginning = self._run(self._begin(start))
+    def _relaunch(self, start: ProcessStart) -> None:
+        self._launch_future = self._run(self._launch(start))
 
     def _make_engine(self) -> Engine:
-        self._team = self._team or Team(self.file.spec.scan_threads)
+        self._team = self._team or HelperPool(self.file.spec.scan_threads)
         return self._components.make_engine(self._team, self.me.node, durable=self._startup is not None)
 
     def _restart(self, reason: str) -> None:
@@ -209,7 +209,7 @@ class Node:
         self._restart_reason = reason
         self.ended.set()
 
-    def _host(self, routers: tuple[ProcessId, ...], start: Start) -> None:
+    def _run_process(self, routers: tuple[ProcessId, ...], start: ProcessStart) -> None:
         """Build the core for this node's role and run it."""
         assembly = self._assembly
         core: ProcessCore
@@ -217,21 +217,21 @@ class Node:
         if self.me.role == "router":
             core = assembly.router(self.me, random.Random(), routers=routers)
         elif self.me.role == "super":
-            core = assembly.super_(self.me, routers)
+            core = assembly.supervisor(self.me, routers)
         else:
             engine = start.engine or self._make_engine()
-            engine.set_arcs(assembly.config.owned_arcs(self.me))
+            engine.set_ranges(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
             core.is_restored = start.engine is not None
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, meter)
-        n_local = sum(seat.role == "storage" and seat.host == self._seat.host for seat in self.file.seats)
+        n_local = sum(entry.role == "storage" and entry.host == self._entry.host for entry in self.file.seats)
         processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
         # Assigned last, because other threads look the process up.
         self._processes = processes
 
-    def wait_ready(self, timeout_s: float, is_over: Callable[[], bool] = lambda: False) -> bool:
+    def wait_ready(self, timeout_s: float, is_cancelled: Callable[[], bool] = lambda: False) -> bool:
         """Wait until the process has reached the routers; return False if `is_cancelled` ends the wait.
 
         It may still be empty then; `readiness` reports when another node can be stopped. Raises
@@ -239,38 +239,38 @@ class Node:
         """
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s and not self.ended.is_set():
-            if is_over():
+            if is_cancelled():
                 return False
-            beginning = self._beginning
-            if self._rescue.is_active:
+            launch = self._launch_future
+            if self._recovery.is_active:
                 deadline_s = time.monotonic() + timeout_s
-            elif len(mismatches := self._loop.call(self._mismatches)) > self.file.spec.routers // 2:
+            elif len(mismatches := self._loop.call(self._plugin_mismatches)) > self.file.spec.routers // 2:
                 raise PluginError(f"{self.me} cannot join the cluster: {mismatches[0]}")
-            elif beginning.done() and not beginning.cancelled():
-                beginning.result()
+            elif launch.done() and not launch.cancelled():
+                launch.result()
                 hosts = self._loop.call(self.describe).hosts
                 if all(host.is_ready or host.is_standby for host in hosts):
                     return True
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         if self.ended.is_set():
             raise CrescandoError(f"{self.me} has stopped: {self.reason}")
         why = (
             "cannot reach a majority of the routers"
-            if self._beginning.done()
+            if self._launch_future.done()
             else "still waiting for other nodes"
         )
-        if self._startup is not None and not self._beginning.done():
+        if self._startup is not None and not self._launch_future.done():
             why = self._startup.activity
         raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
 
-    def _mismatches(self) -> list[str]:
+    def _plugin_mismatches(self) -> list[str]:
         """Return one reason for each router that refuses this node's plug-ins."""
         return list(
             {
-                seat.node: error.reason
-                for seat in self.file.seats
-                if seat.role == "router"
-                for peer in (seat.process, node_of(seat.node))
+                entry.node: error.reason
+                for entry in self.file.seats
+                if entry.role == "router"
+                for peer in (entry.process, node_of(entry.node))
                 if (error := self._transport.error_of(peer))
                 and error.is_permanent
                 and " plug-in " in error.reason
@@ -282,7 +282,7 @@ class Node:
         if self._is_stopping:
             return "stopping"
         processes = self._processes
-        if self._rescue.is_active:
+        if self._recovery.is_active:
             return "stopped for a recovery; complete it with 'crescando recover --from-storages'"
         if processes is None:
             return self._startup.activity if self._startup else "waiting for other nodes"
@@ -292,15 +292,15 @@ class Node:
     def hand_over(self, is_cancelled: Callable[[], bool]) -> str:
         """Move rows that exist nowhere else to other nodes; return the obstacle, or an empty string."""
         self._is_stopping = True
-        if self._rescue.is_active and self.me.role == "storage":
+        if self._recovery.is_active and self.me.role == "storage":
             return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
-        has_peers = sum(seat.role == "storage" for seat in self.file.seats) > 1
+        has_peers = sum(entry.role == "storage" for entry in self.file.seats) > 1
         grace_s = GRACE_S + self.file.spec.super_.suspicion_s if has_peers else 0.0
-        handover = Handover(self._processes[self.me], self._asking, grace_s)
+        handover = Handover(self._processes[self.me], self._rpc, grace_s)
         outcome = asyncio.run_coroutine_threadsafe(handover.run(), self._loop.loop)
-        while not wait([outcome], LOOK_S).done:
+        while not wait([outcome], POLL_S).done:
             if is_cancelled() and outcome.cancel():
                 return "the handover was interrupted" if handover.is_last else ""
         return outcome.result()
@@ -314,14 +314,14 @@ class Node:
         """Stop the process, close the ports and join all threads."""
 
         async def end() -> None:
-            self._beginning.cancel()
-            if self._begins is not None:
+            self._launch_future.cancel()
+            if self._launch_task is not None:
                 # It may still be waiting for other nodes.
-                self._begins.cancel()
-                await asyncio.wait([self._begins])
+                self._launch_task.cancel()
+                await asyncio.wait([self._launch_task])
             if self._processes is not None:
-                self._processes.end(self.me, "the node was stopped")
-            self._asking.stop()
+                self._processes.stop(self.me, "the node was stopped")
+            self._rpc.stop()
             self._transport.close()
 
         if self._startup is not None and self._processes is not None:
@@ -339,66 +339,66 @@ class Node:
 
     # Waiting for other nodes.
 
-    async def _present_routers(self) -> tuple[ProcessId, ...]:
+    async def _current_routers(self) -> tuple[ProcessId, ...]:
         """Wait for a router that is ready, and return the router group that it reports."""
         others = [s.process for s in self.file.seats if s.role == "router" and s.node != self.me.node]
         if self._startup is not None:
             absent = self._startup.absent
             # A request to a lost host takes a whole timeout, so try those last.
             others.sort(key=lambda other: other.node in absent)
-        patience = _Patience(f"{self.me} is waiting for a router in order to join the cluster")
+        slow_wait = _SlowWaitLog(f"{self.me} is waiting for a router in order to join the cluster")
         while True:
             for other in others:
-                told = await self._asking.ask(node_of(other.node))
-                if told is not None and any(host.is_ready for host in told.hosts) and told.routers:
-                    return told.routers
-            patience.wait("no router is responding; to start a new cluster, use --found")
-            await asyncio.sleep(ASK_S)
+                reply = await self._rpc.ask(node_of(other.node))
+                if reply is not None and any(host.is_ready for host in reply.hosts) and reply.routers:
+                    return reply.routers
+            slow_wait.wait("no router is responding; to start a new cluster, use --found")
+            await asyncio.sleep(RETRY_S)
 
-    async def _routers_are_there(self) -> None:
+    async def _wait_for_routers(self) -> None:
         """Wait for the other founding routers, which could otherwise be removed before they start."""
-        await self._have_been_there(
-            [seat for seat in self.file.seats if seat.is_founding and seat.role == "router"],
+        await self._wait_for_nodes(
+            [entry for entry in self.file.seats if entry.is_founding and entry.role == "router"],
             f"{self.me} is waiting for the other founding routers",
             limit_s=FOUNDING_S,
         )
 
-    async def _everybody_has_been_there(self) -> None:
+    async def _wait_for_supervised(self) -> None:
         absent = self._startup.absent if self._startup else ()
-        founders = [seat for seat in self.file.seats if seat.is_founding and seat.node not in absent]
-        await self._have_been_there(
-            [seat for seat in founders if seat.role in ("storage", "super")],
+        founders = [entry for entry in self.file.seats if entry.is_founding and entry.node not in absent]
+        await self._wait_for_nodes(
+            [entry for entry in founders if entry.role in ("storage", "super")],
             f"{self.me} is waiting for the processes it supervises",
         )
 
-    async def _have_been_there(self, seats: list[Seat], what: str, limit_s: float = math.inf) -> None:
+    async def _wait_for_nodes(self, entries: list[NodeEntry], what: str, limit_s: float = math.inf) -> None:
         """Wait until each node has responded once and, if it is a storage node, has started its process."""
-        missing = [seat for seat in seats if seat.node != self.me.node]
-        patience = _Patience(what)
+        missing = [entry for entry in entries if entry.node != self.me.node]
+        slow_wait = _SlowWaitLog(what)
         end_s = time.monotonic() + limit_s
         while missing:
-            answers = await asyncio.gather(*(self._asking.ask(node_of(seat.node)) for seat in missing))
+            replies = await asyncio.gather(*(self._rpc.ask(node_of(entry.node)) for entry in missing))
             missing = [
-                seat
-                for seat, told in zip(missing, answers, strict=True)
-                if told is None or (seat.role == "storage" and not told.hosts)
+                entry
+                for entry, reply in zip(missing, replies, strict=True)
+                if reply is None or (entry.role == "storage" and not reply.hosts)
             ]
             if missing and time.monotonic() > end_s:
-                names = ", ".join(f"{seat.node} at {seat.address}" for seat in missing)
+                names = ", ".join(f"{entry.node} at {entry.address}" for entry in missing)
                 logger.warning("%s is starting without %s, which may join later", self.me, names)
                 return
             if missing:
-                patience.wait(", ".join(f"{seat.node} at {seat.address}" for seat in missing))
-                await asyncio.sleep(ASK_S)
+                slow_wait.wait(", ".join(f"{entry.node} at {entry.address}" for entry in missing))
+                await asyncio.sleep(RETRY_S)
 
     def _locate(self, process: ProcessId) -> Address | None:
         found = self._book.locate(process)
-        stamp = _stamp_of(self.file)
-        if found is None and stamp != self._stamp:
+        mtime = _mtime_of(self.file)
+        if found is None and mtime != self._file_mtime:
             # The cluster file has changed and may list the process now.
-            self._stamp = stamp
+            self._file_mtime = mtime
             try:
-                self._book.learn(places_of(read_cluster_file(self.file.path).seats))
+                self._book.learn(addresses_of(read_cluster_file(self.file.path).seats))
             except SpecError as error:
                 logger.error("could not reload the cluster file, keeping the current addresses: %s", error)
             found = self._book.locate(process)
@@ -409,14 +409,14 @@ class Node:
 
     # Discovery requests; these run in the loop's thread.
 
-    def _change_routers(self, wish: ChangeRouters) -> str:
+    def _change_routers(self, change: ChangeRouters) -> str:
         if self._processes is None:
-            return NOBODY_LEADS
-        if wish.command:
-            return self._processes.command_consensus(wish.command)
-        return self._processes.change_routers(add=wish.add, remove=wish.remove)
+            return NO_LEADER
+        if change.command:
+            return self._processes.command_consensus(change.command)
+        return self._processes.change_routers(add=change.add, remove=change.remove)
 
-    def describe(self) -> Described:
+    def describe(self) -> NodeStatus:
         """Return this node's reply to a `Describe` request."""
         routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
         request_bytes = self.file.network.request_bytes
@@ -431,21 +431,21 @@ class Node:
         )
 
 
-class _Patience:
+class _SlowWaitLog:
     """Logs one warning when a wait exceeds `SLOW_WAIT_S`."""
 
     def __init__(self, what: str) -> None:
         self._what = what
         self._since_s = time.monotonic()
-        self._is_told = False
+        self._is_logged = False
 
-    def wait(self, for_whom: str) -> None:
-        if not self._is_told and time.monotonic() - self._since_s > PATIENCE_S:
-            self._is_told = True
-            logger.warning("%s: %s", self._what, for_whom)
+    def wait(self, detail: str) -> None:
+        if not self._is_logged and time.monotonic() - self._since_s > SLOW_WAIT_S:
+            self._is_logged = True
+            logger.warning("%s: %s", self._what, detail)
 
 
-def _stamp_of(file: ClusterFile) -> float:
+def _mtime_of(file: ClusterFile) -> float:
     try:
         return file.path.stat().st_mtime
     except OSError:

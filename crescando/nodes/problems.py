@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.administration.status import changes_of, extent, healing_obstacle
-from crescando.nodes.clusterfile import Seat
-from crescando.protocol.discovery import Described
+from crescando.administration.status import changes_of, describe_data, healing_obstacle
+from crescando.nodes.clusterfile import NodeEntry
+from crescando.protocol.discovery import NodeStatus
 from crescando.routing.store import ReplicaSet, StoreConfig
 from crescando.types import ProcessId
 
@@ -46,13 +46,13 @@ class Diagnosis:
 
     def __init__(
         self,
-        seats: Sequence[Seat],
-        replies: Mapping[str, Described],
+        entries: Sequence[NodeEntry],
+        replies: Mapping[str, NodeStatus],
         config: StoreConfig | None,
         *,
         is_durable: bool,
     ) -> None:
-        self._seats = seats
+        self._entries = entries
         self._is_durable = is_durable
         self._replies = replies
         self._config = config
@@ -86,24 +86,34 @@ class Diagnosis:
 
     def _missing_data(self, *, has_majority: bool) -> Iterator[Problem]:
         is_durable = self._is_durable
-        missing = {arc: owners for arc, owners in self._owners().items() if not self._n_running(owners)}
+        missing = {
+            replica_set: owners
+            for replica_set, owners in self._owners().items()
+            if not self._n_running(owners)
+        }
         # A minority may hold an outdated configuration, whose ranges have since moved elsewhere.
         can_be_lost = has_majority and not is_durable
-        lost = {arc: x for arc, x in missing.items() if can_be_lost and all(map(self._has_ended, x))}
+        lost = {
+            replica_set: x
+            for replica_set, x in missing.items()
+            if can_be_lost and all(map(self._has_ended, x))
+        }
         if lost:
             yield Problem(
                 "data_lost",
-                f"DATA LOST: every replica of {extent(lost)} has stopped or restarted (last held by "
+                f"DATA LOST: every replica of {describe_data(lost)} has stopped or restarted (last held by "
                 f"{_names(*lost.values())}), and the cluster has no data_dir",
                 _FROM_BACKUP,
             )
-        if silent := {arc: owners for arc, owners in missing.items() if arc not in lost}:
+        if silent := {
+            replica_set: owners for replica_set, owners in missing.items() if replica_set not in lost
+        }:
             outcome = _FROM_DISK if is_durable else f"these rows are lost: {_FROM_BACKUP}"
             if not has_majority and not is_durable:
                 outcome = "these rows may be lost; restore the router majority first"
             yield Problem(
                 "data_unavailable",
-                f"DATA UNAVAILABLE: no replica of {extent(silent)} is responding",
+                f"DATA UNAVAILABLE: no replica of {describe_data(silent)} is responding",
                 f"check {_names(*silent.values())}; if every replica has exited, {outcome}",
             )
 
@@ -118,14 +128,14 @@ class Diagnosis:
             for reply in self._replies.values()
             if reply.routers
         ]
-        founders = tuple(x.process for x in self._seats if x.role == "router" and x.is_founding)
+        founders = tuple(x.process for x in self._entries if x.role == "router" and x.is_founding)
         members = max(views)[2] if views else founders
         n_running = self._n_running(members)
         if 2 * n_running > len(members):
             return
         if self._is_durable:
             hint = _FROM_DISK
-        elif all(self._is_empty(seat.node) for seat in self._seats if seat.role == "storage"):
+        elif all(self._is_empty(entry.node) for entry in self._entries if entry.role == "storage"):
             hint = f"no storage node holds rows; {_FROM_BACKUP}"
         else:
             hint = _FROM_STORAGES
@@ -146,8 +156,8 @@ class Diagnosis:
         config = self._config
         if config is None:
             return
-        counts = {arc: self._n_running(owners) for arc, owners in self._owners().items()}
-        short = {arc: n for arc, n in counts.items() if 0 < n < arc.replication}
+        counts = {each: self._n_running(owners) for each, owners in self._owners().items()}
+        short = {each: n for each, n in counts.items() if 0 < n < each.replication}
         if not short:
             return
         wanted = min(short, key=short.__getitem__).replication
@@ -164,7 +174,8 @@ class Diagnosis:
             hint = "start a standby and run: crescando expand"
         yield Problem(
             "under_replicated",
-            f"UNDER-REPLICATED: {extent(short)} has as few as {min(short.values())} of {wanted} replicas",
+            f"UNDER-REPLICATED: {describe_data(short)} has as few as "
+            f"{min(short.values())} of {wanted} replicas",
             hint,
         )
 

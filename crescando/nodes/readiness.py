@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Any, cast
 
 from crescando.administration.status import healing_obstacle
-from crescando.consensus.membership import Memberships
+from crescando.consensus.membership import MembershipHistory
 from crescando.consensus.multipaxos.replica import Replica
-from crescando.nodes.inspection import lead_of, stands_by
+from crescando.nodes.inspection import is_standby_router, lead_of
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
-from crescando.roles.supervisor.core import Super
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
@@ -28,19 +28,19 @@ NO_LEADER = "cannot reach a majority of the routers"
 def readiness_of(core: ProcessCore) -> str:
     """Return why a running process is not ready, or an empty string."""
     if isinstance(core, Router):
-        if not isinstance(getattr(core.broadcast, "memberships", None), Memberships):
+        if not isinstance(getattr(core.broadcast, "memberships", None), MembershipHistory):
             # A consensus plug-in reports only its members and its leader.
             if core.me not in core.broadcast.membership.members:
-                return "" if stands_by(core) else "joining the router group"
+                return "" if is_standby_router(core) else "joining the router group"
             return NO_LEADER if core.broadcast.leader is None else ""
         # It may also be a proxy that forwards to a replica.
         return router_readiness(cast("Replica[Any]", core.broadcast))
-    assert isinstance(core, Storage | Super)
+    assert isinstance(core, Storage | Supervisor)
     if lead_of(core) is None:
         return NO_LEADER
-    if not core.following.is_joined:
+    if not core.follower.is_joined:
         return "joining the cluster"
-    return member_readiness(core.me, core.following.config)
+    return member_readiness(core.me, core.follower.config)
 
 
 def router_readiness(replica: Replica[Any]) -> str:
@@ -56,7 +56,7 @@ def router_readiness(replica: Replica[Any]) -> str:
         return "" if is_known and len(members) >= group.size else "joining the router group"
     if replica.leader is None:
         return NO_LEADER
-    if not group.is_settled(replica.learned):
+    if not group.is_in_effect(replica.learned):
         return "the router group is changing"
     if len(members) < min(group.size, ROUTERS_MIN):
         return f"the router group has only {len(members)} of {group.size} members"
@@ -82,6 +82,8 @@ def member_readiness(me: ProcessId, config: StoreConfig) -> str:
         if config.failed.isdisjoint(config.target.processes) or me in config.target.processes:
             return f"the rows of {failed} are being copied"
         return f"waiting for automatic repair or 'crescando replace' to replace {failed}"
-    if any(len(config.storages.intersection(ring.owners(arc))) == 1 for arc in range(len(ring.arcs))):
+    if any(
+        len(config.storages.intersection(ring.owners(index))) == 1 for index in range(len(ring.key_ranges))
+    ):
         return f"a key range has only one replica until {failed} is replaced"
     return ""

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 import msgspec
 
 from crescando.composition.assembly import Assembly
-from crescando.composition.durable import resumed
+from crescando.composition.durable import resume_assembly
 from crescando.durability.convert import state_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.discovery import Asking, as_client
-from crescando.nodes.rescue import ASK, FREEZE, RESTORE, START, Holding, Plan
-from crescando.protocol.discovery import Described, Recover, Recovering, node_of
+from crescando.nodes.discovery import NodeClient, as_client
+from crescando.nodes.rescue import FREEZE, QUERY, RESTORE, START, RecoveryPlan, StorageHolding
+from crescando.protocol.discovery import NodeStatus, Recover, Recovering, node_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
 from crescando.scopes import merged, subtract
@@ -34,7 +34,7 @@ TRIES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
+class RecoveryReport:
     """The log position from which the cluster continues, and what is uncertain or lost."""
 
     position: int | None
@@ -42,66 +42,70 @@ class Recovered:
     lost: tuple[str, ...] = ()
 
 
-def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = False) -> Recovered:
+def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = False) -> RecoveryReport:
     """Start a new router group over the rows that the storage nodes hold; `force` accepts lost ranges."""
     if file.data_dir is not None:
         raise SpecError(f"{file.path} sets data_dir; start every node, and the cluster recovers from disk")
     config = Assembly(file.spec).config
     if not isinstance(config, Rubberband):
         raise unsupported(config, "recovery without data_dir")
-    return as_client(file, credentials, lambda asking, _: _Coordinator(file, asking).run(force=force))
+    return as_client(file, credentials, lambda rpc, _: _Coordinator(file, rpc).run(force=force))
 
 
-def assess(holdings: Mapping[str, Holding]) -> Recovered:
+def assess(holdings: Mapping[str, StorageHolding]) -> RecoveryReport:
     """Return what a recovery from these nodes cannot guarantee."""
     newest = max(holdings.values(), key=lambda each: each.position)
     replicas: dict[KeyRange, list[tuple[str, int, bytes]]] = {}
     uncertain = []
     for node, holding in sorted(holdings.items(), key=lambda item: -item[1].position):
-        for arc, n_rows, digest in holding.arcs:
-            replicas.setdefault(arc, []).append((node, n_rows, digest))
+        for key_range, n_rows, digest in holding.arcs:
+            replicas.setdefault(key_range, []).append((node, n_rows, digest))
         if holding.state.ring != newest.state.ring:
             uncertain.append(f"{node} missed a ring change, so not all of its ranges were compared")
         for _, job, _ in sorted(set(newest.state.jobs) - set(holding.state.jobs)):
             uncertain.append(
                 f"{node} missed the commit of load job {job!r}; check that its rows are complete"
             )
-    for arc, found in sorted(replicas.items()):
+    for key_range, found in sorted(replicas.items()):
         if len({digest for _, _, digest in found}) > 1:
             counts = ", ".join(f"{node} had {n_rows:,} rows" for node, n_rows, _ in found)
-            uncertain.append(f"the replicas of {_named(arc)} differed ({counts}); the newest was kept")
+            uncertain.append(
+                f"the replicas of {_format_range(key_range)} differed ({counts}); the newest was kept"
+            )
     held = merged(each for holding in holdings.values() for each in holding.held)
-    return Recovered(newest.position, tuple(uncertain), tuple(map(_named, subtract([FULL_RING], held))))
+    return RecoveryReport(
+        newest.position, tuple(uncertain), tuple(map(_format_range, subtract([FULL_RING], held)))
+    )
 
 
-def _named(arc: KeyRange) -> str:
-    return f"key range {arc.low:#x}..{arc.high:#x}"
+def _format_range(key_range: KeyRange) -> str:
+    return f"key range {key_range.low:#x}..{key_range.high:#x}"
 
 
 class _Coordinator:
     """Drives one recovery attempt: freeze all nodes, choose the newest state, restore, start."""
 
-    def __init__(self, file: ClusterFile, asking: Asking) -> None:
-        self._file, self._asking = file, asking
+    def __init__(self, file: ClusterFile, rpc: NodeClient) -> None:
+        self._file, self._rpc = file, rpc
         self._attempt = os.urandom(16).hex()
-        self._present: dict[str, Described] = {}
+        self._present: dict[str, NodeStatus] = {}
 
-    async def run(self, *, force: bool) -> Recovered:
-        nodes = [seat.node for seat in self._file.seats]
-        replies = await asyncio.gather(*(self._asking.ask(node_of(node)) for node in nodes))
+    async def run(self, *, force: bool) -> RecoveryReport:
+        nodes = [entry.node for entry in self._file.seats]
+        replies = await asyncio.gather(*(self._rpc.ask(node_of(node)) for node in nodes))
         self._present = {node: reply for node, reply in zip(nodes, replies, strict=True) if reply}
         if await self._resume():
-            return Recovered(
+            return RecoveryReport(
                 None, ("an interrupted recovery was completed; its comparison of replicas is not available",)
             )
         routers = [each for each in self._present.values() if each.config]
         router = max(routers, key=lambda each: each.hosts[0].position, default=None)
         self._check_majority_is_lost(router)
 
-        await self._step(FREEZE, self._of("router") + self._of("super"))
-        frozen = await self._step(FREEZE, self._of("storage"))
+        await self._step(FREEZE, self._nodes_of("router") + self._nodes_of("super"))
+        frozen = await self._step(FREEZE, self._nodes_of("storage"))
         holdings = {
-            n: msgspec.msgpack.decode(x.holding, type=Holding) for n, x in frozen.items() if x.holding
+            n: msgspec.msgpack.decode(x.holding, type=StorageHolding) for n, x in frozen.items() if x.holding
         }
         # A process that was expelled without learning of it has missed writes.
         views = [(each.position, each.state.members) for each in holdings.values()]
@@ -114,21 +118,24 @@ class _Coordinator:
         state = max(holdings.values(), key=lambda each: each.position).state
         self._require(node for node, _ in state.ring if node in nodes)
         self._require(
-            x.node for x in resumed(self._file.spec, state, position, self._of("storage")).names.storages
+            x.node
+            for x in resume_assembly(
+                self._file.spec, state, position, self._nodes_of("storage")
+            ).names.storages
         )
         report = assess(holdings)
         if report.lost and not force:
             raise CrescandoError(
                 f"no storage node holds {', '.join(report.lost)}; use --force to recover the rest"
             )
-        plan = Plan(position, state, tuple(holdings), self._of("storage"))
+        plan = RecoveryPlan(position, state, tuple(holdings), self._nodes_of("storage"))
         await self._step(RESTORE, self._present, msgspec.msgpack.encode(plan))
         await self._start(self._present)
         return report
 
     async def _resume(self) -> bool:
         """Complete an attempt that has started some nodes, which have released their checkpoints."""
-        states = await self._step(ASK, self._present)
+        states = await self._step(QUERY, self._present)
         for attempt in {each.attempt for each in states.values() if each.step == START and not each.fault}:
             waiting = [n for n, each in states.items() if (each.attempt, each.step) == (attempt, RESTORE)]
             if waiting:
@@ -137,7 +144,7 @@ class _Coordinator:
                 return True
         return False
 
-    def _check_majority_is_lost(self, router: Described | None) -> None:
+    def _check_majority_is_lost(self, router: NodeStatus | None) -> None:
         running = {host.process for each in self._present.values() for host in each.hosts if host.is_running}
         if router is not None and 2 * len(running.intersection(router.routers)) > len(router.routers):
             raise SpecError(
@@ -148,9 +155,9 @@ class _Coordinator:
             x.node for x in self._file.seats if x.role == "router" or (x.role == "super" and x.is_founding)
         )
 
-    def _of(self, role: str) -> tuple[str, ...]:
+    def _nodes_of(self, role: str) -> tuple[str, ...]:
         return tuple(
-            seat.node for seat in self._file.seats if seat.role == role and seat.node in self._present
+            entry.node for entry in self._file.seats if entry.role == role and entry.node in self._present
         )
 
     def _require(self, nodes: Iterable[str]) -> None:
@@ -163,13 +170,13 @@ class _Coordinator:
     async def _start(self, nodes: Iterable[str]) -> None:
         # Routers start last, so that nothing is ordered while a storage node is still frozen.
         for role in ("storage", "super", "router"):
-            await self._step(START, set(nodes).intersection(self._of(role)))
+            await self._step(START, set(nodes).intersection(self._nodes_of(role)))
 
     async def _step(self, step: int, nodes: Iterable[str], plan: bytes = b"") -> dict[str, Recovering]:
         async def perform(node: str) -> tuple[str, Recovering]:
             misses = 0
             while misses < TRIES:
-                reply = await self._asking.request(node_of(node), Recover(self._attempt, step, plan))
+                reply = await self._rpc.request(node_of(node), Recover(self._attempt, step, plan))
                 misses = 0 if isinstance(reply, Recovering) else misses + 1
                 if isinstance(reply, Recovering):
                     is_done = (reply.attempt, reply.step) == (self._attempt, step)
@@ -177,7 +184,7 @@ class _Coordinator:
                         raise CrescandoError(
                             f"recovery failed on {node}: {reply.fault}; correct this and repeat the command"
                         )
-                    if is_done or step == ASK:
+                    if is_done or step == QUERY:
                         return node, reply
                 await asyncio.sleep(POLL_S)
             raise CrescandoError(

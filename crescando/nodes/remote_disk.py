@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from crescando.durability.disk import Disk, LocalDisk, MemoryDisk
 from crescando.errors import DiskError
-from crescando.nodes.discovery import ANSWER_S, Asking
+from crescando.nodes.discovery import REPLY_S, NodeClient
 from crescando.protocol.discovery import FileContent, ReadFile, node_of
 
 CHUNK_BYTES = 512 << 10
@@ -33,8 +33,8 @@ def serve_file(disk: Disk, request: ReadFile) -> FileContent:
 class RemoteSource:
     """Implements `durability.disk.Source`; its methods block, so call them outside the event loop."""
 
-    def __init__(self, asking: Asking, loop: asyncio.AbstractEventLoop, node: str, view: str) -> None:
-        self._asking, self._loop, self._node, self._view = asking, loop, node, view
+    def __init__(self, rpc: NodeClient, loop: asyncio.AbstractEventLoop, node: str, view: str) -> None:
+        self._rpc, self._loop, self._node, self._view = rpc, loop, node, view
 
     def describe(self, path: str) -> str:
         return f"{path} on {self._node}"
@@ -49,10 +49,10 @@ class RemoteSource:
         return b"".join(chunks)
 
     def _request(self, path: str, offset: int) -> FileContent:
-        asked = self._asking.request(node_of(self._node), ReadFile(self._view, path, offset))
+        pending = self._rpc.request(node_of(self._node), ReadFile(self._view, path, offset))
         reply = None
         with suppress(TimeoutError):
-            reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result(ANSWER_S + 1)
+            reply = asyncio.run_coroutine_threadsafe(pending, self._loop).result(REPLY_S + 1)
         if not isinstance(reply, FileContent) or reply.is_refused:
             raise PeerLostError(f"{self._node} left the recovery")
         if reply.problem:

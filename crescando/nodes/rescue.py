@@ -16,27 +16,27 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from crescando.composition.durable import resumed
+from crescando.composition.durable import resume_assembly
 from crescando.durability.convert import directory_of, state_of
-from crescando.durability.disk import MemoryDisk, Source
+from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
-from crescando.nodes.clusterfile import ClusterFile, Seat
-from crescando.nodes.discovery import Asking
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.discovery import NodeClient
 from crescando.nodes.remote_disk import RemoteSource, serve_file
-from crescando.nodes.startup import Start
-from crescando.protocol.discovery import AskStartup, FileContent, ReadFile, Recover, Recovering
+from crescando.nodes.startup import ProcessStart
+from crescando.protocol.discovery import FileContent, ReadFile, Recover, Recovering, StartupRequest
 from crescando.roles.storage.core import Storage
 from crescando.types import KeyRange, ProcessId, Scope
 
-ASK, FREEZE, RESTORE, START = range(4)
+QUERY, FREEZE, RESTORE, START = range(4)
 
 _log = logging.getLogger(__name__)
 
 
-class Holding(msgspec.Struct, frozen=True):
+class StorageHolding(msgspec.Struct, frozen=True):
     """What a frozen storage node holds, with the row count and digest of each key range that it owns."""
 
     name: str
@@ -46,7 +46,7 @@ class Holding(msgspec.Struct, frozen=True):
     arcs: tuple[tuple[KeyRange, int, bytes], ...]
 
 
-class Plan(msgspec.Struct, frozen=True):
+class RecoveryPlan(msgspec.Struct, frozen=True):
     """The new cluster: the nodes to read from, and the storage nodes that are present."""
 
     position: int
@@ -55,7 +55,7 @@ class Plan(msgspec.Struct, frozen=True):
     storages: tuple[str, ...]
 
 
-class Rescue:
+class RecoveryParticipant:
     """Performs the steps of a recovery on one node, in its event loop.
 
     `halt` stops the process and returns it with its engine if it holds rows; `launch` starts the next one.
@@ -64,23 +64,23 @@ class Rescue:
     def __init__(
         self,
         file: ClusterFile,
-        seat: Seat,
-        asking: Asking,
+        entry: NodeEntry,
+        rpc: NodeClient,
         *,
         incarnation: int,
         halt: Callable[[], Awaitable[tuple[Storage, Engine] | None]],
-        begin: Callable[[Start], None],
+        launch: Callable[[ProcessStart], None],
         make_engine: Callable[[], Engine],
     ) -> None:
-        self._file, self._seat, self._asking = file, seat, asking
-        self._halt, self._begin, self._make_engine = halt, begin, make_engine
+        self._file, self._entry, self._rpc = file, entry, rpc
+        self._halt, self._launch, self._make_engine = halt, launch, make_engine
         self._incarnation = incarnation
         self._state = Recovering()
         self._task: asyncio.Task[None] | None = None
         self._halted: tuple[Storage, Engine] | None = None
         self._disk = MemoryDisk()
         self._holding = b""
-        self._start: Start | None = None
+        self._start: ProcessStart | None = None
         self._position = -1
 
     @property
@@ -95,11 +95,11 @@ class Rescue:
             self._task = asyncio.create_task(self._perform(request))
         return self._state
 
-    def answer(self, peer: ProcessId, question: AskStartup | ReadFile) -> FileContent:
+    def handle(self, peer: ProcessId, message: StartupRequest | ReadFile) -> FileContent:
         """Let the other storage nodes read this node's checkpoint."""
-        is_storage = any(seat.node == peer.node and seat.role == "storage" for seat in self._file.seats)
-        if isinstance(question, ReadFile) and is_storage and question.view == self._state.attempt:
-            return serve_file(self._disk, question)
+        is_storage = any(entry.node == peer.node and entry.role == "storage" for entry in self._file.seats)
+        if isinstance(message, ReadFile) and is_storage and message.view == self._state.attempt:
+            return serve_file(self._disk, message)
         return FileContent(is_refused=True)
 
     async def _perform(self, request: Recover) -> None:
@@ -114,13 +114,13 @@ class Rescue:
             ):
                 raise CrescandoError("it has restarted, or another recovery is running")
             elif request.step == RESTORE:
-                await self._restore(request.attempt, msgspec.msgpack.decode(request.plan, type=Plan))
+                await self._restore(request.attempt, msgspec.msgpack.decode(request.plan, type=RecoveryPlan))
             elif self._start is not None:
-                self._begin(self._start)
+                self._launch(self._start)
                 self._start, self._disk, self._holding = None, MemoryDisk(), b""
         except Exception as error:  # noqa: BLE001  # The rows must outlive any failure.
             fault = str(error) or type(error).__name__
-            _log.error("%s could not complete a recovery step: %s", self._seat.node, fault)
+            _log.error("%s could not complete a recovery step: %s", self._entry.node, fault)
         self._state, self._task = Recovering(request.attempt, request.step, self._holding, fault), None
 
     async def _freeze(self) -> None:
@@ -131,29 +131,34 @@ class Rescue:
             self._halted = None
 
     def _dump(self, core: Storage, engine: Engine) -> None:
-        def digest(arc: KeyRange) -> bytes:
-            return hashlib.sha256(b"".join(engine.digest(table.id, arc) for table in core.tables)).digest()
+        def digest(key_range: KeyRange) -> bytes:
+            return hashlib.sha256(
+                b"".join(engine.digest(table.id, key_range) for table in core.tables)
+            ).digest()
 
         position, state = max(self._position, core.multicast.delivered), state_of(core.config)
-        arcs = tuple((arc, engine.weigh((arc,))[0], digest(arc)) for arc in core.config.owned_arcs(core.me))
+        ranges = tuple(
+            (key_range, engine.weigh((key_range,))[0], digest(key_range))
+            for key_range in core.config.owned_arcs(core.me)
+        )
         self._disk = dump(core.me, engine, position, state, core.held)
         self._holding = msgspec.msgpack.encode(
-            Holding(directory_of(core.me), position, state, core.held, arcs)
+            StorageHolding(directory_of(core.me), position, state, core.held, ranges)
         )
 
-    async def _restore(self, attempt: str, plan: Plan) -> None:
-        me, engine = self._seat.process, None
-        assembly = resumed(self._file.spec, plan.state, plan.position, plan.storages)
+    async def _restore(self, attempt: str, plan: RecoveryPlan) -> None:
+        me, engine = self._entry.process, None
+        assembly = resume_assembly(self._file.spec, plan.state, plan.position, plan.storages)
         if me.role == "storage" and assembly.config.is_member(me):
             loop = asyncio.get_running_loop()
-            sources: list[Source] = [
-                self._disk if node == me.node else RemoteSource(self._asking, loop, node, attempt)
+            sources: list[ReadableDisk] = [
+                self._disk if node == me.node else RemoteSource(self._rpc, loop, node, attempt)
                 for node in plan.sources
             ]
             salvage, engine = await asyncio.to_thread(Salvage, sources), self._make_engine()
             await asyncio.to_thread(
                 salvage.restore, me, assembly.config.owned_arcs(me), engine, self._make_engine
             )
-        elif me.role == "storage" or not self._seat.is_founding:
+        elif me.role == "storage" or not self._entry.is_founding:
             me = me._replace(incarnation=self._incarnation)
-        self._start, self._position = Start(me, assembly, engine), plan.position
+        self._start, self._position = ProcessStart(me, assembly, engine), plan.position

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from crescando.administration.status import changes_of
 from crescando.errors import DeadlineError, PluginError, SpecError
-from crescando.nodes.clusterfile import ClusterFile, Seat
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.health import Health
 from crescando.nodes.readiness import ROUTERS_MIN
 from crescando.routing.rubberband.config import Rubberband
@@ -27,22 +27,24 @@ def cluster_readiness(health: Health) -> str:
     """Return why the cluster is not healthy with every node ready, or an empty string."""
     for node in health.nodes:
         if node.fault:
-            return f"{node.seat.node} {node.fault}"
+            return f"{node.entry.node} {node.fault}"
     for node in health.nodes:
         if node.described is not None and node.described.readiness:
-            return f"{node.seat.node} is not ready: {node.described.readiness}"
-    if not health.is_well or health.config is None:
+            return f"{node.entry.node} is not ready: {node.described.readiness}"
+    if not health.is_healthy or health.config is None:
         return health.problems[0].message if health.problems else "the cluster is unhealthy"
     return "a ring change is in progress" if changes_of(health.config) else ""
 
 
 def wait_for(
-    look: Callable[[], Health], timeout_s: float, obstacle: Callable[[Health], str] = cluster_readiness
+    fetch_health: Callable[[], Health],
+    timeout_s: float,
+    obstacle: Callable[[Health], str] = cluster_readiness,
 ) -> tuple[Health, str]:
     """Poll until there is no obstacle or the timeout expires; return the last state and its obstacle."""
     deadline_s = time.monotonic() + timeout_s
     while True:
-        health = look()
+        health = fetch_health()
         reason = obstacle(health)
         if not reason or time.monotonic() >= deadline_s:
             return health, reason
@@ -69,13 +71,13 @@ class RollingRestart:
     """
 
     file: ClusterFile
-    look: Callable[[], Health]
-    restart: Callable[[Seat], object]
+    fetch_health: Callable[[], Health]
+    restart: Callable[[NodeEntry], object]
     replace: Callable[[ProcessId], object]
     report: Callable[[ProcessId], object]
     timeout_s: float
 
-    def run(self, seats: Sequence[Seat] = ()) -> None:
+    def run(self, entries: Sequence[NodeEntry] = ()) -> None:
         """Restart the given nodes, or all running ones.
 
         Raises
@@ -85,85 +87,87 @@ class RollingRestart:
         DeadlineError
             If a node does not become ready in time.
         """
-        health, reason = wait_for(self.look, min(SETTLE_S, self.timeout_s))
+        health, reason = wait_for(self.fetch_health, min(SETTLE_S, self.timeout_s))
         if reason:
             raise SpecError(f"refusing to restart: {reason}; retry when 'crescando status --wait' succeeds")
         # The leader goes last, so that there is only one election.
         lead = health.lead.node if health.lead else ""
         remaining = sorted(
-            dict.fromkeys(seats or _processes(health)),
-            key=lambda seat: (_ORDER.index(seat.role), seat.node == lead),
+            dict.fromkeys(entries or _processes(health)),
+            key=lambda entry: (_ORDER.index(entry.role), entry.node == lead),
         )
         while remaining:
-            for seat in remaining:
-                self._check(seat, health)
-            seat = remaining.pop(0)
+            for entry in remaining:
+                self._check(entry, health)
+            entry = remaining.pop(0)
             try:
-                health = self._restart(seat, health)
+                health = self._restart(entry, health)
             except DeadlineError as error:
                 rest = " ".join(each.node for each in remaining) or "none"
                 raise DeadlineError(
-                    f"the rolling restart stopped at {seat.node}: {error}; nodes remaining: {rest}"
+                    f"the rolling restart stopped at {entry.node}: {error}; nodes remaining: {rest}"
                 ) from error
-            self.report(_processes(health)[seat])
+            self.report(_processes(health)[entry])
 
-    def _check(self, seat: Seat, health: Health) -> None:
-        process, config = _processes(health).get(seat), health.config
+    def _check(self, entry: NodeEntry, health: Health) -> None:
+        process, config = _processes(health).get(entry), health.config
         assert config is not None
         routers = [
             n.host.process
             for n in health.nodes
-            if n.seat.role == "router" and n.host and not n.host.is_standby
+            if n.entry.role == "router" and n.host and not n.host.is_standby
         ]
         if process is None:
-            raise SpecError(f"{seat.node} is not running; start it with: crescando up --node {seat.node}")
+            raise SpecError(f"{entry.node} is not running; start it with: crescando up --node {entry.node}")
         for node in health.nodes:
-            if node.seat == seat and node.described is not None and node.described.change_refusal:
-                raise PluginError(f"refusing to restart {seat.node}: {node.described.change_refusal}")
+            if node.entry == entry and node.described is not None and node.described.change_refusal:
+                raise PluginError(f"refusing to restart {entry.node}: {node.described.change_refusal}")
         if process in routers and len(routers) < ROUTERS_MIN:
             problem = f"the routers would lose their majority; run at least {ROUTERS_MIN} routers"
         elif not config.owned_arcs(process):
             return
         elif not isinstance(config, Rubberband):
-            raise unsupported(config, f"the healing needed to restart {seat.node}")
+            raise unsupported(config, f"the healing needed to restart {entry.node}")
         elif config.ring.replication == 1 and not config.standbys_for(process):
             problem = "it holds the only copy of its rows; add a standby storage node"
         else:
             return
         instead = "stop and start the whole cluster" if self.file.data_dir else "use backup and restore"
-        raise SpecError(f"refusing to restart {seat.node}: {problem}, or {instead}")
+        raise SpecError(f"refusing to restart {entry.node}: {problem}, or {instead}")
 
-    def _restart(self, seat: Seat, health: Health) -> Health:
-        old, config = _processes(health)[seat], health.config
+    def _restart(self, entry: NodeEntry, health: Health) -> Health:
+        old, config = _processes(health)[entry], health.config
         assert config is not None
         is_on_ring = bool(config.owned_arcs(old))
 
-        def not_back(now: Health) -> str:
-            return "it has not started again" if _processes(now).get(seat, old) == old else ""
+        def not_restarted(now: Health) -> str:
+            return "it has not started again" if _processes(now).get(entry, old) == old else ""
 
         def not_replaceable(now: Health) -> str:
             is_vacant = now.config is not None and old in now.config.failed and now.config.standbys
-            return not_back(now) or ("" if is_vacant else f"{old} cannot be replaced yet")
+            return not_restarted(now) or ("" if is_vacant else f"{old} cannot be replaced yet")
 
         if is_on_ring and isinstance(config, Rubberband) and config.ring.replication == 1:
             # Unlike a handover on SIGTERM, a move that fails here leaves the node running.
             self.replace(old)
             self._wait(cluster_readiness)
             is_on_ring = False
-        self.restart(seat)
+        self.restart(entry)
         if is_on_ring and self.file.spec.healing.action == "wait":
             self._wait(not_replaceable)
             self.replace(old)
-        return self._wait(lambda now: not_back(now) or cluster_readiness(now))
+        return self._wait(lambda now: not_restarted(now) or cluster_readiness(now))
 
     def _wait(self, obstacle: Callable[[Health], str]) -> Health:
-        health, reason = wait_for(self.look, self.timeout_s, obstacle)
+        health, reason = wait_for(self.fetch_health, self.timeout_s, obstacle)
         if reason:
             raise DeadlineError(f"{reason} after {self.timeout_s:g} s")
         return health
 
 
-def _processes(health: Health) -> dict[Seat, ProcessId]:
+def _processes(health: Health) -> dict[NodeEntry, ProcessId]:
     return {
-        node.seat: node.host.process for node in health.nodes if node.host is not None and not node.is_removed
+        node.entry: node.host.process
+        for node in health.nodes
+        if node.host is not None and not node.is_removed
     }

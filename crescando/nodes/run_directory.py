@@ -21,20 +21,20 @@ from typing import IO
 import msgspec
 
 from crescando.errors import DeadlineError, SpecError
-from crescando.nodes.lifecycle import END_S
+from crescando.nodes.lifecycle import STOP_TIMEOUT_S
 
-FOLDER = Path(".crescando")
+RUN_ROOT = Path(".crescando")
 """The parent of all run directories, relative to the directory in which a cluster was started."""
 
-LOOK_S = 0.05
+POLL_S = 0.05
 
-TAKE_S = 0.3
+LOCK_RETRY_S = 0.3
 """How long to retry the lock, which `is_locked` in another process may hold briefly."""
 
 _LOCK, _RECORD = "lock", "run.json"
 
 
-class Running(msgspec.Struct, frozen=True):
+class RunRecord(msgspec.Struct, frozen=True):
     """The contents of ``run.json``.
 
     Attributes
@@ -64,8 +64,8 @@ class Running(msgspec.Struct, frozen=True):
 
 def make_folder(folder: Path, name: str) -> Path:
     """Create a run directory; raise `SpecError` if the cluster is running or the path is not writable."""
-    if is_held(folder / name):
-        raise _runs_already(name)
+    if is_locked(folder / name):
+        raise _already_running(name)
     try:
         (folder / name).mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -73,29 +73,29 @@ def make_folder(folder: Path, name: str) -> Path:
     return folder / name
 
 
-def take(folder: Path, name: str) -> IO[str]:
+def lock_folder(folder: Path, name: str) -> IO[str]:
     """Lock a run directory until the returned file is closed.
 
     Raises `SpecError` if another launcher holds it or it is not writable.
     """
-    end_s = time.monotonic() + TAKE_S
+    end_s = time.monotonic() + LOCK_RETRY_S
     try:
         while True:
             folder.mkdir(parents=True, exist_ok=True)
             lock = (folder / _LOCK).open("w")
-            if _try_lock(lock, fcntl.LOCK_EX) and _is_there(lock, folder / _LOCK):
+            if _try_lock(lock, fcntl.LOCK_EX) and _is_same_file(lock, folder / _LOCK):
                 # Remove the stale record of a launcher that was killed.
                 (folder / _RECORD).unlink(missing_ok=True)
                 return lock
             lock.close()
             if time.monotonic() > end_s:
-                raise _runs_already(name)
-            time.sleep(LOOK_S)
+                raise _already_running(name)
+            time.sleep(POLL_S)
     except OSError as error:
         raise _not_writable(folder, error) from error
 
 
-def _runs_already(name: str) -> SpecError:
+def _already_running(name: str) -> SpecError:
     return SpecError(f"the cluster {name!r} is already running; stop it with: crescando down")
 
 
@@ -105,7 +105,7 @@ def _not_writable(folder: Path, error: OSError) -> SpecError:
     )
 
 
-def write_record(folder: Path, record: Running) -> None:
+def write_record(folder: Path, record: RunRecord) -> None:
     """Replace the run record atomically, or raise `SpecError`."""
     draft = folder / f"{_RECORD}.new"
     try:
@@ -125,13 +125,13 @@ def remove(folder: Path) -> None:
 # For other commands.
 
 
-def find_running(name: str | None = None, *, folder: Path = FOLDER) -> Running | None:
+def find_running(name: str | None = None, *, folder: Path = RUN_ROOT) -> RunRecord | None:
     """Return the record of the running cluster, if any; raise `SpecError` if several match."""
     found = []
     for record in sorted(folder.glob(f"*/{_RECORD}")):
         with suppress(OSError, msgspec.MsgspecError):
-            running = msgspec.json.decode(record.read_bytes(), type=Running)
-            if name in (None, running.name) and is_held(record.parent):
+            running = msgspec.json.decode(record.read_bytes(), type=RunRecord)
+            if name in (None, running.name) and is_locked(record.parent):
                 found.append(running)
     if len(found) > 1:
         names = ", ".join(running.name for running in found)
@@ -139,25 +139,27 @@ def find_running(name: str | None = None, *, folder: Path = FOLDER) -> Running |
     return found[0] if found else None
 
 
-def end_running(running: Running, timeout_s: float = 3 * END_S, *, folder: Path = FOLDER) -> None:
+def stop_cluster(
+    running: RunRecord, timeout_s: float = 3 * STOP_TIMEOUT_S, *, folder: Path = RUN_ROOT
+) -> None:
     """Signal a cluster's launcher and wait until it exits, or raise `DeadlineError`."""
     # The lock was held when the record was read, so the PID is the launcher's.
     with suppress(ProcessLookupError):
         os.kill(running.pid, signal.SIGTERM)
     deadline_s = time.monotonic() + timeout_s
-    while is_held(folder / running.name):
+    while is_locked(folder / running.name):
         if time.monotonic() > deadline_s:
             raise DeadlineError(
                 f"the launcher (PID {running.pid}) did not exit within {timeout_s:.0f} s; kill it, and its "
                 "nodes will stop automatically"
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     # The launcher releases the lock shortly before its interpreter exits.
     while is_alive(running.pid) and time.monotonic() < deadline_s:
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def is_held(folder: Path) -> bool:
+def is_locked(folder: Path) -> bool:
     """Return whether a live launcher holds a run directory."""
     try:
         with (folder / _LOCK).open() as lock:
@@ -186,7 +188,7 @@ def _try_lock(lock: IO[str], kind: int) -> bool:
     return True
 
 
-def _is_there(lock: IO[str], path: Path) -> bool:
+def _is_same_file(lock: IO[str], path: Path) -> bool:
     """Return whether the path still names the open file; the previous holder may have deleted it."""
     try:
         return os.path.samestat(os.fstat(lock.fileno()), path.stat())

@@ -17,7 +17,14 @@ from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
 from crescando.nodes.inspection import describe_processes
 from crescando.protocol import codec as wire
-from crescando.protocol.discovery import NODE, ChangeRouters, Described, Describer, Place, node_of
+from crescando.protocol.discovery import (
+    NODE,
+    ChangeRouters,
+    DiscoveryServer,
+    NodeStatus,
+    ProcessAddress,
+    node_of,
+)
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
@@ -34,7 +41,7 @@ NAME = "store"
 LISTEN_S = 10.0
 
 
-class Server:
+class EmbeddedServer:
     """Accepts remote clients for the processes of one event loop.
 
     Parameters
@@ -59,14 +66,14 @@ class Server:
         self._components = components or Components.of(ClusterSpec())
         self._encode, self._decoder = self._components.codec
         self._loop = loop
-        self._near = transport
+        self._transport = transport
         self._processes = processes
         self._routers = routers
         self._tls = Path(tls)
         self._credentials = self._credentials_for(loop.call(lambda: tuple(processes)))
         self.cluster = next(iter(self._credentials.certificate.identities)).cluster
         self._address = ("", 0)
-        self._far: NetworkTransport | None = None
+        self._remote: NetworkTransport | None = None
         self._pump: Pump | None = None
 
     def start(self, address: str) -> str:
@@ -78,17 +85,17 @@ class Server:
         host, port = parse_address(address, "the listen address", may_be_free=True)
 
         async def begin() -> None:
-            far = self._far = self._components.make_transport(
+            remote = self._remote = self._components.make_transport(
                 self._loop.loop,
                 lambda _: None,
                 self.cluster,
                 self._credentials,
                 codec=(self._encode, self._decoder_for),
             )
-            self._address = await far.listen((host, port))
-            self._near.join(far, self._admit)
-            describer = Describer(node_of(NAME), self._describe, self._change_routers)
-            self._pump = Pump(describer, far, self._loop.agenda)
+            self._address = await remote.listen((host, port))
+            self._transport.add_remote(remote, self._admit)
+            describer = DiscoveryServer(node_of(NAME), self._describe, self._change_routers)
+            self._pump = Pump(describer, remote, self._loop.scheduler)
             self._pump.start()
 
         try:
@@ -102,27 +109,29 @@ class Server:
 
     def stop(self) -> None:
         """Stop listening and close all remote connections; call it in the loop's thread."""
-        self._near.part()
+        self._transport.remove_remote()
         if self._pump is not None:
             self._pump.stop()
-        if self._far is not None:
-            self._far.close()
+        if self._remote is not None:
+            self._remote.close()
 
     def _decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str) -> wire.Decode | None:
         """Refuse a remote peer that claims the name of a local process, such as a client."""
-        return None if self._near.is_inside(sender) else self._decoder(sender, receiver, denial)
+        return None if self._transport.is_local(sender) else self._decoder(sender, receiver, denial)
 
-    def _change_routers(self, wish: ChangeRouters) -> str:
-        if wish.command:
-            return self._processes.command_consensus(wish.command)
-        return self._processes.change_routers(add=wish.add, remove=wish.remove)
+    def _change_routers(self, change: ChangeRouters) -> str:
+        if change.command:
+            return self._processes.command_consensus(change.command)
+        return self._processes.change_routers(add=change.add, remove=change.remove)
 
-    def _describe(self) -> Described:
+    def _describe(self) -> NodeStatus:
         known = {(process.role, process.node) for process in self._processes}
-        places = [Place(role, node, *self._address) for role, node in sorted(known | {(NODE, NAME)})]
+        addresses = [
+            ProcessAddress(role, node, *self._address) for role, node in sorted(known | {(NODE, NAME)})
+        ]
         # A transport plug-in was given the default limits.
-        limits = getattr(self._far, "limits", SocketLimits())
-        described = describe_processes(self._processes, self._routers(), places, limits.request_bytes)
+        limits = getattr(self._remote, "limits", SocketLimits())
+        described = describe_processes(self._processes, self._routers(), addresses, limits.request_bytes)
         return replace(described, plugins=self._components.plugins)
 
     def _credentials_for(self, processes: Iterable[ProcessId]) -> FileCredentials:

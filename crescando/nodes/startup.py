@@ -25,19 +25,19 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from crescando.composition.assembly import Assembly, Names
-from crescando.composition.durable import resumed
+from crescando.composition.assembly import Assembly, InitialProcesses
+from crescando.composition.durable import resume_assembly
 from crescando.durability.directory import DataDirectory, locked
-from crescando.durability.disk import Source
+from crescando.durability.disk import ReadableDisk
 from crescando.durability.format import MARKER, State
 from crescando.durability.recovery import MissingReplicaError, Recovery
 from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
-from crescando.nodes.clusterfile import ClusterFile, Seat
-from crescando.nodes.discovery import Asking
+from crescando.nodes.clusterfile import ClusterFile, NodeEntry
+from crescando.nodes.discovery import NodeClient
 from crescando.nodes.remote_disk import PeerLostError, RemoteSource, serve_file
-from crescando.protocol.discovery import AskStartup, Described, FileContent, ReadFile, Startup, node_of
+from crescando.protocol.discovery import FileContent, NodeStatus, ReadFile, Startup, StartupRequest, node_of
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.store import decode_config
 from crescando.types import ProcessId
@@ -52,7 +52,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
-class Start:
+class ProcessStart:
     """What a node runs after startup. Incarnation 1 begins the generation; any other joins it."""
 
     me: ProcessId
@@ -72,18 +72,18 @@ class DurableStartup:
         The nodes that the current generation began without.
     """
 
-    def __init__(self, file: ClusterFile, seat: Seat, stop: Callable[[str], None]) -> None:
+    def __init__(self, file: ClusterFile, entry: NodeEntry, stop: Callable[[str], None]) -> None:
         assert file.data_dir is not None
         self.activity = "it is starting"
         self.absent: tuple[str, ...] = ()
-        self._file, self._seat, self._stop = file, seat, stop
+        self._file, self._entry, self._stop = file, entry, stop
         self._nodes = [each.node for each in file.seats]
         self._set_aside: tuple[str, ...] = ()
         self._storages = [each.node for each in file.seats if each.role == "storage"]
         self._directory: DataDirectory | None = None
         with ExitStack() as stack:
-            if seat.role == "storage":
-                disk = stack.enter_context(locked(file.data_dir / seat.node))
+            if entry.role == "storage":
+                disk = stack.enter_context(locked(file.data_dir / entry.node))
                 self._directory = DataDirectory(disk, file.spec.durability, "node")
             self.close = stack.pop_all().close
         self._state = self._waiting()
@@ -96,21 +96,21 @@ class DurableStartup:
                 self._set_aside = set_aside_paths(self._directory.disk)
         return self._set_aside
 
-    def answer(self, peer: ProcessId, question: AskStartup | ReadFile) -> Startup | FileContent:
+    def handle(self, peer: ProcessId, message: StartupRequest | ReadFile) -> Startup | FileContent:
         """Handle another node's request for this node's startup phase or files."""
-        if isinstance(question, AskStartup):
-            if question.restart and self._state.phase == RUNNING:
-                self._stop(f"the cluster restarts from disk: {question.restart}")
+        if isinstance(message, StartupRequest):
+            if message.restart and self._state.phase == RUNNING:
+                self._stop(f"the cluster restarts from disk: {message.restart}")
             return self._state
-        is_recovering = question.view == self._state.view and self._state.phase in (AGREED, RECOVERED)
+        is_recovering = message.view == self._state.view and self._state.phase in (AGREED, RECOVERED)
         if self._directory is None or peer.node not in self._storages or not is_recovering:
             return FileContent(is_refused=True)
-        return serve_file(self._directory.disk, question)
+        return serve_file(self._directory.disk, message)
 
-    async def run(self, asking: Asking, make_engine: Callable[[], Engine]) -> Start:
+    async def run(self, rpc: NodeClient, make_engine: Callable[[], Engine]) -> ProcessStart:
         """Wait until this node can join or the cluster has recovered."""
         while True:
-            states = await self._poll(asking, self._nodes)
+            states = await self._poll(rpc, self._nodes)
             # The view identifies this attempt: it changes whenever a participant restarts.
             view = hashlib.sha256(repr(sorted((n, s.token) for n, s in states.items())).encode()).hexdigest()[
                 :32
@@ -119,11 +119,11 @@ class DurableStartup:
             start = None
             if is_complete and all(s.phase == WAITING or s.view == view for s in states.values()):
                 try:
-                    start = await self._recover(asking, states, view, make_engine)
+                    start = await self._recover(rpc, states, view, make_engine)
                 except PeerLostError:
                     self._state = self._waiting()
             elif any(state.phase == RUNNING for state in states.values()):
-                start = await self._join(asking, states, is_complete=is_complete)
+                start = await self._join(rpc, states, is_complete=is_complete)
             if start is not None:
                 self._state = replace(self._state, phase=RUNNING)
                 return start
@@ -146,12 +146,12 @@ class DurableStartup:
         """Return the nodes that do not respond and that any responding node lists in ``without``."""
         return {node for state in states.values() for node in state.without if node not in states}
 
-    async def _poll(self, asking: Asking, nodes: Iterable[str], restart: str = "") -> dict[str, Startup]:
-        others = [node for node in nodes if node != self._seat.node]
-        replies = await asyncio.gather(*(asking.request(node_of(x), AskStartup(restart)) for x in others))
+    async def _poll(self, rpc: NodeClient, nodes: Iterable[str], restart: str = "") -> dict[str, Startup]:
+        others = [node for node in nodes if node != self._entry.node]
+        replies = await asyncio.gather(*(rpc.request(node_of(x), StartupRequest(restart)) for x in others))
         states = {
             node: reply for node, reply in zip(others, replies, strict=True) if isinstance(reply, Startup)
-        } | {self._seat.node: self._state}
+        } | {self._entry.node: self._state}
         self.activity = "the cluster is recovering from disk"
         if absent := [node for node in others if node not in states and node not in self._gone(states)]:
             self.activity = (
@@ -160,14 +160,14 @@ class DurableStartup:
             )
             if time.monotonic() > self._report_at_s:
                 self._report_at_s = time.monotonic() + REPORT_S
-                _log.warning("%s is waiting: %s", self._seat.node, self.activity)
+                _log.warning("%s is waiting: %s", self._entry.node, self.activity)
         return states
 
-    async def _barrier(self, asking: Asking, phase: int, agreed: dict[str, Startup]) -> dict[str, Startup]:
+    async def _barrier(self, rpc: NodeClient, phase: int, agreed: dict[str, Startup]) -> dict[str, Startup]:
         """Enter a phase and wait until all agreed nodes have; raise `PeerLostError` if one restarts."""
         self._state = replace(self._state, phase=phase)
         while True:
-            states = await self._poll(asking, agreed)
+            states = await self._poll(rpc, agreed)
             if any(
                 s.token != agreed[n].token or s.view not in ("", self._state.view) for n, s in states.items()
             ):
@@ -177,8 +177,8 @@ class DurableStartup:
             await asyncio.sleep(POLL_S)
 
     async def _recover(
-        self, asking: Asking, states: dict[str, Startup], view: str, make_engine: Callable[[], Engine]
-    ) -> Start:
+        self, rpc: NodeClient, states: dict[str, Startup], view: str, make_engine: Callable[[], Engine]
+    ) -> ProcessStart:
         stores = {state.store: node for node, state in states.items() if state.store}
         if len(stores) > 1:
             raise DiskError(
@@ -191,16 +191,16 @@ class DurableStartup:
         storages = [node for node in self._storages if node in states]
         start = self._start_of(generation, {node: states[node] for node in storages})
         self._state = replace(self._state, view=view)
-        await self._barrier(asking, AGREED, states)
-        me, directory = self._seat.process, self._directory
+        await self._barrier(rpc, AGREED, states)
+        me, directory = self._entry.process, self._directory
         founded: tuple[Engine, Journal] | tuple[()] = ()
         if directory is not None:
             if start and start == directory.marker.prepared:  # The last start was interrupted here.
                 await asyncio.to_thread(directory.commit, store, generation, start)
             loop = asyncio.get_running_loop()
             # Files of another start have their own history, so their logs must not be merged with these.
-            sources: list[Source] = [
-                directory.disk if node == me.node else RemoteSource(asking, loop, node, view)
+            sources: list[ReadableDisk] = [
+                directory.disk if node == me.node else RemoteSource(rpc, loop, node, view)
                 for node in sorted(storages, key=lambda node: node != me.node)
                 if not start or start in (states[node].start, states[node].prepared)
             ]
@@ -210,14 +210,14 @@ class DurableStartup:
             config = self._assembly().config
             await asyncio.to_thread(directory.begin, recovery)
             if config.is_member(me):
-                founded = await asyncio.to_thread(directory.found, me, config, recovery, make_engine)
+                founded = await asyncio.to_thread(directory.recover, me, config, recovery, make_engine)
             await asyncio.to_thread(directory.prepare, recovery, view)
-        recovered = await self._barrier(asking, RECOVERED, states)
+        recovered = await self._barrier(rpc, RECOVERED, states)
         await self._commit(store, generation + 1, view, recovered[storages[0]].genesis)
-        await self._barrier(asking, COMMITTED, states)
+        await self._barrier(rpc, COMMITTED, states)
         assembly = self._assembly()
         if founded or me in (*assembly.names.routers, *assembly.names.supers):
-            return Start(me, assembly, *founded)
+            return ProcessStart(me, assembly, *founded)
         return self._as_joiner()
 
     def _start_of(self, generation: int, storages: dict[str, Startup]) -> str:
@@ -238,7 +238,7 @@ class DurableStartup:
             )
         return next(iter(starts), "")
 
-    def _read(self, sources: list[Source], generation: int, absent: Collection[str]) -> Recovery:
+    def _read(self, sources: list[ReadableDisk], generation: int, absent: Collection[str]) -> Recovery:
         """Read a generation; if rows are missing, name the change that caused it."""
         try:
             recovery = Recovery(sources, generation)
@@ -282,30 +282,34 @@ class DurableStartup:
 
     def _assembly(self) -> Assembly:
         state, position, absent = self._genesis()
-        spec, seats = self._file.spec, [seat for seat in self._file.seats if seat.node not in absent]
+        spec, entries = self._file.spec, [entry for entry in self._file.seats if entry.node not in absent]
         routers, storages, supers = (
-            tuple(seat.process for seat in seats if seat.role == role)
+            tuple(entry.process for entry in entries if entry.role == role)
             for role in ("router", "storage", "super")
         )
         # Standbys take the places of absent founders.
-        names = Names(
+        names = InitialProcesses(
             routers[: spec.routers], storages[: spec.storages], supers[: spec.supers], routers[spec.routers :]
         )
-        return resumed(spec, state, position, [process.node for process in storages], names)
+        return resume_assembly(spec, state, position, [process.node for process in storages], names)
 
-    def _as_joiner(self) -> Start:
-        me = self._seat.process._replace(incarnation=time.time_ns() // 1_000_000)
-        return Start(me, self._assembly(), None, self._directory.journal(me) if self._directory else None)
+    def _as_joiner(self) -> ProcessStart:
+        me = self._entry.process._replace(incarnation=time.time_ns() // 1_000_000)
+        return ProcessStart(
+            me, self._assembly(), None, self._directory.journal(me) if self._directory else None
+        )
 
-    async def _join(self, asking: Asking, states: dict[str, Startup], *, is_complete: bool) -> Start | None:
+    async def _join(
+        self, rpc: NodeClient, states: dict[str, Startup], *, is_complete: bool
+    ) -> ProcessStart | None:
         """Join the running cluster; None if it is not ready, or must first restart from disk."""
         running = [node for node, state in states.items() if state.phase == RUNNING]
-        replies = await asyncio.gather(*(asking.ask(node_of(node)) for node in running))
+        replies = await asyncio.gather(*(rpc.ask(node_of(node)) for node in running))
         described = {node: reply for node, reply in zip(running, replies, strict=True) if reply is not None}
         loss = self._loss(states, described)
         if loss:
             if is_complete and self._file.restart:
-                await self._poll(asking, states, loss)
+                await self._poll(rpc, states, loss)
             self.activity = f"{loss}; restart every node to recover from disk"
             return None
         if not any(each.config and any(host.is_ready for host in each.hosts) for each in described.values()):
@@ -320,7 +324,7 @@ class DurableStartup:
         await self._commit(current.store, current.generation, current.start, current.genesis)
         return self._as_joiner()
 
-    def _loss(self, states: dict[str, Startup], described: dict[str, Described]) -> str:
+    def _loss(self, states: dict[str, Startup], described: dict[str, NodeStatus]) -> str:
         """Return what the running cluster has lost for good. An unreachable node may still be alive."""
 
         def is_gone(process: ProcessId) -> bool:

@@ -25,7 +25,7 @@ from crescando.protocol.discovery import (
 from crescando.protocol.messages import (
     Retire,
 )
-from crescando.routing.batch import CONFIG, Submission, fault_of, offsets_of
+from crescando.routing.batch import CONFIG, Submission, offsets_of, submission_error
 from crescando.routing.control import (
     AbortLoad,
     AddColumn,
@@ -56,15 +56,15 @@ from crescando.routing.control import (
     encode_message,
 )
 from crescando.routing.ecast.messages import (
-    Route,
+    RouteRequest,
 )
 from crescando.routing.headroom import ReportHeadroom
 from crescando.types import ProcessId
 
-ASKED = (ChangeRouters, Recover, Retire)
+ADMIN_REQUESTS = (ChangeRouters, Recover, Retire)
 """Out-of-band requests that need the administrator's right."""
 
-FREE = (
+UNPRIVILEGED = (
     Join,
     Leave,
     # Schema changes, loads, pins and feeds.
@@ -96,36 +96,38 @@ FREE = (
 """Configuration messages that do not need the administrator's right; all others do."""
 
 
-def without_right(message: Any, denial: str) -> Any:
+def mark_denied(message: Any, denial: str) -> Any:
     """Return a non-administrator's message, marked with the reason `denial` wherever it needs the right."""
-    if isinstance(message, ASKED):
+    if isinstance(message, ADMIN_REQUESTS):
         return msgspec.structs.replace(message, denial=denial)
-    if isinstance(message, Route) and message.submission.has_config:
-        return Route(_without_orders(message.submission, denial))
+    if isinstance(message, RouteRequest) and message.submission.has_config:
+        return RouteRequest(_deny_config_messages(message.submission, denial))
     return message
 
 
-def _without_orders(batch: Submission, denial: str) -> Submission:
+def _deny_config_messages(batch: Submission, denial: str) -> Submission:
     """Replace the configuration messages that need the right with `Denied`."""
-    if fault_of(batch):
+    if submission_error(batch):
         # The submission is malformed, so the router refuses all of it.
         return batch
     kinds = batch.kind.tolist()
     payloads = [batch.payload_of(index) for index in range(len(batch))]
-    denied = [index for index, kind in enumerate(kinds) if kind == CONFIG and not _is_free(payloads[index])]
+    denied = [
+        index for index, kind in enumerate(kinds) if kind == CONFIG and not _is_unprivileged(payloads[index])
+    ]
     if not denied:
         return batch
-    answer = encode_message(Denied(denial))
+    replacement = encode_message(Denied(denial))
     for index in denied:
-        payloads[index] = answer
+        payloads[index] = replacement
     return msgspec.structs.replace(
         batch, payload=b"".join(payloads), payload_offsets=offsets_of([len(payload) for payload in payloads])
     )
 
 
-def _is_free(payload: bytes) -> bool:
+def _is_unprivileged(payload: bytes) -> bool:
     try:
-        return isinstance(decode_control(payload), FREE)
+        return isinstance(decode_control(payload), UNPRIVILEGED)
     except RemoteProtocolError:
         # A routing plug-in may understand what this module cannot decode.
         return False

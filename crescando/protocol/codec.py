@@ -16,10 +16,10 @@ import msgspec
 import numpy as np
 
 from crescando.consensus.plugin import Payloads
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.string_heap import StringArray
 from crescando.errors import PluginError, RemoteProtocolError
 from crescando.process import Declaration
-from crescando.protocol.authorization import permits_of, senders_of, without_right
+from crescando.protocol.authorization import mark_denied, permits_of, senders_of
 from crescando.protocol.declarations import COMMON, DEFAULT, PAYLOADS, ROUTER
 from crescando.registry import Plugin
 from crescando.types import ProcessId
@@ -31,13 +31,13 @@ _CODES = {dtype: code for code, dtype in enumerate(_DTYPES, 1)}
 _Ext = msgspec.msgpack.Ext
 
 
-_TEXTS = 64
+_STRINGS_CODE = 64
 """The extension code of a `StringArray`."""
 
 
 def _encode_array(value: Any) -> Any:
-    if isinstance(value, Texts):
-        return _Ext(_TEXTS, value.to_wire())
+    if isinstance(value, StringArray):
+        return _Ext(_STRINGS_CODE, value.to_wire())
     code = _CODES.get(value.dtype) if isinstance(value, np.ndarray) and value.ndim == 1 else None
     if code is None:
         raise TypeError(f"cannot serialise a value of type {type(value).__qualname__}")
@@ -46,15 +46,15 @@ def _encode_array(value: Any) -> Any:
 
 
 def _decode_array(code: int, data: memoryview) -> Any:
-    if code == _TEXTS:
-        return Texts.from_wire(bytes(data))
+    if code == _STRINGS_CODE:
+        return StringArray.from_wire(bytes(data))
     if not 0 < code <= len(_DTYPES):
         raise ValueError("malformed array")
     # Copy, because a view could be misaligned and would keep the whole message alive.
     return np.frombuffer(bytes(data), _DTYPES[code - 1])
 
 
-FAULT_CHARACTERS_MAX = 200
+ERROR_CHARS_MAX = 200
 """Maximum length of the decoder's message that an error quotes."""
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array)
@@ -127,12 +127,12 @@ class WireCodec:
                         f"a {sender.role} may not send {kind.__name__} to a {receiver.role}"
                     ) from None
                 raise
-            named = self._senders.get(type(message))
-            if named is not None and named(message) != sender:
+            sender_of = self._senders.get(type(message))
+            if sender_of is not None and sender_of(message) != sender:
                 raise RemoteProtocolError(
-                    f"a {type(message).__name__} of {named(message)} came from {sender}"
+                    f"a {type(message).__name__} of {sender_of(message)} came from {sender}"
                 )
-            return without_right(message, denial) if denial else message
+            return mark_denied(message, denial) if denial else message
 
         return decode_permitted
 
@@ -173,7 +173,7 @@ def _decode(decoder: _Decoder, data: bytes | memoryview) -> Any:
         return message if unpack is None else unpack(message)
     except (msgspec.MsgspecError, ValueError, TypeError, OverflowError, RecursionError) as error:
         # Truncate, because the decoder may quote long content, including row values.
-        raise RemoteProtocolError(f"malformed message: {str(error)[:FAULT_CHARACTERS_MAX]}") from None
+        raise RemoteProtocolError(f"malformed message: {str(error)[:ERROR_CHARS_MAX]}") from None
 
 
 def _tag_of(data: bytes | memoryview) -> str:

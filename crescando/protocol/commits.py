@@ -20,10 +20,10 @@ CERTIFIED = -2
 CONFLICT = "conflict"
 """The `Failed.kind` of an aborted transaction."""
 
-CHANGED = "another write changed rows that the transaction had read; run it again"
+CONFLICT_MESSAGE = "another write changed rows that the transaction had read; run it again"
 
 
-class Certificate(msgspec.Struct, frozen=True, array_like=True):
+class CommitCertificate(msgspec.Struct, frozen=True, array_like=True):
     """The sum of the checks' digests modulo 2**64, and the key ranges of each step."""
 
     expected: int
@@ -31,7 +31,7 @@ class Certificate(msgspec.Struct, frozen=True, array_like=True):
 
 
 encode_certificate = msgspec.msgpack.Encoder().encode
-decode_certificate = msgspec.msgpack.Decoder(Certificate).decode
+decode_certificate = msgspec.msgpack.Decoder(CommitCertificate).decode
 
 
 def digests_of(page: Partials) -> list[int]:

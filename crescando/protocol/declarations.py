@@ -10,53 +10,60 @@ from crescando.engine.base import Results
 from crescando.process import Declaration
 from crescando.protocol.discovery import (
     NODE,
-    AskStartup,
     ChangeRouters,
     Describe,
-    Described,
     FileContent,
+    NodeStatus,
     ReadFile,
     Recover,
     Recovering,
     RoutersChanged,
     Startup,
+    StartupRequest,
 )
 from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
+from crescando.protocol.loads import (
+    ChunkAck,
+    ChunkData,
+    ChunkUnknown,
+    FetchChunk,
+    StagingReply,
+    StagingRequest,
+)
 from crescando.protocol.messages import (
-    Answered,
-    AskPinned,
     Attach,
     BasicRefused,
+    CancelReads,
     Explain,
-    Explains,
-    Forget,
+    ExplainReply,
     Inquire,
-    Inquired,
-    PinAnswered,
+    InquiryReply,
+    OutcomesAck,
+    PageCredit,
     Ping,
+    PinReply,
+    PinRequest,
     Pong,
     ReadBasic,
     ReadReplica,
     Retire,
-    Retires,
-    Taken,
+    RetireRefused,
+    SizeReply,
+    SizeRequest,
     Watch,
-    Watched,
-    Weigh,
-    Weighs,
+    WatchReply,
 )
 from crescando.protocol.migration import (
-    AskCopies,
-    CopiesTold,
-    CopyHead,
-    CopyUnknown,
-    FetchParcels,
-    Parcel,
+    FetchParts,
+    ProgressReply,
+    ProgressRequest,
+    TransferHeader,
+    TransferPart,
+    TransferUnknown,
 )
 from crescando.routing.ecast import wire as ecast
 from crescando.routing.ecast.messages import (
-    Batch,
+    InstanceBatch,
 )
 from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.packed import (
@@ -71,7 +78,7 @@ CLIENT, STORAGE, SUPER, ROUTER = "client", "storage", "super", "router"
 class _ReadBasic(msgspec.Struct, frozen=True, array_like=True, tag="read-basic"):
     reads: PackedDelivery
     seen: int
-    laid: int
+    config_position: int
 
 
 def _each(roles: list[tuple[str, str]], *kinds: type) -> list[Declaration]:
@@ -80,43 +87,43 @@ def _each(roles: list[tuple[str, str]], *kinds: type) -> list[Declaration]:
 
 COMMON = (
     *ecast.MESSAGES,
-    *_each([(CLIENT, STORAGE)], Answered, Attach, Explain, Forget, Inquire, ReadReplica, Taken),
-    *_each([(STORAGE, CLIENT)], BasicRefused, Changed, Inquired),
+    *_each([(CLIENT, STORAGE)], OutcomesAck, Attach, Explain, CancelReads, Inquire, ReadReplica, PageCredit),
+    *_each([(STORAGE, CLIENT)], BasicRefused, Changed, InquiryReply),
     Declaration(Results, [(STORAGE, CLIENT)], sender=lambda m: m.process),
-    Declaration(Explains, [(STORAGE, CLIENT)], sender=lambda m: m.explanation.process),
+    Declaration(ExplainReply, [(STORAGE, CLIENT)], sender=lambda m: m.explanation.process),
     Declaration(
         ReadBasic,
         [(CLIENT, STORAGE)],
         sender=lambda m: m.reads.sender,
         form=_ReadBasic,
-        pack=lambda m: _ReadBasic(pack_delivery(m.reads), m.seen, m.laid),
-        unpack=lambda m: ReadBasic(unpack_delivery(m.reads), m.seen, m.laid),
+        pack=lambda m: _ReadBasic(pack_delivery(m.reads), m.seen, m.config_position),
+        unpack=lambda m: ReadBasic(unpack_delivery(m.reads), m.seen, m.config_position),
     ),
     # Loads, pins and migration.
-    *_each([(CLIENT, STORAGE)], AskCopies, AskPinned, AskStaged),
-    *_each([(STORAGE, CLIENT)], Brought, CopiesTold, PinAnswered, StagedTold),
-    *_each([(CLIENT, STORAGE), (STORAGE, STORAGE)], Bring, Unknown),
-    *_each([(STORAGE, STORAGE)], CopyHead, CopyUnknown, FetchParcels, Parcel),
-    Declaration(Lack, [(STORAGE, CLIENT), (STORAGE, STORAGE)]),
+    *_each([(CLIENT, STORAGE)], ProgressRequest, PinRequest, StagingRequest),
+    *_each([(STORAGE, CLIENT)], ChunkAck, ProgressReply, PinReply, StagingReply),
+    *_each([(CLIENT, STORAGE), (STORAGE, STORAGE)], ChunkData, ChunkUnknown),
+    *_each([(STORAGE, STORAGE)], TransferHeader, TransferUnknown, FetchParts, TransferPart),
+    Declaration(FetchChunk, [(STORAGE, CLIENT), (STORAGE, STORAGE)]),
     # Supervision.
     Declaration(Ping, [(CLIENT, STORAGE), (SUPER, STORAGE), (SUPER, CLIENT), (SUPER, SUPER)]),
     Declaration(Pong, [(STORAGE, CLIENT), (STORAGE, SUPER), (CLIENT, SUPER), (SUPER, SUPER)]),
-    Declaration(Weigh, [(CLIENT, STORAGE), (SUPER, STORAGE)]),
-    Declaration(Weighs, [(STORAGE, CLIENT), (STORAGE, SUPER)]),
+    Declaration(SizeRequest, [(CLIENT, STORAGE), (SUPER, STORAGE)]),
+    Declaration(SizeReply, [(STORAGE, CLIENT), (STORAGE, SUPER)]),
     Declaration(Retire, [(CLIENT, STORAGE), (CLIENT, SUPER)]),
-    Declaration(Retires, [(STORAGE, CLIENT), (SUPER, CLIENT)]),
+    Declaration(RetireRefused, [(STORAGE, CLIENT), (SUPER, CLIENT)]),
     Declaration(Watch, [(CLIENT, SUPER)]),
-    Declaration(Watched, [(SUPER, CLIENT)]),
+    Declaration(WatchReply, [(SUPER, CLIENT)]),
     # Discovery and recovery.
     Declaration(Describe, [(CLIENT, NODE), (NODE, NODE)]),
-    Declaration(Described, [(NODE, CLIENT), (NODE, NODE)]),
+    Declaration(NodeStatus, [(NODE, CLIENT), (NODE, NODE)]),
     *_each([(CLIENT, NODE)], ChangeRouters, Recover),
     *_each([(NODE, CLIENT)], Recovering, RoutersChanged),
-    *_each([(NODE, NODE)], AskStartup, FileContent, ReadFile, Startup),
+    *_each([(NODE, NODE)], StartupRequest, FileContent, ReadFile, Startup),
 )
 """The messages of every cluster, whatever its consensus plug-in."""
 
-PAYLOADS = Payloads(Batch, RouterSnapshot, ecast.PackedBatch, ecast.pack_batch, ecast.unpack_batch)
+PAYLOADS = Payloads(InstanceBatch, RouterSnapshot, ecast.PackedBatch, ecast.pack_batch, ecast.unpack_batch)
 
 DEFAULT = (*MultiPaxos.messages(PAYLOADS), *COMMON)
 """The messages of a cluster with the built-in components."""

@@ -30,7 +30,7 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
     """Requests a node's `NodeStatus`."""
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class ProcessAddress(msgspec.Struct, frozen=True, array_like=True):
     """The address on which a process listens, in any incarnation."""
 
     role: str
@@ -39,7 +39,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     port: int
 
 
-class Hosts(msgspec.Struct, frozen=True, array_like=True):
+class ProcessState(msgspec.Struct, frozen=True, array_like=True):
     """The status of one process on a node.
 
     `reason` is why it is not running, `lead` the router that it believes to be the leader, and `position` the
@@ -57,7 +57,7 @@ class Hosts(msgspec.Struct, frozen=True, array_like=True):
     is_standby: bool = False
 
 
-class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
+class NodeStatus(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     """The reply to `Describe`.
 
     Attributes
@@ -87,10 +87,10 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     version: str
     pid: int
     now_s: float
-    hosts: tuple[Hosts, ...]
+    hosts: tuple[ProcessState, ...]
     routers: tuple[ProcessId, ...]
     config: bytes
-    places: tuple[Place, ...]
+    places: tuple[ProcessAddress, ...]
     request_bytes: int = 0
     readiness: str = ""
     is_stopping: bool = False
@@ -102,16 +102,16 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     without: tuple[str, ...] = ()
 
 
-NOBODY_LEADS = "no router leads"
+NO_LEADER = "no router leads"
 
-PASSING_FAULTS = frozenset({NOBODY_LEADS, "another change is in flight", "the window is full"})
+TRANSIENT_FAULTS = frozenset({NO_LEADER, "another change is in flight", "the window is full"})
 """Refusals of a router change that resolve without intervention."""
 
 
-def may_pass(fault: str, add: ProcessId | None) -> bool:
+def is_transient(fault: str, add: ProcessId | None) -> bool:
     """Return whether a refused router change may succeed when retried."""
     # A router that has just started may not be reachable yet.
-    return fault in PASSING_FAULTS or (add is not None and fault.endswith("can be reached"))
+    return fault in TRANSIENT_FAULTS or (add is not None and fault.endswith("can be reached"))
 
 
 class ChangeRouters(msgspec.Struct, frozen=True, array_like=True, tag="change-routers"):
@@ -133,7 +133,7 @@ class RoutersChanged(msgspec.Struct, frozen=True, array_like=True, tag="routers-
     fault: str
 
 
-class AskStartup(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
+class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
     """Request a node's `Startup`. A non-empty `restart` is the reason why a running node must stop."""
 
     restart: str = ""
@@ -188,35 +188,35 @@ class Recovering(msgspec.Struct, frozen=True, array_like=True, tag="recovering")
     fault: str = ""
 
 
-Question = Describe | ChangeRouters | AskStartup | ReadFile | Recover
-Reply = Described | RoutersChanged | Startup | FileContent | Recovering
+DiscoveryRequest = Describe | ChangeRouters | StartupRequest | ReadFile | Recover
+DiscoveryReply = NodeStatus | RoutersChanged | Startup | FileContent | Recovering
 
-Told = Callable[[Any], None]
+OnReply = Callable[[Any], None]
 """Receives a node's reply, or None if the node is unreachable."""
 
-Change = Callable[[ChangeRouters], str]
+ProposeChange = Callable[[ChangeRouters], str]
 """Proposes a router change; returns why it was refused, or ""."""
 
 
 _DESCRIBE = Describe()
 
 
-class Asker:
+class DiscoveryClient:
     """A core that sends requests to nodes and passes each reply to a callback. Replies arrive in request
     order.
     """
 
     def __init__(self, me: ProcessId) -> None:
         self.me = me
-        self._waiting: dict[ProcessId, deque[tuple[Question, Told]]] = {}
-        self._open: set[ProcessId] = set()
+        self._waiting: dict[ProcessId, deque[tuple[DiscoveryRequest, OnReply]]] = {}
+        self._connected: set[ProcessId] = set()
         self._out = Output()
 
-    def ask(self, node: ProcessId, told: Told, question: Question = _DESCRIBE) -> None:
+    def ask(self, node: ProcessId, on_reply: OnReply, request: DiscoveryRequest = _DESCRIBE) -> None:
         """Send a request. `on_reply` is called once, with None if the connection fails or is lost."""
-        self._waiting.setdefault(node, deque()).append((question, told))
-        if node in self._open:
-            self._out.send.append((node, question))
+        self._waiting.setdefault(node, deque()).append((request, on_reply))
+        if node in self._connected:
+            self._out.send.append((node, request))
         else:
             self._out.connect.append(node)
 
@@ -225,17 +225,17 @@ class Asker:
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         """Send the requests that waited for the connection."""
-        self._open.add(peer)
-        self._out.send += [(peer, question) for question, _ in self._waiting.get(peer, ())]
+        self._connected.add(peer)
+        self._out.send += [(peer, request) for request, _ in self._waiting.get(peer, ())]
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Fail the pending requests to the peer."""
-        self._open.discard(peer)
-        self._tell_none(peer)
+        self._connected.discard(peer)
+        self._fail_pending(peer)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         """Fail the pending requests to the peer."""
-        self._tell_none(peer)
+        self._fail_pending(peer)
 
     def on_executed(self, result: Any, now_s: float) -> None:
         """Do nothing; this core has no slow work."""
@@ -243,30 +243,30 @@ class Asker:
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Pass a reply to the callback of the oldest pending request."""
         waiting = self._waiting.get(peer)
-        if isinstance(message, Reply) and waiting:
-            _, told = waiting.popleft()
-            told(message)
+        if isinstance(message, DiscoveryReply) and waiting:
+            _, on_reply = waiting.popleft()
+            on_reply(message)
 
     def flush(self, now_s: float) -> Output:
         out, self._out = self._out, Output()
         return out
 
-    def _tell_none(self, node: ProcessId) -> None:
-        for _, told in self._waiting.pop(node, ()):
-            told(None)
+    def _fail_pending(self, node: ProcessId) -> None:
+        for _, on_reply in self._waiting.pop(node, ()):
+            on_reply(None)
 
 
-class Describer(Asker):
+class DiscoveryServer(DiscoveryClient):
     """The core that answers requests to a node. It can also query other nodes.
 
     `describe` returns the node's current status, and `change` proposes a router change.
     """
 
-    def __init__(self, me: ProcessId, describe: Callable[[], Described], change: Change) -> None:
+    def __init__(self, me: ProcessId, describe: Callable[[], NodeStatus], change: ProposeChange) -> None:
         super().__init__(me)
         self._describe = describe
         self._change = change
-        self.on_startup: Callable[[ProcessId, AskStartup | ReadFile], Reply] | None = None
+        self.on_startup: Callable[[ProcessId, StartupRequest | ReadFile], DiscoveryReply] | None = None
         self.on_recover: Callable[[Recover], Recovering] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
@@ -282,7 +282,7 @@ class Describer(Asker):
                 self._out.send.append((peer, Recovering(message.attempt, message.step, fault=fault)))
             case Recover() if self.on_recover is not None:
                 self._out.send.append((peer, self.on_recover(message)))
-            case AskStartup() | ReadFile():
+            case StartupRequest() | ReadFile():
                 reply = self.on_startup(peer, message) if self.on_startup else FileContent(is_refused=True)
                 self._out.send.append((peer, reply))
             case _:

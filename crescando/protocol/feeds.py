@@ -12,7 +12,7 @@ CUT = -3
 """Replaces the shape index of a call whose parameters are a `FeedCut`."""
 
 
-class Cut(msgspec.Struct, frozen=True, array_like=True):
+class FeedCut(msgspec.Struct, frozen=True, array_like=True):
     """Asks for the changes after a position. It fails like a stale statement if any are missing.
 
     Positions repeat after a restart, so `lease` names a `Follow` that preceded `after` in the same run.
@@ -30,4 +30,4 @@ class Changed(msgspec.Struct, frozen=True, array_like=True, tag="changed"):
 
 
 encode_cut = msgspec.msgpack.Encoder().encode
-decode_cut = msgspec.msgpack.Decoder(Cut).decode
+decode_cut = msgspec.msgpack.Decoder(FeedCut).decode

@@ -22,7 +22,7 @@ RESTORE_JOB = "crescando restore"
 """The prefix of the job names with which backups are restored."""
 
 
-class ChunkOrder(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
+class ChunkEntry(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
     """The log entry of a chunk.
 
     `ranges` are the key ranges of its rows, and `holders` the processes that had its bytes before it was
@@ -40,30 +40,30 @@ class ChunkOrder(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODER = msgspec.msgpack.Decoder(ChunkOrder)
+_DECODER = msgspec.msgpack.Decoder(ChunkEntry)
 
 ORDERED_CHUNK = -1
 """Replaces the shape index of a call whose parameters are a `ChunkEntry`."""
 
 
-def encode_chunk(order: ChunkOrder) -> bytes:
+def encode_chunk(entry: ChunkEntry) -> bytes:
     """Serialise a chunk's log entry."""
-    return _ENCODER.encode(order)
+    return _ENCODER.encode(entry)
 
 
-def decode_chunk(data: bytes) -> ChunkOrder:
+def decode_chunk(data: bytes) -> ChunkEntry:
     """Decode a chunk's log entry; raise `ValueError` if it is malformed or out of bounds."""
-    order = _DECODER.decode(data)
-    is_attempt = 0 <= order.partition <= PARTITION_MAX and 0 <= order.attempt <= ATTEMPT_MAX
-    is_chunk = 0 <= order.chunk <= NUMBER_MAX and 0 <= order.n_rows <= NUMBER_MAX
-    if not (is_attempt and is_chunk) or len(order.digest) != DIGEST_BYTES:
+    entry = _DECODER.decode(data)
+    is_attempt = 0 <= entry.partition <= PARTITION_MAX and 0 <= entry.attempt <= ATTEMPT_MAX
+    is_chunk = 0 <= entry.chunk <= NUMBER_MAX and 0 <= entry.n_rows <= NUMBER_MAX
+    if not (is_attempt and is_chunk) or len(entry.digest) != DIGEST_BYTES:
         raise ValueError("a chunk's log entry is out of bounds")
-    if len(order.holders) > HOLDERS_MAX or any(low > high for low, high in order.ranges):
+    if len(entry.holders) > HOLDERS_MAX or any(low > high for low, high in entry.ranges):
         raise ValueError("a chunk's log entry is malformed")
-    return order
+    return entry
 
 
-class Bring(msgspec.Struct, frozen=True, array_like=True, tag="bring"):
+class ChunkData(msgspec.Struct, frozen=True, array_like=True, tag="bring"):
     """The bytes of a chunk, sent by a client or another storage process."""
 
     digest: bytes
@@ -75,26 +75,26 @@ class Bring(msgspec.Struct, frozen=True, array_like=True, tag="bring"):
         return len(self.payload)
 
 
-class Brought(msgspec.Struct, frozen=True, array_like=True, tag="brought"):
+class ChunkAck(msgspec.Struct, frozen=True, array_like=True, tag="brought"):
     """Acknowledges `ChunkData`. A non-empty `refusal` means that the receiver has no room for it now."""
 
     digest: bytes
     refusal: str = ""
 
 
-class Lack(msgspec.Struct, frozen=True, array_like=True, tag="lack"):
+class FetchChunk(msgspec.Struct, frozen=True, array_like=True, tag="lack"):
     """Requests the bytes of a logged chunk that a storage process lacks."""
 
     digest: bytes
 
 
-class Unknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown-bytes"):
+class ChunkUnknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown-bytes"):
     """The reply to `FetchChunk` from a process that does not have the bytes."""
 
     digest: bytes
 
 
-class AskStaged(msgspec.Struct, frozen=True, array_like=True, tag="ask-staged"):
+class StagingRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-staged"):
     """Asks whether a storage process has the bytes of all chunks that a load will commit.
 
     `attempts` are the (partition, attempt) pairs to commit, and `upto` is the log position of their last
@@ -107,7 +107,7 @@ class AskStaged(msgspec.Struct, frozen=True, array_like=True, tag="ask-staged"):
     attempts: tuple[tuple[int, int], ...] = ()
 
 
-class StagedTold(msgspec.Struct, frozen=True, array_like=True, tag="staged-told"):
+class StagingReply(msgspec.Struct, frozen=True, array_like=True, tag="staged-told"):
     """The reply to `StagingRequest`.
 
     `n_missing` counts the chunks whose bytes have not arrived; it is -1 until the process has reached `upto`.
@@ -115,7 +115,7 @@ class StagedTold(msgspec.Struct, frozen=True, array_like=True, tag="staged-told"
     """
 
     request: int
-    lacking: int
+    n_missing: int
     lost: str = ""
 
 
@@ -126,7 +126,7 @@ class LateChunk(msgspec.Struct, frozen=True, array_like=True, tag="late-chunk"):
     bytes arrived.
     """
 
-    order: ChunkOrder
+    entry: ChunkEntry
     sender: ProcessId
     number: int
     position: int

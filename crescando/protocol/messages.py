@@ -13,7 +13,7 @@ import msgspec
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
-from crescando.protocol.pins import PinAnswer, PinQuestion
+from crescando.protocol.pins import PinCommand, PinResponse
 from crescando.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
 from crescando.routing.happenings import Event
@@ -29,24 +29,24 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag="attach"):
     """A client's first message on a connection to a storage process, which then sends it results."""
 
 
-class Answered(msgspec.Struct, frozen=True, array_like=True, tag="answered"):
+class OutcomesAck(msgspec.Struct, frozen=True, array_like=True, tag="answered"):
     """The client has the outcomes of all operations up to a number, so the outcome cache may drop them."""
 
     upto: Number
 
 
-class Forget(msgspec.Struct, frozen=True, array_like=True, tag="forget"):
+class CancelReads(msgspec.Struct, frozen=True, array_like=True, tag="forget"):
     """The client no longer waits for these reads, so they need not be executed."""
 
     numbers: Numbers
 
 
-class Taken(msgspec.Struct, frozen=True, array_like=True, tag="taken"):
+class PageCredit(msgspec.Struct, frozen=True, array_like=True, tag="taken"):
     """The client has consumed pages of long results, so that as many more may be sent; see
     `roles.storage.outbox`.
     """
 
-    pieces: int
+    pages: int
 
 
 class Inquire(msgspec.Struct, frozen=True, array_like=True, tag="inquire"):
@@ -64,7 +64,7 @@ class Queued(msgspec.Struct, frozen=True, array_like=True):
     is_write: bool
 
 
-class Inquired(msgspec.Struct, frozen=True, array_like=True, tag="inquired"):
+class InquiryReply(msgspec.Struct, frozen=True, array_like=True, tag="inquired"):
     """The reply to `Inquire`. Operations that it omits were answered earlier or never delivered here.
 
     A `queued` write will be reported for every owned range, whatever its scope, and a `queued` read for its
@@ -103,7 +103,7 @@ class ReadBasic(msgspec.Struct, frozen=True, array_like=True, tag="read-basic"):
 
     reads: Delivery
     seen: int
-    laid: int
+    config_position: int
 
 
 class BasicRefused(msgspec.Struct, frozen=True, array_like=True, tag="basic-refused"):
@@ -121,7 +121,7 @@ class BasicRefused(msgspec.Struct, frozen=True, array_like=True, tag="basic-refu
     reason: str
     is_busy: bool = False
     position: int = -1
-    layout: bytes = b""
+    config: bytes = b""
 
 
 class Explain(msgspec.Struct, frozen=True, array_like=True, tag="explain"):
@@ -132,43 +132,43 @@ class Explain(msgspec.Struct, frozen=True, array_like=True, tag="explain"):
     parameters: bytes
 
 
-class Explains(msgspec.Struct, frozen=True, array_like=True, tag="explains"):
+class ExplainReply(msgspec.Struct, frozen=True, array_like=True, tag="explains"):
     """The reply to `Explain`."""
 
     request: int
     explanation: Explanation
 
 
-RANGES_WEIGHED = 1024
+SIZE_RANGES_MAX = 1024
 """Maximum number of ranges measured after one cycle; each inspects the rows of a key range."""
 
 
-class Weigh(msgspec.Struct, frozen=True, array_like=True, tag="weigh"):
+class SizeRequest(msgspec.Struct, frozen=True, array_like=True, tag="weigh"):
     """Asks a storage process for the current size of key ranges."""
 
     request: int
     ranges: Scope
 
 
-class Weighs(msgspec.Struct, frozen=True, array_like=True, tag="weighs"):
+class SizeReply(msgspec.Struct, frozen=True, array_like=True, tag="weighs"):
     """The reply to `SizeRequest`: (rows, bytes) per range, or empty if too many ranges were requested."""
 
     request: int
-    weights: tuple[tuple[int, int], ...]
+    sizes: tuple[tuple[int, int], ...]
 
 
-class AskPinned(msgspec.Struct, frozen=True, array_like=True, tag="ask-pinned"):
+class PinRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-pinned"):
     """A request about a pinned snapshot; see `roles.storage.bulk.pins`."""
 
     request: int
-    question: PinQuestion
+    question: PinCommand
 
 
-class PinAnswered(msgspec.Struct, frozen=True, array_like=True, tag="pin-answered"):
+class PinReply(msgspec.Struct, frozen=True, array_like=True, tag="pin-answered"):
     """The reply to `PinRequest`."""
 
     request: int
-    answer: PinAnswer
+    answer: PinResponse
 
 
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
@@ -181,7 +181,7 @@ class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
     denial: str = ""
 
 
-class Retires(msgspec.Struct, frozen=True, array_like=True, tag="retires"):
+class RetireRefused(msgspec.Struct, frozen=True, array_like=True, tag="retires"):
     """Refuses `Retire`. A process that leaves sends no reply."""
 
     request: int
@@ -195,7 +195,7 @@ class Watch(msgspec.Struct, frozen=True, array_like=True, tag="watch"):
     after: int
 
 
-class Watched(msgspec.Struct, frozen=True, array_like=True, tag="watched"):
+class WatchReply(msgspec.Struct, frozen=True, array_like=True, tag="watched"):
     """The reply to `Watch`, sent as soon as there is something to report.
 
     Attributes
@@ -237,12 +237,12 @@ LONG_BYTES = 1 << 20
 
 def is_long(results: Results) -> bool:
     """Return whether results are subject to flow control, so that the client must reply with `PageCredit`."""
-    answers: tuple[Rows | Partials, ...] = (*results.rows, *results.partials)
+    pages: tuple[Rows | Partials, ...] = (*results.rows, *results.partials)
     n_bytes = 0
-    for answer in answers:
-        if answer.part or answer.has_more:
+    for page in pages:
+        if page.part or page.has_more:
             return True
-        n_bytes += answer.n_bytes
-    if answers and (results.written or results.failed):
+        n_bytes += page.n_bytes
+    if pages and (results.written or results.failed):
         n_bytes += msgspec.structs.replace(results, rows=(), partials=()).n_bytes
     return n_bytes > LONG_BYTES

@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from crescando.engine.base import Failed, Piece
+from crescando.engine.base import Failed, TransferChunk
 from crescando.engine.write_results import Written
 from crescando.protocol.loads import LateChunk
 from crescando.routing.control import MessageId
 from crescando.types import ProcessId, Scope
 
 
-class CopyId(NamedTuple):
+class TransferId(NamedTuple):
     """Identifies a range transfer: the message that began the ring change, and the transfer's number within
     it.
     """
@@ -27,7 +27,7 @@ class CopyId(NamedTuple):
     number: int
 
 
-class Outcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
+class RetainedOutcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
     """The retained outcomes of one client's writes to a range, which move with its rows."""
 
     client: ProcessId
@@ -40,29 +40,29 @@ class Outcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
         return sum(each.n_bytes for each in self.written) + 256 * len(self.failed)
 
 
-class FetchParcels(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parcels"):
+class FetchParts(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parcels"):
     """The receiver has all parts before `next`, and allows `credit` bytes in flight."""
 
-    copy: CopyId
+    copy: TransferId
     next: int
     credit: int
 
 
-class CopyHead(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
+class TransferHeader(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
     """The sender's first message about a transfer on a connection, with the total to fetch."""
 
-    copy: CopyId
-    n_parcels: int
+    copy: TransferId
+    n_parts: int
     n_rows: int
     n_bytes: int
 
 
-class Parcel(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
+class TransferPart(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
     """One numbered part of a transfer: write outcomes, rows or a load chunk."""
 
-    copy: CopyId
+    copy: TransferId
     number: int
-    content: Outcomes | Piece | LateChunk
+    content: RetainedOutcomes | TransferChunk | LateChunk
 
     @property
     def n_bytes(self) -> int:
@@ -70,13 +70,13 @@ class Parcel(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
         return self.content.n_bytes
 
 
-class CopyUnknown(msgspec.Struct, frozen=True, array_like=True, tag="copy-unknown"):
+class TransferUnknown(msgspec.Struct, frozen=True, array_like=True, tag="copy-unknown"):
     """The process does not know the transfer, being behind or ahead in the log. The receiver retries."""
 
-    copy: CopyId
+    copy: TransferId
 
 
-class AskCopies(msgspec.Struct, frozen=True, array_like=True, tag="ask-copies"):
+class ProgressRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-copies"):
     """A client asks a storage process for the progress of its incoming and outgoing transfers."""
 
     request: int
@@ -102,7 +102,7 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
         The size of the buffered writes that remain to be replayed.
     """
 
-    copy: CopyId
+    copy: TransferId
     sender: ProcessId
     receiver: ProcessId
     scope: Scope
@@ -116,7 +116,7 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     log_bytes: int
 
 
-class CopiesTold(msgspec.Struct, frozen=True, array_like=True, tag="copies-told"):
+class ProgressReply(msgspec.Struct, frozen=True, array_like=True, tag="copies-told"):
     """The reply to `ProgressRequest`."""
 
     request: int

@@ -140,7 +140,7 @@ class PinnedPart(msgspec.Struct, frozen=True, array_like=True, tag="pinned-part/
         return _decoded(_PARTS, data, "a part of a pinned snapshot")
 
 
-class Holding(msgspec.Struct, frozen=True, array_like=True):
+class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     """What one storage process holds of a pinned snapshot.
 
     Attributes
@@ -154,20 +154,20 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
     """
 
     position: int
-    arcs: Scope
+    ranges: Scope
     tables: tuple[TableSchema, ...]
     rows: tuple[tuple[int, ...], ...]
     sizes: tuple[tuple[int, ...], ...]
     absent: tuple[int, ...] = ()
 
 
-class Hold(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
+class HoldingRequest(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
     """Asks a storage process for its `PinHolding`."""
 
     pin: PinId
 
 
-class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
+class FetchPinned(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     """Requests the next rows of a part, starting at `strip` and `offset`; see `engine.base.PinnedRead`.
 
     `shape` and `parameters` are the read, encoded by `engine.statement.shape`.
@@ -182,30 +182,30 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
     offset: int
 
 
-class Renew(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
+class RenewPin(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
     """Renews a pin's lease for `lease_s` from now."""
 
     pin: PinId
     lease_s: float
 
 
-class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
+class ReleasePin(msgspec.Struct, frozen=True, array_like=True, tag="release"):
     """Releases a pin."""
 
     pin: PinId
 
 
-PinQuestion = Hold | Fetch | Renew | Release
+PinCommand = HoldingRequest | FetchPinned | RenewPin | ReleasePin
 """The requests that a storage process accepts about a pinned snapshot."""
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
+class PinHeld(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
     """Confirms that the process holds the pin."""
 
-    holding: Holding
+    holding: PinHolding
 
 
-class Fetched(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
+class PinnedRows(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
     """The reply to `FetchPinned`: rows, and the strip and offset at which to continue."""
 
     names: tuple[str, ...]
@@ -231,10 +231,10 @@ class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
     key: tuple[Scalar, ...] = ()
 
 
-PinAnswer = Kept | Fetched | PinFault
+PinResponse = PinHeld | PinnedRows | PinFault
 
 
-class PinnedArc(NamedTuple):
+class PinnedRange(NamedTuple):
     """A key range of a pin, with its replicas, and the rows and approximate bytes of each table."""
 
     key_range: KeyRange
@@ -244,7 +244,7 @@ class PinnedArc(NamedTuple):
 
 
 def parts_of(
-    ticket: PinTicket, arcs: Sequence[PinnedArc], table: str, n: int | None
+    ticket: PinTicket, ranges: Sequence[PinnedRange], table: str, n: int | None
 ) -> tuple[PinnedPart, ...]:
     """Divide a pinned table into at least one part per key range, and more where there are more rows.
 
@@ -261,16 +261,22 @@ def parts_of(
     schema = ticket.schema(table)
     if n is not None and (isinstance(n, bool) or not isinstance(n, int) or not 1 <= n <= PARTS_MAX):
         raise SpecError(f"a table must be read in at least one part and at most {PARTS_MAX:,}, not {n!r}")
-    place = ticket.tables.index(schema)
-    counts = _shares([arc.n_rows[place] for arc in arcs], [arc.n_bytes[place] for arc in arcs], n)
+    table_index = ticket.tables.index(schema)
+    counts = _part_counts(
+        [pinned.n_rows[table_index] for pinned in ranges],
+        [pinned.n_bytes[table_index] for pinned in ranges],
+        n,
+    )
     parts: list[PinnedPart] = []
-    for arc, count in zip(arcs, counts, strict=True):
-        for which, (low, high) in enumerate(strips_of(arc.key_range, count)):
+    for pinned, count in zip(ranges, counts, strict=True):
+        for nth, (low, high) in enumerate(strips_of(pinned.key_range, count)):
             # Rotate the preferred replica, so that reading all parts spreads the load.
-            turn = len(parts) % len(arc.owners)
-            owners = arc.owners[turn:] + arc.owners[:turn]
-            n_strips = max(-(-arc.n_bytes[place] // (count * STRIP_BYTES)), 1)
-            n_rows = arc.n_rows[place] * (which + 1) // count - arc.n_rows[place] * which // count
+            rotation = len(parts) % len(pinned.owners)
+            owners = pinned.owners[rotation:] + pinned.owners[:rotation]
+            n_strips = max(-(-pinned.n_bytes[table_index] // (count * STRIP_BYTES)), 1)
+            n_rows = (
+                pinned.n_rows[table_index] * (nth + 1) // count - pinned.n_rows[table_index] * nth // count
+            )
             n_strips = min(n_strips, high - low + 1, STRIPS_MAX)
             parts.append(PinnedPart(table, len(parts), KeyRange(low, high), owners, n_strips, n_rows))
     return tuple(parts)
@@ -288,18 +294,18 @@ def strips_of(key_range: KeyRange, n_strips: int) -> list[KeyRange]:
     return [KeyRange(start, min(start + width - 1, high)) for start in range(low, high + 1, width)]
 
 
-def _shares(n_rows: Sequence[int], n_bytes: Sequence[int], n: int | None) -> list[int]:
+def _part_counts(n_rows: Sequence[int], n_bytes: Sequence[int], n: int | None) -> list[int]:
     """Return the number of parts for each key range."""
     if n is None:
         return [max(-(-each // PART_BYTES), 1) for each in n_bytes]
     counts = [1] * len(n_rows)
-    largest: list[tuple[float, int]] = [(-rows, place) for place, rows in enumerate(n_rows)]
+    largest: list[tuple[float, int]] = [(-rows, index) for index, rows in enumerate(n_rows)]
     heapify(largest)
     for _ in range(n - len(n_rows)):
         # Add a part to the range whose parts are largest.
-        _, place = largest[0]
-        counts[place] += 1
-        heapreplace(largest, (-n_rows[place] / counts[place], place))
+        _, index = largest[0]
+        counts[index] += 1
+        heapreplace(largest, (-n_rows[index] / counts[index], index))
     return counts
 
 

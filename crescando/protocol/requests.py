@@ -17,31 +17,31 @@ from crescando.engine.base import Explained
 from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
-from crescando.protocol.result_block import Block, GroupBlock, Piece
+from crescando.protocol.result_block import GroupBlock, ResultBlock, ResultPage
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 
 __all__ = [
     "DIGEST_BYTES",
     "LOAD_REPEAT",
-    "Alike",
-    "Block",
+    "BatchStep",
     "Explanation",
     "Explanations",
     "GroupBlock",
-    "Groups",
+    "GroupsPage",
     "Isolation",
     "LoadBegin",
     "LoadEnd",
-    "Piece",
-    "ReadAtOnce",
-    "ReadInParts",
+    "MultiPartRead",
     "ReadInterruptedError",
     "ReadOutcome",
     "Request",
+    "RequestBatch",
+    "ResultBlock",
+    "ResultPage",
     "SchemaChanged",
+    "SinglePageRead",
     "StagedChunk",
-    "Step",
     "WriteOutcome",
     "load_digest",
 ]
@@ -64,47 +64,47 @@ class ReadOutcome:
     position: Position
 
     @property
-    def pieces(self) -> tuple[Piece, ...]:
+    def pages(self) -> tuple[ResultPage, ...]:
         """The rows of a row query."""
         return ()
 
     @property
-    def groups(self) -> tuple[Groups, ...]:
+    def groups(self) -> tuple[GroupsPage, ...]:
         """The partial results of an aggregate."""
         return ()
 
     @property
-    def places(self) -> tuple[tuple[Scope, Position], ...]:
+    def positions(self) -> tuple[tuple[Scope, Position], ...]:
         """The log position of each scope, or empty if all are `position`."""
         return ()
 
     @property
     def latest(self) -> Position:
         """The highest log position that the result reflects."""
-        return max(self.position, *(at for _, at in self.places)) if self.places else self.position
+        return max(self.position, *(at for _, at in self.positions)) if self.positions else self.position
 
 
-class ReadInParts(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
+class MultiPartRead(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
     """A read result that consists of any number of pages or groups."""
 
     position: Position
-    pieces: tuple[Piece, ...] = ()
-    groups: tuple[Groups, ...] = ()
-    places: tuple[tuple[Scope, Position], ...] = ()
+    pages: tuple[ResultPage, ...] = ()
+    groups: tuple[GroupsPage, ...] = ()
+    positions: tuple[tuple[Scope, Position], ...] = ()
 
 
-class ReadAtOnce(ReadOutcome, Piece, frozen=True, gc=False):
+class SinglePageRead(ReadOutcome, ResultPage, frozen=True, gc=False):
     """A read result of one page, the common case. It is that page, so it is false if it has no rows."""
 
     position: Position
 
     @property
-    def pieces(self) -> tuple[Piece, ...]:
+    def pages(self) -> tuple[ResultPage, ...]:
         """This result, as its only page."""
         return (self,)
 
 
-class Groups(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
+class GroupsPage(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
     """The groups of read `index` in `block`, for one scope; also the outcome of a read with one scope."""
 
     scope: Scope
@@ -113,7 +113,7 @@ class Groups(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
     position: Position
 
     @property
-    def groups(self) -> tuple[Groups, ...]:
+    def groups(self) -> tuple[GroupsPage, ...]:
         """This result, as its only part."""
         return (self,)
 
@@ -131,7 +131,7 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class BatchStep:
     """A further statement of a write batch, or a check or write of a transaction's commit."""
 
     shape: Shape
@@ -277,11 +277,11 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """Disjoint, ascending ring ranges that the operation can touch; never empty."""
     isolation: Isolation = "sequential"
     """Applies to reads; a write is always sequential."""
-    then: tuple[Step, ...] = ()
+    steps: tuple[BatchStep, ...] = ()
     """The writes of a write batch after the first."""
     load: StagedChunk | LoadEnd | None = None
     """Set for a step of a bulk load. `shape` then only identifies the table."""
-    order: bytes = b""
+    entry: bytes = b""
     """An encoded payload that replaces the shape and parameters: a load step's log entry, a feed's cut (a
     read), or the certificate of a commit, whose steps are then all in `steps`.
     """
@@ -292,7 +292,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Alike(Sequence[Request]):
+class RequestBatch(Sequence[Request]):
     """Operations of one shape, stored as lists of parameters and key ranges; indexing creates a `Request`.
 
     It holds no write batches or load steps.
@@ -308,14 +308,16 @@ class Alike(Sequence[Request]):
         return len(self.parameters)
 
     @overload
-    def __getitem__(self, place: int) -> Request: ...
+    def __getitem__(self, index: int) -> Request: ...
     @overload
-    def __getitem__(self, place: slice) -> Alike: ...
-    def __getitem__(self, place: int | slice) -> Request | Alike:
-        if isinstance(place, slice):
-            return Alike(self.shape, self.parameters[place], self.ranges[place], self.isolation, self.schema)
+    def __getitem__(self, index: slice) -> RequestBatch: ...
+    def __getitem__(self, index: int | slice) -> Request | RequestBatch:
+        if isinstance(index, slice):
+            return RequestBatch(
+                self.shape, self.parameters[index], self.ranges[index], self.isolation, self.schema
+            )
         return Request(
-            self.shape, self.parameters[place], self.ranges[place], self.isolation, schema=self.schema
+            self.shape, self.parameters[index], self.ranges[index], self.isolation, schema=self.schema
         )
 
 

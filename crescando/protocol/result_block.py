@@ -19,12 +19,12 @@ from crescando.engine.statement.shape import Column
 from crescando.schema import DECIMALS, DataType
 from crescando.types import Scope
 
-ROWS_TOGETHER = 1 << 12
+SLICE_ROWS = 1 << 12
 """Rows per converted slice: enough for about a thousand small reads. Converting them holds the GIL for about
 1 ms.
 """
 
-STRETCHES_KEPT = 8
+SLICES_MAX = 8
 """Number of converted slices that a block caches. It limits the memory that one retained result holds."""
 
 FEW_ROWS = 64
@@ -39,17 +39,17 @@ _TEXTUAL = frozenset({DataType.STRING, DataType.BYTES})
 _CONVERTED = frozenset({*TEMPORAL, *DECIMALS})
 
 
-class Block:
+class ResultBlock:
     """Named columns of equal length that hold the rows of several reads."""
 
-    __slots__ = ("_stretches", "_texts", "columns", "names")
+    __slots__ = ("_converted", "_dictionaries", "columns", "names")
 
     def __init__(self, names: tuple[str, ...], columns: tuple[Column, ...]) -> None:
         self.names = names
         self.columns = columns
-        self._stretches: dict[int, list[Row]] = {}
+        self._converted: dict[int, list[Row]] = {}
         """The converted rows, by ``start // SLICE_ROWS``."""
-        self._texts: list[NDArray[np.object_]] = []
+        self._dictionaries: list[NDArray[np.object_]] = []
         """The decoded dictionary of each column; empty unless it holds strings or bytes."""
 
     def __len__(self) -> int:
@@ -63,39 +63,39 @@ class Block:
 
     def rows(self, start: int, stop: int) -> list[Row]:
         """Return a range of rows as tuples of Python values."""
-        at = start // ROWS_TOGETHER
-        before = at * ROWS_TOGETHER
-        rows = self._stretches.get(at)
+        index = start // SLICE_ROWS
+        base = index * SLICE_ROWS
+        rows = self._converted.get(index)
         if rows is None:
             n = stop - start
             if n <= 0:
                 return []
-            if n == len(self) or n > ROWS_TOGETHER:
-                return self._rows(start, stop)
-            rows = self._stretch(at)
-        found = rows[start - before : stop - before]
-        if stop - before > ROWS_TOGETHER:
-            found += self.rows(before + ROWS_TOGETHER, stop)
+            if n == len(self) or n > SLICE_ROWS:
+                return self._convert(start, stop)
+            rows = self._convert_slice(index)
+        found = rows[start - base : stop - base]
+        if stop - base > SLICE_ROWS:
+            found += self.rows(base + SLICE_ROWS, stop)
         return found
 
-    def _stretch(self, at: int) -> list[Row]:
-        start = at * ROWS_TOGETHER
+    def _convert_slice(self, index: int) -> list[Row]:
+        start = index * SLICE_ROWS
         # No lock is needed: concurrent threads compute equal rows.
-        rows = self._stretches[at] = self._rows(start, min(start + ROWS_TOGETHER, len(self)))
-        for old in list(self._stretches)[:-STRETCHES_KEPT]:
-            self._stretches.pop(old, None)
+        rows = self._converted[index] = self._convert(start, min(start + SLICE_ROWS, len(self)))
+        for old in list(self._converted)[:-SLICES_MAX]:
+            self._converted.pop(old, None)
         return rows
 
-    def _rows(self, start: int, stop: int) -> list[Row]:
+    def _convert(self, start: int, stop: int) -> list[Row]:
         columns = self.slice(start, stop)
         if stop - start < FEW_ROWS:
             return list(zip(*map(_few_values, columns), strict=True))
-        texts = self._texts
-        if not texts:
-            texts = self._texts = [_texts_of(column) for column in self.columns]
+        dictionaries = self._dictionaries
+        if not dictionaries:
+            dictionaries = self._dictionaries = [_decode_dictionary(column) for column in self.columns]
         values = [
-            _looked_up(column, known) if column.type.is_textual else python_values(column)
-            for column, known in zip(columns, texts, strict=True)
+            _decode_strings(column, dictionary) if column.type.is_textual else python_values(column)
+            for column, dictionary in zip(columns, dictionaries, strict=True)
         ]
         return list(zip(*values, strict=True))
 
@@ -126,48 +126,48 @@ def _few_values(column: Column) -> list[Any]:
     if column.valid is not None:
         values = [each if valid else None for each, valid in zip(values, column.valid.tolist(), strict=True)]
     if kind in _TEXTUAL:
-        texts = column.texts
-        if texts.heap.size > FEW_BYTES or texts.offsets.size > 4 * FEW_ROWS:
-            strings: Any = texts if len(values) < 4 else texts.to_list()
+        dictionary = column.strings
+        if dictionary.heap.size > FEW_BYTES or dictionary.offsets.size > 4 * FEW_ROWS:
+            strings: Any = dictionary if len(values) < 4 else dictionary.to_list()
             return [None if code is None else strings[code] for code in values]
-        data, ends = texts.heap.tobytes(), texts.offsets.tolist()
-        decode: Any = bytes if texts.binary else bytes.decode
+        data, ends = dictionary.heap.tobytes(), dictionary.offsets.tolist()
+        decode: Any = bytes if dictionary.binary else bytes.decode
         return [None if code is None else decode(data[ends[code] : ends[code + 1]]) for code in values]
     return [python_value(kind, each) for each in values] if kind in _CONVERTED else values
 
 
-def _texts_of(column: Column) -> NDArray[np.object_]:
-    known = column.texts.to_list() if column.type.is_textual else []
-    texts = np.empty(len(known), np.object_)
-    texts[:] = known
-    return texts
+def _decode_dictionary(column: Column) -> NDArray[np.object_]:
+    strings = column.strings.to_list() if column.type.is_textual else []
+    dictionary = np.empty(len(strings), np.object_)
+    dictionary[:] = strings
+    return dictionary
 
 
-def _looked_up(column: Column, texts: NDArray[np.object_]) -> list[Any]:
+def _decode_strings(column: Column, dictionary: NDArray[np.object_]) -> list[Any]:
     """Like `python_values` for a string or bytes column with a decoded dictionary, in a third of the time."""
     if column.valid is None:
-        found = texts[column.values]
+        found = dictionary[column.values]
     else:
         # The codes of NULLs are undefined.
         found = np.full(len(column), None, np.object_)
-        found[column.valid] = texts[column.values[column.valid]]
+        found[column.valid] = dictionary[column.values[column.valid]]
     values: list[Any] = found.tolist()
     return values
 
 
-class Piece(msgspec.Struct, frozen=True, gc=False):
+class ResultPage(msgspec.Struct, frozen=True, gc=False):
     """The rows that one storage process returned for one scope of a read: ``start:stop`` of `block`."""
 
     scope: Scope
-    block: Block
+    block: ResultBlock
     start: int
     stop: int
 
     @staticmethod
-    def of(scope: Scope, names: tuple[str, ...], columns: tuple[Column, ...]) -> Piece:
+    def of(scope: Scope, names: tuple[str, ...], columns: tuple[Column, ...]) -> ResultPage:
         """Return a page with its own block, made from columns of equal length."""
-        block = Block(names, columns)
-        return Piece(scope, block, 0, len(block))
+        block = ResultBlock(names, columns)
+        return ResultPage(scope, block, 0, len(block))
 
     def __len__(self) -> int:
         return self.stop - self.start

@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from crescando.protocol.messages import Retire, Retires
+from crescando.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.control import Join, Leave, encode_message
@@ -26,7 +26,7 @@ LEFT = "left the cluster"
 """The prefix of the stop reason of a process that left voluntarily."""
 
 
-def configure(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
+def submit_config(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
     """Submit a configuration message and return its number."""
     number = multicast.next_number
     message = Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))
@@ -34,7 +34,7 @@ def configure(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
     return number
 
 
-class Following(Generic[C]):
+class ConfigFollower(Generic[C]):
     """A process's copy of the Config, updated by each delivered configuration message.
 
     `config` is the initial Config, or None for a process that joins later.
@@ -75,9 +75,9 @@ class Following(Generic[C]):
     def join(self, multicast: Multicast, labels: tuple[tuple[str, str], ...] = ()) -> None:
         """Submit `Join`, unless the process is an initial member. Called once."""
         if not self.is_joined:
-            configure(multicast, self.me, Join(self.me, labels))
+            submit_config(multicast, self.me, Join(self.me, labels))
 
-    def settle(self, event: StableEvent) -> str:
+    def on_stable(self, event: StableEvent) -> str:
         """Return the reason to stop if the event refuses the join, which is message 1; otherwise ""."""
         if not self.is_joined:
             for exception in event.exceptions:
@@ -85,55 +85,63 @@ class Following(Generic[C]):
                     return f"could not join the cluster: {exception.reason}"
         return ""
 
-    def expel(self, event: ExpelledEvent) -> str:
+    def on_expelled(self, event: ExpelledEvent) -> str:
         """Record that the process is no longer a member, and return the reason to stop."""
         self.is_expelled = True
         return f"{LEFT} at position {event.position}" if self.is_leaving else event.reason
 
-    def take(self, part: Delivery, index: int) -> tuple[Message, C | None]:
+    def apply(self, delivery: Delivery, index: int) -> tuple[Message, C | None]:
         """Apply a delivered configuration message; return it and the previous Config, if there was one."""
         message = Message(
-            part.sender, int(part.number[index]), MessageKind.CONFIG, -1, (), 0, part.payload_of(index)
+            delivery.sender,
+            int(delivery.number[index]),
+            MessageKind.CONFIG,
+            -1,
+            (),
+            0,
+            delivery.payload_of(index),
         )
         before = self._config
-        if part.config:
-            self._config = self._config_type.decode(part.config)
+        if delivery.config:
+            self._config = self._config_type.decode(delivery.config)
         else:
             self._config = self.config.apply(message)
-        self.position = Position(int(part.position[index]))
+        self.position = Position(int(delivery.position[index]))
         return message, before
 
 
 class Retirement:
     """Handles `Retire` requests for one process. Repeating a request is harmless."""
 
-    def __init__(self, following: Following[Any], multicast: Multicast) -> None:
-        self._following = following
+    def __init__(self, follower: ConfigFollower[Any], multicast: Multicast) -> None:
+        self._follower = follower
         self._multicast = multicast
         self._number = 0
-        self._askers: dict[ProcessId, int] = {}
+        self._requesters: dict[ProcessId, int] = {}
 
-    def take(self, peer: ProcessId, question: Retire) -> list[tuple[ProcessId, Retires]]:
+    def on_request(self, peer: ProcessId, retire: Retire) -> list[tuple[ProcessId, RetireRefused]]:
         """Submit `Leave`, or return a refusal if the request cannot be accepted."""
-        if question.denial:
-            return [(peer, Retires(question.request, question.denial))]
-        if not self._following.is_joined:
-            return [(peer, Retires(question.request, f"{self._following.me} has not joined yet"))]
-        self._askers[peer] = question.request
-        if not self._following.is_leaving:
-            self._following.is_leaving = True
-            self._number = configure(self._multicast, self._following.me, Leave(self._following.me))
+        if retire.denial:
+            return [(peer, RetireRefused(retire.request, retire.denial))]
+        if not self._follower.is_joined:
+            return [(peer, RetireRefused(retire.request, f"{self._follower.me} has not joined yet"))]
+        self._requesters[peer] = retire.request
+        if not self._follower.is_leaving:
+            self._follower.is_leaving = True
+            self._number = submit_config(self._multicast, self._follower.me, Leave(self._follower.me))
         return []
 
-    def settle(self, event: StableEvent) -> list[tuple[ProcessId, Retires]]:
+    def on_stable(self, event: StableEvent) -> list[tuple[ProcessId, RetireRefused]]:
         """Return a refusal for each requester if the event refuses `Leave`."""
         for exception in event.exceptions:
-            if self._following.is_leaving and exception.number == self._number:
-                self._following.is_leaving = False
-                askers, self._askers = self._askers, {}
-                return [(peer, Retires(request, exception.reason)) for peer, request in askers.items()]
+            if self._follower.is_leaving and exception.number == self._number:
+                self._follower.is_leaving = False
+                requesters, self._requesters = self._requesters, {}
+                return [
+                    (peer, RetireRefused(request, exception.reason)) for peer, request in requesters.items()
+                ]
         return []
 
-    def end_session(self, peer: ProcessId) -> None:
+    def on_disconnected(self, peer: ProcessId) -> None:
         """Forget the request of a peer that has disconnected."""
-        self._askers.pop(peer, None)
+        self._requesters.pop(peer, None)

@@ -30,7 +30,7 @@ from crescando.routing.control import (
 )
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import Loads
-from crescando.routing.membership import ROLES, Membership
+from crescando.routing.membership import ROLES, AppMembership
 from crescando.types import ProcessId
 
 LEASE_S_MAX = 86_400.0
@@ -52,7 +52,7 @@ def check_control(
     | ReportHeadroom
     | Denied
     | LoadMessage,
-    membership: Membership,
+    membership: AppMembership,
     catalog: Catalog,
     loads: Loads,
 ) -> None:
@@ -104,7 +104,7 @@ def _check_pin(sender: ProcessId, body: Pin, catalog: Catalog) -> None:
 
 
 def check_join(
-    message: Message, process: ProcessId, membership: Membership, owners: Container[ProcessId]
+    message: Message, process: ProcessId, membership: AppMembership, owners: Container[ProcessId]
 ) -> None:
     """Raise `Refusal` if a process must not join; `owners` includes the failed owners of key ranges."""
     if process != message.sender:
@@ -119,7 +119,7 @@ def check_join(
         raise Refusal(f"{process} was a member before; it must join as a new incarnation")
 
 
-def _check_voter(sender: ProcessId, accused: ProcessId, membership: Membership) -> None:
+def _check_voter(sender: ProcessId, accused: ProcessId, membership: AppMembership) -> None:
     if sender.role != "super":
         raise Refusal(f"{sender} is not a supervisor; only supervisors vote")
     if accused == sender:

@@ -16,7 +16,7 @@ from crescando.routing.batch import I64, Delivery, Submission
 from crescando.routing.ecast.split import split
 from crescando.types import ProcessId
 
-ALTERNATIVES = 8
+OFFSETS_MAX = 8
 """Number of replica offsets tried for each read, including its own."""
 
 
@@ -35,22 +35,22 @@ def best_routes(
     targets: list[Route] = [refusals[worst]]
     choice: I64 = np.zeros(n, np.int64)
     best: I64 = np.full(n, worst, np.int64)
-    for shift in range(ALTERNATIVES):
+    for shift in range(OFFSETS_MAX):
         offsets = reads.replica_offset + np.uint32(shift)
         routes = route(config, msgspec.structs.replace(reads, replica_offset=offsets), 0, n)
         for number, target in enumerate(routes.routes):
             # The Config's own refusal ranks 0, because no other offset would change it.
             served = () if isinstance(target, Refusal) else target
-            reached = max(map(rank, served), default=0)
-            better = np.flatnonzero((routes.group == number) & (best > reached))
+            route_rank = max(map(rank, served), default=0)
+            better = np.flatnonzero((routes.group == number) & (best > route_rank))
             if len(better):
-                best[better], choice[better] = reached, len(targets)
-                targets.append(refusals.get(reached, target))
+                best[better], choice[better] = route_rank, len(targets)
+                targets.append(refusals.get(route_rank, target))
         if not best.any():
             break
     return Routes(choice, tuple(targets))
 
 
-def parts_of(reads: Submission, routes: Routes) -> Iterable[tuple[ProcessId, Delivery]]:
+def split_reads(reads: Submission, routes: Routes) -> Iterable[tuple[ProcessId, Delivery]]:
     """Split reads by destination, with 0 for their log positions."""
     return split(reads, 0, routes, np.zeros(len(reads), np.int64))

@@ -124,7 +124,7 @@ _FIRST.flags.writeable = False
 
 
 @lru_cache(maxsize=64)
-def _routes_runs(config_type: type) -> bool:
+def _is_vectorized(config_type: type) -> bool:
     """Return whether a type is a `VectorConfig`; cached, because protocol checks are slow."""
     return issubclass(config_type, VectorConfig)
 
@@ -136,7 +136,7 @@ def route(config: Config, batch: Submission, start: int, stop: int) -> Routes:
     the message with a reason that names the plug-in, and continues with the next message.
     """
     # For a single message, `destset` is faster and gives the same result.
-    if stop - start > 1 and _routes_runs(type(config)):
+    if stop - start > 1 and _is_vectorized(type(config)):
         try:
             return _checked(config, cast(VectorConfig, config).route(batch, start, stop), stop - start)
         except Exception:  # noqa: BLE001  # The scalar form below names the message at fault.
@@ -151,15 +151,15 @@ def destset(config: Config, message: Message) -> Route:
     """Return a message's destinations or its refusal. Plug-in errors become refusals."""
     try:
         destinations = config.destset(message)
-        strangers = _strangers(config, destinations)
-        if strangers and message.kind is MessageKind.CONFIG:
+        non_members = _non_members(config, destinations)
+        if non_members and message.kind is MessageKind.CONFIG:
             # A joining process receives its own join, and is a member only after it.
-            strangers = _strangers(config.apply(message), strangers)
-        return _stranger_refusal(config, strangers) if strangers else destinations
+            non_members = _non_members(config.apply(message), non_members)
+        return _non_member_refusal(config, non_members) if non_members else destinations
     except Refusal as refusal:
         return refusal
     except Exception as error:  # noqa: BLE001  # A plug-in may raise anything.
-        return _fault_refusal(config, error)
+        return _error_refusal(config, error)
 
 
 C = TypeVar("C", bound=Config)
@@ -177,10 +177,10 @@ def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | 
         suspected = frozenset(config.suspects(message))
         after = config.apply(message)
         # The same message may both add a process and declare it failed.
-        strangers = _strangers(after, _strangers(config, suspected))
-        return _stranger_refusal(config, strangers) if strangers else (after, suspected)
+        non_members = _non_members(after, _non_members(config, suspected))
+        return _non_member_refusal(config, non_members) if non_members else (after, suspected)
     except Exception as error:  # noqa: BLE001  # A plug-in may raise anything, and was asked before.
-        return _fault_refusal(config, error)
+        return _error_refusal(config, error)
 
 
 def _checked(config: Config, routes: Routes, n: int) -> Routes:
@@ -192,30 +192,30 @@ def _checked(config: Config, routes: Routes, n: int) -> Routes:
     if group.shape != (n,) or (n and not 0 <= int(group.min()) <= int(group.max()) < len(routes.routes)):
         raise ValueError(f"Routes.group must hold a valid route index for each of the {n} messages")
     named = set[ProcessId]().union(*(r for r in routes.routes if not isinstance(r, Refusal)))
-    strangers = set(_strangers(config, named))
-    if not strangers:
+    non_members = set(_non_members(config, named))
+    if not non_members:
         return routes
-    return Routes(group, tuple(_without_strangers(config, target, strangers) for target in routes.routes))
+    return Routes(group, tuple(_refuse_non_members(config, target, non_members) for target in routes.routes))
 
 
-def _without_strangers(config: Config, target: Route, strangers: set[ProcessId]) -> Route:
+def _refuse_non_members(config: Config, target: Route, non_members: set[ProcessId]) -> Route:
     if isinstance(target, Refusal):
         return target
-    met = [process for process in target if process in strangers]
-    return _stranger_refusal(config, met) if met else target
+    found = [process for process in target if process in non_members]
+    return _non_member_refusal(config, found) if found else target
 
 
-def _strangers(config: Config, processes: Iterable[ProcessId]) -> list[ProcessId]:
+def _non_members(config: Config, processes: Iterable[ProcessId]) -> list[ProcessId]:
     return [process for process in processes if not config.is_member(process)]
 
 
-def _stranger_refusal(config: Config, strangers: Iterable[ProcessId]) -> Refusal:
+def _non_member_refusal(config: Config, non_members: Iterable[ProcessId]) -> Refusal:
     # Choose deterministically, by string, because a plug-in's values may not be comparable.
-    named = min(map(str, strangers))
+    named = min(map(str, non_members))
     return Refusal(f"routing plug-in {type(config).__qualname__} names {named}, which is not a member")
 
 
-def _fault_refusal(config: Config, error: Exception) -> Refusal:
+def _error_refusal(config: Config, error: Exception) -> Refusal:
     return Refusal(f"routing plug-in {type(config).__qualname__} failed: {error!r}")
 
 

@@ -140,13 +140,13 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         payload = int(np.diff(self.payload_offsets)[is_config].sum())
         return payload + HEADER_BYTES * (int(is_config.sum()) + 1)
 
-    def fitting(self, n_bytes: int) -> int:
+    def n_fitting(self, n_bytes: int) -> int:
         """Return how many leading messages fit into `n_bytes`."""
         if self.n_bytes <= n_bytes:
             return len(self.kind)
         room = n_bytes - len(self.shared) - HEADER_BYTES
-        weights = self.payload_offsets[1:] + HEADER_BYTES * np.arange(1, len(self) + 1)
-        return int(np.searchsorted(weights, room, side="right"))
+        sizes = self.payload_offsets[1:] + HEADER_BYTES * np.arange(1, len(self) + 1)
+        return int(np.searchsorted(sizes, room, side="right"))
 
     def ranges_of(self, index: int) -> tuple[KeyRange, ...]:
         start, stop = self.range_offsets.item(index), self.range_offsets.item(index + 1)
@@ -219,7 +219,7 @@ def submission(messages: Sequence[Message], *, shared: bytes = b"", acknowledged
     )
 
 
-def fault_of(batch: Submission) -> str:
+def submission_error(batch: Submission) -> str:
     """Return why an untrusted submission is malformed, or an empty string."""
     kind, table, replica, payloads = batch.kind, batch.table, batch.replica_offset, batch.payload_offsets
     ranges, low, high = batch.range_offsets, batch.range_low, batch.range_high
@@ -232,19 +232,19 @@ def fault_of(batch: Submission) -> str:
     if len(table) != n or len(replica) != n:
         return "header columns differ in length"
     has_points = n <= _POINTS_MAX and len(ranges) == n + 1 and _POINTS.startswith(ranges.tobytes())
-    if not _partitions(payloads, n, len(batch.payload)):
+    if not _are_valid_offsets(payloads, n, len(batch.payload)):
         return "payload offsets do not partition the payload"
-    if len(low) != n if has_points else not _partitions(ranges, n, len(low)):
+    if len(low) != n if has_points else not _are_valid_offsets(ranges, n, len(low)):
         return "range offsets do not partition the ranges"
     if len(high) != len(low) or (high is not low and _exceeds(low, high)):
         return "ring ranges are malformed"
     # On short input, bytes methods are ten times faster than NumPy.
     if kind.tobytes().strip(_KINDS):
         return "unknown message kind"
-    return "a data message names no ring range" if not has_points and _names_no_range(kind, ranges) else ""
+    return "a data message names no ring range" if not has_points and _lacks_range(kind, ranges) else ""
 
 
-def _partitions(offsets: I64, n: int, size: int) -> bool:
+def _are_valid_offsets(offsets: I64, n: int, size: int) -> bool:
     """Return whether `offsets` divide `size` items into `n` consecutive slices."""
     if len(offsets) != n + 1 or offsets.item(0) != 0 or offsets.item(n) != size:
         return False
@@ -265,7 +265,7 @@ def _exceeds(low: U64, high: U64) -> bool:
     return bool((low > high).any())
 
 
-def _names_no_range(kind: U8, ranges: I64) -> bool:
+def _lacks_range(kind: U8, ranges: I64) -> bool:
     """Return whether any data message has no range."""
     if len(kind) <= FEW:
         named = pairwise(ranges.tolist())
@@ -309,8 +309,8 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery", gc=
     @property
     def n_bytes(self) -> int:
         """The size charged against credits, computed as for `Submission.n_bytes`."""
-        weight = len(self.payload) + len(self.shared) + HEADER_BYTES * (len(self.number) + 1)
-        return weight + len(self.config)
+        size = len(self.payload) + len(self.shared) + HEADER_BYTES * (len(self.number) + 1)
+        return size + len(self.config)
 
     def payload_of(self, index: int) -> bytes:
         return self.payload[self.payload_offsets.item(index) : self.payload_offsets.item(index + 1)]
@@ -396,5 +396,5 @@ def _gather_payloads(batch: Submission | Delivery, selected: I64) -> tuple[bytes
     offsets = np.zeros(n + 1, np.int64)
     np.cumsum(stops - starts, out=offsets[1:])
     view = memoryview(batch.payload)
-    pieces = [view[a:b] for a, b in zip(starts.tolist(), stops.tolist(), strict=True)]
-    return b"".join(pieces), offsets
+    slices = [view[a:b] for a, b in zip(starts.tolist(), stops.tolist(), strict=True)]
+    return b"".join(slices), offsets

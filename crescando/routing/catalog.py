@@ -63,15 +63,15 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             case CreateTable(schema):
                 return self._with_table(schema)
             case DropTable(name):
-                return self._without_table(self._known(name))
+                return self._without_table(self._require(name))
             case AddColumn(name):
-                return self._with_column(self._known(name), message)
+                return self._with_column(self._require(name), message)
             case DropColumn(name):
-                return self._without_column(self._known(name), message)
+                return self._without_column(self._require(name), message)
             case RenameColumn(name):
-                return self._renamed(self._known(name), message)
+                return self._renamed(self._require(name), message)
 
-    def _known(self, name: str) -> TableSchema:
+    def _require(self, name: str) -> TableSchema:
         try:
             return self.table(name)
         except UnknownTableError as error:
@@ -108,11 +108,13 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(
                 f"column {message.column!r} is part of a key of table {table.name!r} and cannot be dropped"
             )
-        gone = _column(table, message.column)
+        dropped = _column(table, message.column)
         if len(table.columns) == 1:
-            raise Refusal(f"{gone.name!r} is the only column of table {table.name!r}; drop the table instead")
+            raise Refusal(
+                f"{dropped.name!r} is the only column of table {table.name!r}; drop the table instead"
+            )
         index = self.tables.index(table)
-        columns = tuple(column for column in table.columns if column.id != gone.id)
+        columns = tuple(column for column in table.columns if column.id != dropped.id)
         changed = msgspec.structs.replace(table, columns=columns, version=table.version + 1)
         return self._changed(index, _checked(changed), self.next_columns[index])
 

@@ -83,7 +83,7 @@ class TableChanged(msgspec.Struct, frozen=True, array_like=True, tag="table"):
     how: Literal["created", "altered", "dropped"]
 
 
-Happening = (
+EventBody = (
     Joined | Left | Failed | Unavailable | Available | Began | Readied | Ended | Dropped | TableChanged
 )
 
@@ -92,4 +92,4 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     """An event and its log position."""
 
     position: int
-    what: Happening
+    what: EventBody

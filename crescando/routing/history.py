@@ -6,46 +6,46 @@ from collections.abc import Iterator
 
 from crescando.routing.batch import Message
 from crescando.routing.control import Leave, decode_control
-from crescando.routing.happenings import Available, Failed, Happening, Joined, Left, TableChanged, Unavailable
+from crescando.routing.happenings import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
 from crescando.routing.store import StoreConfig
 from crescando.scopes import merged
 from crescando.types import ProcessId, Scope
 
 
-def events_of(before: StoreConfig, message: Message, after: StoreConfig) -> tuple[Happening, ...]:
+def events_of(before: StoreConfig, message: Message, after: StoreConfig) -> tuple[EventBody, ...]:
     """Return the events of a delivered message, given the Configs before and after it."""
     leaver = message.sender if isinstance(decode_control(message.payload), Leave) else None
     return *_members(before, after, leaver=leaver), *_availability(before, after), *_tables(before, after)
 
 
-def unanswered(config: StoreConfig, process: ProcessId) -> Scope:
+def unavailable_ranges(config: StoreConfig, process: ProcessId) -> Scope:
     """Return the ranges of a suspected process (`StoreConfig.pending`) that have no responding replica."""
-    silent = [x for x in config.replica_sets() if process in x.owners and config.pending.issuperset(x.owners)]
-    return merged(tuple(sorted({each.key_range for each in silent})))
+    down = [x for x in config.replica_sets() if process in x.owners and config.pending.issuperset(x.owners)]
+    return merged(tuple(sorted({each.key_range for each in down})))
 
 
-def _members(before: StoreConfig, after: StoreConfig, *, leaver: ProcessId | None) -> Iterator[Happening]:
-    known, left = before.storages | before.supers, after.storages | after.supers
-    for process in sorted(known - left):
+def _members(before: StoreConfig, after: StoreConfig, *, leaver: ProcessId | None) -> Iterator[EventBody]:
+    old, new = before.storages | before.supers, after.storages | after.supers
+    for process in sorted(old - new):
         yield Left(process) if process == leaver else Failed(process)
-    for process in sorted(left - known):
+    for process in sorted(new - old):
         yield Joined(process)
 
 
-def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[Happening]:
+def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody]:
     for process in sorted(before.pending - after.pending):
         yield Available(process)
     for process in sorted(after.pending - before.pending):
-        yield Unavailable(process, unanswered(after, process))
+        yield Unavailable(process, unavailable_ranges(after, process))
 
 
-def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[Happening]:
-    known = {table.id: table for table in before.tables}
-    left = {table.id: table for table in after.tables}
-    for table in sorted(known.keys() | left.keys()):
-        if table not in left:
-            yield TableChanged(known[table].name, "dropped")
-        elif table not in known:
-            yield TableChanged(left[table].name, "created")
-        elif known[table] != left[table]:
-            yield TableChanged(left[table].name, "altered")
+def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody]:
+    old = {table.id: table for table in before.tables}
+    new = {table.id: table for table in after.tables}
+    for table in sorted(old.keys() | new.keys()):
+        if table not in new:
+            yield TableChanged(old[table].name, "dropped")
+        elif table not in old:
+            yield TableChanged(new[table].name, "created")
+        elif old[table] != new[table]:
+            yield TableChanged(new[table].name, "altered")

@@ -59,7 +59,7 @@ JOBS_MAX = 1024
 Engines must not retain more, or they would ignore as a repeat a commit that is new here.
 """
 
-NAMELESS_MAX = 256
+UNNAMED_JOBS_MAX = 256
 """A separate limit for unnamed jobs, so that they do not evict named ones.
 
 An unnamed job is repeated only by a client that lost the reply to its commit.
@@ -177,17 +177,17 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 self._check_begin(body, known.get(body.table))
             case CommitLoad() | SealLoad() | PublishLoad():
                 if not self.is_repeat(body.table, body.job, body.epoch):
-                    self._check_end(body, self._open(body.load))
+                    self._check_end(body, self._require_open(body.load))
             case ExpireLoad(load, renewals):
-                if self._open(load).renewals != renewals:
+                if self._require_open(load).renewals != renewals:
                     raise Refusal("the load's lease was renewed")
             case HaveLoad(load):
-                if not self._open(load).is_closed:
+                if not self._require_open(load).is_closed:
                     raise Refusal(f"load {load} is not closed")
             case RenewLoad(load) | AbortLoad(load) | CloseLoad(load):
-                self._open(load)
+                self._require_open(load)
 
-    def _open(self, load: LoadId) -> Load:
+    def _require_open(self, load: LoadId) -> Load:
         found = self.find(load)
         if found is None:
             raise Refusal(f"{LOAD_GONE}: {load}")
@@ -201,7 +201,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if self.is_repeat(body.table, body.job, body.epoch):
             return
         wanted = digest_of(winner[:2] for winner in body.winners)
-        have = {process for process, attempts in self._open(body.load).have if attempts == wanted}
+        have = {process for process, attempts in self._require_open(body.load).have if attempts == wanted}
         lacking = sorted(set(holders) - have)
         if lacking:
             raise Refusal(f"{LOAD_PARTLY}: {', '.join(map(str, lacking))}")
@@ -220,7 +220,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if body.write != "insert" and not table.primary_key and body.write != "overwrite":
             raise Refusal(f"table {table.name!r} has no primary key to {body.write} by")
         _check_columns(body.columns, table)
-        n_left = sum(not _is_before(load, body) for load in self.open)
+        n_left = sum(not _is_superseded(load, body) for load in self.open)
         if n_left >= LOADS_MAX and not self.is_repeat(body.table, body.job, body.epoch):
             raise Refusal(f"{LOADS_MAX} loads are open; commit or abort some")
 
@@ -260,48 +260,48 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 load = Load(
                     at, body.table, body.job, body.epoch, body.write, body.rule, body.columns, body.lease_ms
                 )
-                others = (each for each in self.open if not _is_before(each, body))
-                return self._opened(*others, load)
-            case RenewLoad(wanted):
-                return self._changed(wanted, is_renewed=True)
-            case SealLoad(wanted) if not self.is_repeat(body.table, body.job, body.epoch):
+                others = (each for each in self.open if not _is_superseded(each, body))
+                return self._with_open(*others, load)
+            case RenewLoad(load_id):
+                return self._changed(load_id, is_renewed=True)
+            case SealLoad(load_id) if not self.is_repeat(body.table, body.job, body.epoch):
                 sealed = digest_of(winner[:2] for winner in body.winners)
-                return self._changed(wanted, is_renewed=True, sealed=sealed)
-            case CloseLoad(wanted):
-                return self._changed(wanted, is_closed=True)
-            case HaveLoad(wanted, attempts):
-                have = self._open(wanted).have
-                said = at.sender, attempts
-                return self if said in have else self._changed(wanted, have=(*have, said))
-            case AbortLoad(wanted) | ExpireLoad(wanted) | SealLoad(wanted):
-                return self._opened(*(load for load in self.open if load.id != wanted))
+                return self._changed(load_id, is_renewed=True, sealed=sealed)
+            case CloseLoad(load_id):
+                return self._changed(load_id, is_closed=True)
+            case HaveLoad(load_id, attempts):
+                have = self._require_open(load_id).have
+                receipt = at.sender, attempts
+                return self if receipt in have else self._changed(load_id, have=(*have, receipt))
+            case AbortLoad(load_id) | ExpireLoad(load_id) | SealLoad(load_id):
+                return self._with_open(*(load for load in self.open if load.id != load_id))
             case CommitLoad() | PublishLoad():
                 return self._committed(body)
 
-    def _opened(self, *loads: Load) -> Loads:
+    def _with_open(self, *loads: Load) -> Loads:
         return Loads(loads, self.jobs)
 
-    def _changed(self, wanted: LoadId, *, is_renewed: bool = False, **changes: Any) -> Loads:
+    def _changed(self, load_id: LoadId, *, is_renewed: bool = False, **changes: Any) -> Loads:
         """Return the state with one load's fields changed and, optionally, its lease renewed."""
-        return self._opened(
+        return self._with_open(
             *(
                 load
-                if load.id != wanted
+                if load.id != load_id
                 else msgspec.structs.replace(load, renewals=load.renewals + is_renewed, **changes)
                 for load in self.open
             )
         )
 
     def _committed(self, body: CommitLoad | PublishLoad) -> Loads:
-        others = self._opened(*(load for load in self.open if load.id != body.load))
+        others = self._with_open(*(load for load in self.open if load.id != body.load))
         load = self.find(body.load)
         if load is None or self.is_repeat(body.table, body.job, body.epoch):
             return others
         load = _named(load, body)
         job = load.table, load.job, load.epoch
         jobs = (*(known for known in self.jobs if known[:2] != job[:2]), job)
-        left = tuple(each for each in others.open if not _is_before(each, load))
-        return Loads(left, _remembered(jobs))
+        left = tuple(each for each in others.open if not _is_superseded(each, load))
+        return Loads(left, _trim_jobs(jobs))
 
     def orders(self, body: object, after: Loads) -> tuple[LoadOrder, ...]:
         """Return the instructions that result from a message, given the state after it."""
@@ -312,11 +312,11 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             repeated = Load(body.load, body.table, body.job, body.epoch, "", "", (), 0)
             found.append(LoadOrder("repeat", repeated))
             body = None
-        left = {load.id: load for load in after.open}
+        remaining = {load.id: load for load in after.open}
         for load in self.open:
-            if isinstance(body, SealLoad) and load.id == body.load and load.id in left:
+            if isinstance(body, SealLoad) and load.id == body.load and load.id in remaining:
                 found.append(LoadOrder("seal", _named(load, body), body.winners))
-            elif load.id in left:
+            elif load.id in remaining:
                 continue
             elif isinstance(body, CommitLoad) and load.id == body.load:
                 found.append(LoadOrder("commit", _named(load, body), body.winners))
@@ -340,16 +340,16 @@ def _named(load: Load, end: CommitLoad | SealLoad | PublishLoad) -> Load:
     return msgspec.structs.replace(load, job=end.job, epoch=end.epoch)
 
 
-def _is_before(load: Load, than: Load | BeginLoad) -> bool:
+def _is_superseded(load: Load, by: Load | BeginLoad) -> bool:
     """Return whether `by` belongs to the same job as `load` and has an equal or later epoch."""
-    return (load.table, load.job) == (than.table, than.job) and load.epoch <= than.epoch
+    return (load.table, load.job) == (by.table, by.job) and load.epoch <= by.epoch
 
 
-def _remembered(jobs: Sequence[tuple[int, str, int]]) -> tuple[tuple[int, str, int], ...]:
+def _trim_jobs(jobs: Sequence[tuple[int, str, int]]) -> tuple[tuple[int, str, int], ...]:
     """Keep the most recent named and unnamed jobs, up to their limits."""
-    nameless = [job for job in jobs if job[1].startswith(NAMELESS)]
+    unnamed = [job for job in jobs if job[1].startswith(NAMELESS)]
     named = [job for job in jobs if not job[1].startswith(NAMELESS)]
-    kept = {*named[-JOBS_MAX:], *nameless[-NAMELESS_MAX:]}
+    kept = {*named[-JOBS_MAX:], *unnamed[-UNNAMED_JOBS_MAX:]}
     return tuple(job for job in jobs if job in kept)
 
 

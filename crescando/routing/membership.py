@@ -32,13 +32,13 @@ class Ownership(Protocol):
     """Key ranges and their owners."""
 
     @property
-    def arcs(self) -> Sequence[KeyRange]: ...
+    def key_ranges(self) -> Sequence[KeyRange]: ...
 
-    def owners(self, arc: int, /) -> Sequence[ProcessId]: ...
+    def owners(self, range_id: int, /) -> Sequence[ProcessId]: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class AppMembership:
     """The members by role, and the open votes.
 
     `storages` includes the standbys, and `supers` are the supervisors. Each vote is a pair of members,
@@ -53,7 +53,7 @@ class Membership:
     def __contains__(self, process: object) -> bool:
         return process in self.clients or process in self.storages or process in self.supers
 
-    def joined(self, process: ProcessId) -> Membership:
+    def joined(self, process: ProcessId) -> AppMembership:
         """Return the membership with a process added under its role."""
         new = {process}
         match process.role:
@@ -66,25 +66,25 @@ class Membership:
             case role:
                 raise ValueError(f"no process of role {role!r} can be a member")
 
-    def without(self, process: ProcessId) -> Membership:
+    def without(self, process: ProcessId) -> AppMembership:
         """Return the membership without a process and the votes by or against it."""
         gone = {process}
-        return Membership(
+        return AppMembership(
             self.clients - gone,
             self.storages - gone,
             self.supers - gone,
             frozenset(vote for vote in self.votes if process not in vote),
         )
 
-    def voted(self, accused: ProcessId, voter: ProcessId) -> Membership:
+    def voted(self, accused: ProcessId, voter: ProcessId) -> AppMembership:
         """Return the membership with a vote added. `settled` applies the consequences."""
         return replace(self, votes=self.votes | {(accused, voter)})
 
-    def withdrawn(self, accused: ProcessId, voter: ProcessId) -> Membership:
+    def withdrawn(self, accused: ProcessId, voter: ProcessId) -> AppMembership:
         """Return the membership without a vote."""
         return replace(self, votes=self.votes - {(accused, voter)})
 
-    def expelled(self, processes: Sequence[ProcessId]) -> Membership:
+    def expelled(self, processes: Sequence[ProcessId]) -> AppMembership:
         """Remove the listed supers and convict the other processes, so that last replicas stay pending."""
         after = self
         for process in self.supers.intersection(processes):
@@ -103,7 +103,7 @@ class Membership:
             if 2 * count[accused] > len(self.supers) - (accused in self.supers)
         )
 
-    def settled(self, ring: Ownership) -> Membership:
+    def settled(self, ring: Ownership) -> AppMembership:
         """Return the membership after expelling all convicted processes that are not last replicas."""
         for accused in self.convicted():
             if not self._is_last_replica(accused, ring):
@@ -113,5 +113,5 @@ class Membership:
     def _is_last_replica(self, process: ProcessId, ring: Ownership) -> bool:
         return any(
             process in owners and self.storages.intersection(owners) <= {process}
-            for owners in map(ring.owners, range(len(ring.arcs)))
+            for owners in map(ring.owners, range(len(ring.key_ranges)))
         )

@@ -31,8 +31,8 @@ _KIND = 3
 _TABLES, _REPLICAS, _RANGES, _SPANS, _SCOPES = 4, 8, 16, 32, 64
 """Flags for the optional columns: tables, replica offsets, range offsets, upper bounds and scopes."""
 
-_SUBMISSION_FORMS = _KIND | _TABLES | _REPLICAS | _RANGES | _SPANS
-_DELIVERY_FORMS = _KIND | _TABLES | _SCOPES
+_SUBMISSION_FLAGS = _KIND | _TABLES | _REPLICAS | _RANGES | _SPANS
+_DELIVERY_FLAGS = _KIND | _TABLES | _SCOPES
 
 _DELIVERY_TYPES = _INT64, _INT64, _UINT8, _INT64, _INT64, _INT64
 
@@ -48,7 +48,7 @@ class PackedSubmission(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sender: ProcessId
     first: int
     acknowledged: int
-    form: int
+    flags: int
     n: int
     table: int
     columns: bytes
@@ -65,7 +65,7 @@ class PackedDelivery(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     sender: ProcessId
     scopes: tuple[Scope, ...]
-    form: int
+    flags: int
     n: int
     table: int
     columns: bytes
@@ -84,7 +84,7 @@ _TABLES_MAX = 64
 """Maximum number of tables with a cached constant column."""
 
 
-class _Constant:
+class _SharedColumn:
     """A constant or ascending column of any length, served as views of one read-only array.
 
     ``short[n]`` is the view of length n, up to `_FEW`.
@@ -94,15 +94,15 @@ class _Constant:
         self._make = make
         self._whole = _frozen(make(_SHARED_MAX))
         self._bytes = self._whole.tobytes()
-        self.few = [self._whole[:n] for n in range(_FEW + 1)]
+        self.short = [self._whole[:n] for n in range(_FEW + 1)]
 
     def column(self, n: int) -> NDArray[Any]:
         """Return the first `n` values."""
         if n <= _FEW:
-            return self.few[n]
+            return self.short[n]
         return self._whole[:n] if n <= _SHARED_MAX else _frozen(self._make(n))
 
-    def is_in(self, data: bytes) -> bool:
+    def matches(self, data: bytes) -> bool:
         """Return whether `data` is the encoding of such a column."""
         size = len(data)
         if size <= len(self._bytes):
@@ -115,34 +115,34 @@ def _frozen(array: NDArray[Any]) -> NDArray[Any]:
     return array
 
 
-def _same(value: int, dtype: np.dtype[Any]) -> _Constant:
-    return _Constant(lambda n: np.full(n, value, dtype))
+def _constant(value: int, dtype: np.dtype[Any]) -> _SharedColumn:
+    return _SharedColumn(lambda n: np.full(n, value, dtype))
 
 
-_ZEROS_4, _ZEROS_8 = _same(0, _UINT32), _same(0, _INT64)
-_ASCENDING = _Constant(lambda n: np.arange(n, dtype=_INT64))
-_KINDS = {int(kind): _same(int(kind), _UINT8) for kind in MessageKind}
-_OF_TABLE: dict[int, _Constant] = {}
+_ZEROS_4, _ZEROS_8 = _constant(0, _UINT32), _constant(0, _INT64)
+_ASCENDING = _SharedColumn(lambda n: np.arange(n, dtype=_INT64))
+_KINDS = {int(kind): _constant(int(kind), _UINT8) for kind in MessageKind}
+_TABLE_COLUMNS: dict[int, _SharedColumn] = {}
 
 
-def _of_table(table: int) -> _Constant:
-    known = _OF_TABLE.get(table)
+def _table_column(table: int) -> _SharedColumn:
+    known = _TABLE_COLUMNS.get(table)
     if known is None:
-        if len(_OF_TABLE) >= _TABLES_MAX:
+        if len(_TABLE_COLUMNS) >= _TABLES_MAX:
             # Table ids come from peers, so the cache must be bounded.
-            _OF_TABLE.clear()
-        known = _OF_TABLE[table] = _same(table, _INT64)
+            _TABLE_COLUMNS.clear()
+        known = _TABLE_COLUMNS[table] = _constant(table, _INT64)
     return known
 
 
-def _kind_of(kinds: bytes) -> int:
+def _common_kind(kinds: bytes) -> int:
     """Return the kind shared by all messages, or 0."""
     if kinds and kinds[0] in _KINDS and kinds == kinds[:1] * len(kinds):
         return kinds[0]
     return 0
 
 
-def _is_one(column: bytes) -> bool:
+def _is_constant(column: bytes) -> bool:
     """Return whether all values in a non-empty column of 8-byte numbers are equal."""
     return len(column) == 8 or (bool(column) and column == column[:8] * (len(column) >> 3))
 
@@ -160,28 +160,28 @@ def pack_submission(batch: Submission) -> PackedSubmission:
     ):
         raise TypeError("cannot serialise a submission: column lengths are inconsistent")
     kinds, lows = kind.tobytes(), low.tobytes()
-    form, parts = _kind_of(kinds), [payloads.tobytes(), lows]
+    flags, parts = _common_kind(kinds), [payloads.tobytes(), lows]
     if high is not low and (highs := high.tobytes()) != lows:
-        form |= _SPANS
+        flags |= _SPANS
         parts.append(highs)
-    if not _ASCENDING.is_in(offsets := ranges.tobytes()):
-        form |= _RANGES
+    if not _ASCENDING.matches(offsets := ranges.tobytes()):
+        flags |= _RANGES
         parts.append(offsets)
-    if not _is_one(tables := table.tobytes()):
-        form |= _TABLES
+    if not _is_constant(tables := table.tobytes()):
+        flags |= _TABLES
         parts.append(tables)
-    if not _ZEROS_4.is_in(replicas := replica.tobytes()):
-        form |= _REPLICAS
+    if not _ZEROS_4.matches(replicas := replica.tobytes()):
+        flags |= _REPLICAS
         parts.append(replicas)
-    if not form & _KIND:
+    if not flags & _KIND:
         parts.append(kinds)
     return PackedSubmission(
         batch.sender,
         batch.first,
         batch.acknowledged,
-        form,
+        flags,
         n,
-        0 if form & _TABLES else table.item(0),
+        0 if flags & _TABLES else table.item(0),
         b"".join(parts),
         batch.payload,
         batch.shared,
@@ -190,19 +190,19 @@ def pack_submission(batch: Submission) -> PackedSubmission:
 
 def unpack_submission(packed: PackedSubmission) -> Submission:
     """Reverse `pack_submission`; raises `ValueError` for unknown flags or inconsistent lengths."""
-    form, n, data = packed.form, packed.n, packed.columns
+    flags, n, data = packed.flags, packed.n, packed.columns
     size = len(data)
-    if 0 < form <= _KIND and 0 < n < _FEW and size == 16 * n + 8:
+    if 0 < flags <= _KIND and 0 < n < _FEW and size == 16 * n + 8:
         # Fast path: few messages, of one kind and table, each with a single ring position.
         points = np.frombuffer(data, _UINT64, n, 8 * n + 8)
-        table = (_OF_TABLE.get(packed.table) or _of_table(packed.table)).few[n]
+        table = (_TABLE_COLUMNS.get(packed.table) or _table_column(packed.table)).short[n]
         return Submission(
             packed.sender,
             packed.first,
-            _KINDS[form].few[n],
+            _KINDS[flags].short[n],
             table,
-            _ZEROS_4.few[n],
-            _ASCENDING.few[n + 1],
+            _ZEROS_4.short[n],
+            _ASCENDING.short[n + 1],
             points,
             points,
             np.frombuffer(data, _INT64, n + 1),
@@ -210,41 +210,41 @@ def unpack_submission(packed: PackedSubmission) -> Submission:
             packed.shared,
             packed.acknowledged,
         )
-    if n < 0 or form & ~_SUBMISSION_FORMS:
+    if n < 0 or flags & ~_SUBMISSION_FLAGS:
         raise ValueError("unknown submission format")
     # The number of ranges follows from the bytes left over by the columns of known length.
-    known = 8 * (n + 1)
-    known += (8 * (n + 1) if form & _RANGES else 0) + (8 * n if form & _TABLES else 0)
-    known += (4 * n if form & _REPLICAS else 0) + (0 if form & _KIND else n)
-    n_words = (size - known) >> 3
-    n_ranges = n_words >> 1 if form & _SPANS else n_words
-    if size < known or known + 8 * n_ranges * (2 if form & _SPANS else 1) != size:
+    fixed = 8 * (n + 1)
+    fixed += (8 * (n + 1) if flags & _RANGES else 0) + (8 * n if flags & _TABLES else 0)
+    fixed += (4 * n if flags & _REPLICAS else 0) + (0 if flags & _KIND else n)
+    n_words = (size - fixed) >> 3
+    n_ranges = n_words >> 1 if flags & _SPANS else n_words
+    if size < fixed or fixed + 8 * n_ranges * (2 if flags & _SPANS else 1) != size:
         raise ValueError("column lengths do not match the submission's format")
-    if n_ranges != n and not form & _RANGES:
+    if n_ranges != n and not flags & _RANGES:
         raise ValueError("the ranges do not match the submission's messages")
     payloads = np.frombuffer(data, _INT64, n + 1)
     at = 8 * (n + 1)
     high = low = np.frombuffer(data, _UINT64, n_ranges, at)
     at += 8 * n_ranges
-    if form & _SPANS:
+    if flags & _SPANS:
         high = np.frombuffer(data, _UINT64, n_ranges, at)
         at += 8 * n_ranges
-    if form & _RANGES:
+    if flags & _RANGES:
         ranges = np.frombuffer(data, _INT64, n + 1, at)
         at += 8 * (n + 1)
     else:
         ranges = _ASCENDING.column(n + 1)
-    if form & _TABLES:
+    if flags & _TABLES:
         table = np.frombuffer(data, _INT64, n, at)
         at += 8 * n
     else:
-        table = _of_table(packed.table).column(n)
-    if form & _REPLICAS:
+        table = _table_column(packed.table).column(n)
+    if flags & _REPLICAS:
         replica = np.frombuffer(data, _UINT32, n, at)
         at += 4 * n
     else:
         replica = _ZEROS_4.column(n)
-    kind = _KINDS[form & _KIND].column(n) if form & _KIND else np.frombuffer(data, _UINT8, n, at)
+    kind = _KINDS[flags & _KIND].column(n) if flags & _KIND else np.frombuffer(data, _UINT8, n, at)
     return Submission(
         packed.sender,
         packed.first,
@@ -272,21 +272,21 @@ def pack_delivery(part: Delivery) -> PackedDelivery:
     if not len(position) == len(kind) == len(table) == len(scope) == n == len(payloads) - 1:
         raise TypeError("cannot serialise a delivery: column lengths are inconsistent")
     kinds = kind.tobytes()
-    form, parts = _kind_of(kinds), [payloads.tobytes(), number.tobytes(), position.tobytes()]
-    if not _ZEROS_8.is_in(scopes := scope.tobytes()):
-        form |= _SCOPES
+    flags, parts = _common_kind(kinds), [payloads.tobytes(), number.tobytes(), position.tobytes()]
+    if not _ZEROS_8.matches(scopes := scope.tobytes()):
+        flags |= _SCOPES
         parts.append(scopes)
-    if not _is_one(tables := table.tobytes()):
-        form |= _TABLES
+    if not _is_constant(tables := table.tobytes()):
+        flags |= _TABLES
         parts.append(tables)
-    if not form & _KIND:
+    if not flags & _KIND:
         parts.append(kinds)
     return PackedDelivery(
         part.sender,
         part.scopes,
-        form,
+        flags,
         n,
-        0 if form & _TABLES else table.item(0),
+        0 if flags & _TABLES else table.item(0),
         b"".join(parts),
         part.payload,
         part.shared,
@@ -296,37 +296,37 @@ def pack_delivery(part: Delivery) -> PackedDelivery:
 
 def unpack_delivery(packed: PackedDelivery) -> Delivery:
     """Reverse `pack_delivery`; raises `ValueError` for unknown flags or inconsistent lengths."""
-    form, n, data = packed.form, packed.n, packed.columns
-    if 0 < form <= _KIND and 0 < n <= _FEW and len(data) == 24 * n + 8:
+    flags, n, data = packed.flags, packed.n, packed.columns
+    if 0 < flags <= _KIND and 0 < n <= _FEW and len(data) == 24 * n + 8:
         # Fast path: few messages, of one kind, table and scope.
         words = np.frombuffer(data, _INT64)
         return Delivery(
             packed.sender,
             words[n + 1 : 2 * n + 1],
             words[2 * n + 1 :],
-            _KINDS[form].few[n],
-            (_OF_TABLE.get(packed.table) or _of_table(packed.table)).few[n],
-            _ZEROS_8.few[n],
+            _KINDS[flags].short[n],
+            (_TABLE_COLUMNS.get(packed.table) or _table_column(packed.table)).short[n],
+            _ZEROS_8.short[n],
             packed.scopes,
             words[: n + 1],
             packed.payload,
             packed.shared,
             packed.config,
         )
-    if n < 0 or form & ~_DELIVERY_FORMS:
+    if n < 0 or flags & ~_DELIVERY_FLAGS:
         raise ValueError("unknown delivery format")
-    n_words = 3 * n + 1 + (n if form & _SCOPES else 0) + (n if form & _TABLES else 0)
-    if 8 * n_words + (0 if form & _KIND else n) != len(data):
+    n_words = 3 * n + 1 + (n if flags & _SCOPES else 0) + (n if flags & _TABLES else 0)
+    if 8 * n_words + (0 if flags & _KIND else n) != len(data):
         raise ValueError("column lengths do not match the delivery's format")
     words = np.frombuffer(data, _INT64, n_words)
     at = 3 * n + 1
-    if form & _SCOPES:
+    if flags & _SCOPES:
         scope = words[at : at + n]
         at += n
     else:
         scope = _ZEROS_8.column(n)
-    table = words[at:] if form & _TABLES else _of_table(packed.table).column(n)
-    kind = _KINDS[form & _KIND].column(n) if form & _KIND else np.frombuffer(data, _UINT8, n, 8 * n_words)
+    table = words[at:] if flags & _TABLES else _table_column(packed.table).column(n)
+    kind = _KINDS[flags & _KIND].column(n) if flags & _KIND else np.frombuffer(data, _UINT8, n, 8 * n_words)
     return Delivery(
         packed.sender,
         words[n + 1 : 2 * n + 1],

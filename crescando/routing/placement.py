@@ -38,7 +38,7 @@ class Placement(Protocol):
         """
 
 
-class Rule:
+class PlacementRule:
     """A loaded placement plug-in whose results are validated; every failure is a `PluginError`."""
 
     def __init__(self, plugin: Plugin) -> None:
@@ -84,6 +84,6 @@ class Rule:
 
 
 @lru_cache(maxsize=64)
-def rule_of(plugin: Plugin) -> Rule:
+def rule_of(plugin: Plugin) -> PlacementRule:
     """Load a placement plug-in."""
-    return Rule(plugin)
+    return PlacementRule(plugin)

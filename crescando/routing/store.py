@@ -15,7 +15,7 @@ from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import MessageId
 from crescando.routing.loads import LoadOrder, Loads
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
 
@@ -95,7 +95,7 @@ class StoreConfig(Config, Protocol):
         """The plug-in that implements this Config."""
 
     @property
-    def membership(self) -> Membership:
+    def membership(self) -> AppMembership:
         """The members and their open votes."""
 
     @property

@@ -54,7 +54,7 @@ from crescando.routing.control import (
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
@@ -123,7 +123,7 @@ class BaseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         rules, storages = msgspec.convert(options, cls), tuple(sorted(founding.storages))
         rules.validate(_nodes(storages))
         labels = {node: dict(founding.labels.get(node, {})) for node in _nodes(storages)}
-        membership = Membership(storages=frozenset(storages), supers=frozenset(founding.supers))
+        membership = AppMembership(storages=frozenset(storages), supers=frozenset(founding.supers))
         state = _State(founding.plugin, _saved(rules, cls), storages, labels, membership)
         config = TableConfig(cls, state)
         if founding.placement is not None:
@@ -160,7 +160,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     rules: str
     founders: tuple[ProcessId, ...]
     labels: dict[str, dict[str, str]]
-    membership: Membership
+    membership: AppMembership
     catalog: Catalog = EMPTY_CATALOG
     tables: tuple[tuple[int, _Table], ...] = ()
     loads: Loads = NO_LOADS
@@ -201,7 +201,7 @@ class TableConfig:
         return self._state.plugin
 
     @property
-    def membership(self) -> Membership:
+    def membership(self) -> AppMembership:
         return self._state.membership
 
     @property
@@ -440,11 +440,11 @@ class TableConfig:
             changes["tables"] = tuple(sorted(tables.items()))
         return replace(self, _state=msgspec.structs.replace(self._state, **changes))
 
-    def _is_last_replica(self, process: ProcessId, members: Membership) -> bool:
+    def _is_last_replica(self, process: ProcessId, members: AppMembership) -> bool:
         groups = (self._state.founders, *(table.holders for table in self._tables.values()))
         return any(members.storages.intersection(group) == {process} for group in groups)
 
-    def _settled(self, members: Membership) -> Self:
+    def _settled(self, members: AppMembership) -> Self:
         """Expel the convicted members, except last replicas, and route around them."""
         for accused in members.convicted():
             if not self._is_last_replica(accused, members):
@@ -502,13 +502,13 @@ class TableConfig:
 
         def outcome(kind: AccessKind, schema: TableSchema) -> tuple[ProcessId, ...] | str:
             live = self.replicas(schema.id)
-            able = tuple(each for each in live if each not in self.pending)
+            responding = tuple(each for each in live if each not in self.pending)
             # Writing around a pending replica would make it diverge.
-            if able != live and (kind == "write" or not able):
-                silent = min(self.pending.intersection(live))
-                return f"table {schema.name!r} is unavailable: {silent} is not responding"
+            if responding != live and (kind == "write" or not responding):
+                down = min(self.pending.intersection(live))
+                return f"table {schema.name!r} is unavailable: {down} is not responding"
             try:
-                return self._targets(kind, schema.name, able)
+                return self._targets(kind, schema.name, responding)
             except Refusal as refusal:
                 if is_strict and isinstance(refusal, _Fault):
                     raise
@@ -526,11 +526,11 @@ class TableConfig:
         if not nodes:
             raise Refusal(f"table {table!r} is unavailable: no storage node is responding")
 
-        def ask(rules: BaseConfig) -> list[str]:
+        def call(rules: BaseConfig) -> list[str]:
             labels = {node: dict(sorted(self._state.labels[node].items())) for node in nodes}
             return _names(rules.destset(Access(kind, table, nodes, labels)))
 
-        chosen = self._call("destset", ask)
+        chosen = self._call("destset", call)
         if not chosen or not set(chosen) <= set(nodes) or (kind == "write" and len(chosen) < len(nodes)):
             raise _Fault(
                 f"{self.plugin} chose {chosen} to {kind} table {table!r}; destset must return "

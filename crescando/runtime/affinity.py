@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable
 
 
-def _teller() -> Callable[[], int] | None:
+def _load_getcpu() -> Callable[[], int] | None:
     """Return a function that reports the calling thread's CPU, or None if the platform has none."""
     if sys.platform != "linux":
         return None
@@ -23,73 +23,73 @@ def _teller() -> Callable[[], int] | None:
         import ctypes
 
         # PyDLL keeps the GIL, since the call is shorter than releasing it.
-        tell: Callable[[], int] = ctypes.PyDLL(None).sched_getcpu
+        getcpu: Callable[[], int] = ctypes.PyDLL(None).sched_getcpu
     except (ImportError, AttributeError, OSError):
         return None
-    return tell
+    return getcpu
 
 
-_core = _teller()
+_getcpu = _load_getcpu()
 
 
-class Seat:
+class ThreadAffinity:
     """The CPU affinity of one thread. That thread creates it."""
 
-    __slots__ = ("_core", "_cores", "_is_awake", "_kept_off", "_lock", "_process", "_thread_id")
+    __slots__ = ("_is_awake", "_last_cpu", "_lock", "_original", "_process", "_restricted", "_thread_id")
 
     def __init__(self) -> None:
         self._process = os.getpid()
-        self._thread_id = 0 if _core is None else threading.get_native_id()
-        self._core = -1
+        self._thread_id = 0 if _getcpu is None else threading.get_native_id()
+        self._last_cpu = -1
         """The CPU on which the thread went to sleep."""
         self._is_awake = True
-        self._cores: set[int] = set()
-        self._kept_off: set[int] = set()
+        self._original: set[int] = set()
+        self._restricted: set[int] = set()
         """The temporary mask; `_original` is the one to restore, or empty if the mask is unchanged."""
         self._lock = threading.Lock()
 
-    def rest(self) -> None:
+    def on_sleep(self) -> None:
         """Record the current CPU. Called by the thread before it sleeps."""
-        if _core is not None:
-            self._core, self._is_awake = _core(), False
+        if _getcpu is not None:
+            self._last_cpu, self._is_awake = _getcpu(), False
 
-    def keep_off(self) -> None:
+    def avoid_caller_cpu(self) -> None:
         """If the thread is asleep, keep it off the caller's CPU. Called by the waker."""
-        if _core is None or self._is_awake or self._process != os.getpid():
+        if _getcpu is None or self._is_awake or self._process != os.getpid():
             return
-        core = _core()
+        cpu = _getcpu()
         with self._lock:
             if self._is_awake:
                 return
-            if not self._cores and core != self._core:
+            if not self._original and cpu != self._last_cpu:
                 return
             # An earlier caller may have restricted the mask without waking the thread.
-            cores = self._cores or _cores_of(self._thread_id)
-            if core in cores and len(cores) > 1 and _move(self._thread_id, cores - {core}):
-                self._cores, self._kept_off = cores, cores - {core}
+            cpus = self._original or _get_affinity(self._thread_id)
+            if cpu in cpus and len(cpus) > 1 and _set_affinity(self._thread_id, cpus - {cpu}):
+                self._original, self._restricted = cpus, cpus - {cpu}
 
-    def take(self) -> None:
+    def on_wake(self) -> None:
         """Restore the original mask. Called by the thread when it wakes up."""
-        if _core is None:
+        if _getcpu is None:
             return
         with self._lock:
             self._is_awake = True
-            cores, self._cores = self._cores, set()
-        if cores and _cores_of(0) == self._kept_off:
-            _move(0, cores)
+            cpus, self._original = self._original, set()
+        if cpus and _get_affinity(0) == self._restricted:
+            _set_affinity(0, cpus)
 
 
-def _cores_of(thread_id: int) -> set[int]:
+def _get_affinity(thread_id: int) -> set[int]:
     try:
         return os.sched_getaffinity(thread_id)
     except OSError:
         return set()
 
 
-def _move(thread_id: int, cores: set[int]) -> bool:
+def _set_affinity(thread_id: int, cpus: set[int]) -> bool:
     """Set a thread's affinity mask; return whether that was permitted."""
     try:
-        os.sched_setaffinity(thread_id, cores)
+        os.sched_setaffinity(thread_id, cpus)
     except OSError:
         return False
     return True

@@ -39,7 +39,7 @@ TURNS_S = 0.005
 """How long consecutive turns may run before the loop serves its sockets and other tasks."""
 
 
-class Agenda:
+class LoopScheduler:
     """The `Scheduler` for the drivers of one event loop. Only `call_threadsafe` may be called from other
     threads.
 
@@ -51,7 +51,7 @@ class Agenda:
         self.now_s: Callable[[], float] = time.monotonic
         self._loop = loop
         self._due: deque[Callable[[], None]] = deque()
-        self._handed: deque[Callable[[], None]] = deque()
+        self._from_threads: deque[Callable[[], None]] = deque()
         self._is_scheduled = False
 
     def call_soon(self, callback: Callable[[], None]) -> None:
@@ -59,7 +59,7 @@ class Agenda:
         self._due.append(callback)
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._loop.call_soon(self._work)
+            self._loop.call_soon(self._run_due)
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
         """Run a callback at a monotonic time."""
@@ -67,22 +67,22 @@ class Agenda:
         # uvloop rounds to milliseconds; a timer that fired at once would be set again in a busy loop.
         return self._loop.call_later(max(delay_s, 0.001) if delay_s > 0 else 0, callback)
 
-    def hand_over(self, callback: Callable[[], None]) -> None:
+    def call_threadsafe(self, callback: Callable[[], None]) -> None:
         """Run a callback from any thread; the resulting turns run in the same iteration of the loop."""
-        self._handed.append(callback)
-        self._loop.call_soon_threadsafe(self._take_over)
+        self._from_threads.append(callback)
+        self._loop.call_soon_threadsafe(self._run_from_threads)
 
-    def _take_over(self) -> None:
+    def _run_from_threads(self) -> None:
         was_scheduled, self._is_scheduled = self._is_scheduled, True
         try:
             # All at once, so that concurrent callers share a turn.
-            for _ in range(len(self._handed)):
-                self._handed.popleft()()
+            for _ in range(len(self._from_threads)):
+                self._from_threads.popleft()()
         finally:
             if not was_scheduled:
-                self._work()
+                self._run_due()
 
-    def _work(self) -> None:
+    def _run_due(self) -> None:
         due, now_s = self._due, self.now_s
         take = due.popleft
         until_s = now_s() + TURNS_S
@@ -95,7 +95,7 @@ class Agenda:
         finally:
             self._is_scheduled = bool(due)
             if due:
-                self._loop.call_soon(self._work)
+                self._loop.call_soon(self._run_due)
 
 
 class LoopThread:
@@ -113,7 +113,7 @@ class LoopThread:
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self.loop = loop or new_event_loop()
-        self.agenda = Agenda(self.loop)
+        self.scheduler = LoopScheduler(self.loop)
         self.lock = threading.Lock()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._is_stopped = False
@@ -130,12 +130,12 @@ class LoopThread:
         """Whether the loop has stopped accepting callbacks."""
         return self._is_stopped
 
-    def hand_over(self, callback: Callable[[], None]) -> None:
+    def call_threadsafe(self, callback: Callable[[], None]) -> None:
         """Run a callback in the loop's thread; raise `ClosedError` if the loop has stopped."""
         if self._is_stopped:
             raise ClosedError("the store is closed")
         try:
-            self.agenda.hand_over(callback)
+            self.scheduler.call_threadsafe(callback)
         except RuntimeError:
             raise ClosedError("the store is closed") from None
 
@@ -149,7 +149,7 @@ class LoopThread:
             except BaseException as error:  # noqa: BLE001  # Re-raised in the calling thread.
                 result.set_exception(error)
 
-        self.hand_over(run)
+        self.call_threadsafe(run)
         try:
             return result.result(timeout_s)
         except TimeoutError:

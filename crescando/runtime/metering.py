@@ -31,9 +31,9 @@ class Meter:
 
     def __init__(self) -> None:
         self.spent_ns: dict[str, int] = {}
-        self._below_ns = self._scanned_ns = 0
+        self._nested_ns = self._scanned_ns = 0
 
-    def watch(self, layer: str, part: Any) -> None:
+    def instrument(self, layer: str, part: Any) -> None:
         """Wrap the methods of a core, or of a part of one, so that their time counts towards `layer`."""
         self.spent_ns.setdefault(layer, 0)
         for name in (*INPUTS, "take_events"):
@@ -45,23 +45,23 @@ class Meter:
         spent_ns = self.spent_ns
 
         def timed(*arguments: Any) -> Any:
-            outside_ns, self._below_ns = self._below_ns, 0
+            outside_ns, self._nested_ns = self._nested_ns, 0
             began_ns = thread_time_ns()
             try:
                 return method(*arguments)
             finally:
                 took_ns = thread_time_ns() - began_ns
-                spent_ns[layer] += took_ns - self._below_ns
-                self._below_ns = outside_ns + took_ns
+                spent_ns[layer] += took_ns - self._nested_ns
+                self._nested_ns = outside_ns + took_ns
 
         return timed
 
-    def inline(self, work: Callable[[], Any]) -> Callable[[], Any]:
+    def timed_inline(self, work: Callable[[], Any]) -> Callable[[], Any]:
         """Wrap work for the loop's thread so that it counts as the engine's. The scan thread must be idle."""
         self.spent_ns.setdefault("engine", 0)
         return self._timed("engine", work)
 
-    def scanning(self, work: Callable[[], Any]) -> Callable[[], Any]:
+    def timed_scan(self, work: Callable[[], Any]) -> Callable[[], Any]:
         """Wrap work for a scan thread so that it counts as the engine's. Only one thread may run such work at
         a time.
         """

@@ -68,7 +68,7 @@ class Pump:
         self.is_running = True
         self._transport.attach(self.core.me, self)
         self.core.on_start(self._scheduler.now_s())
-        self.need_turn()
+        self.schedule_turn()
 
     def stop(self) -> None:
         """Detach from the transport. No further input reaches the core."""
@@ -80,7 +80,7 @@ class Pump:
             self._wake.cancel()
         self._channels.clear()
 
-    def need_turn(self) -> None:
+    def schedule_turn(self) -> None:
         """Schedule a turn unless one is pending, so that many inputs share it."""
         if not self._has_turn and self.is_running:
             self._has_turn = True
@@ -107,7 +107,7 @@ class Pump:
         try:
             self.core.on_message(channel.peer, message, self._now_s())
         except RemoteProtocolError as error:
-            self._cut_off(channel, error)
+            self._disconnect(channel, error)
             return
         except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
@@ -132,7 +132,7 @@ class Pump:
                         needs_turn = needs_turn or not core.is_quiet  # type: ignore[attr-defined]
                     break
                 except RemoteProtocolError as error:
-                    self._cut_off(channel, error)
+                    self._disconnect(channel, error)
         except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
             return
@@ -140,7 +140,7 @@ class Pump:
         if needs_turn and not self._has_turn:
             self._take_turn()
 
-    def _cut_off(self, channel: Channel, error: RemoteProtocolError) -> None:
+    def _disconnect(self, channel: Channel, error: RemoteProtocolError) -> None:
         """Close the connection of a peer that sent an invalid message. This process continues."""
         logger.warning("process %s closed its connection to %s: %s", self.core.me, channel.peer, error)
         channel.close()
@@ -155,16 +155,16 @@ class Pump:
 
     # Turns.
 
-    def _guard(self, take: Callable[[float], object]) -> None:
+    def _guard(self, deliver: Callable[[float], object]) -> None:
         """Pass an input to the core. An exception stops this process only."""
         if not self.is_running:
             return
         try:
-            take(self._scheduler.now_s())
+            deliver(self._scheduler.now_s())
         except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
             return
-        self.need_turn()
+        self.schedule_turn()
 
     def _take_turn(self) -> None:
         self._has_turn = False
@@ -182,9 +182,9 @@ class Pump:
         if not self.is_running:
             return
         # The message of a foreign exception may contain row values, so only its type and stack are logged.
-        said = str(error) if isinstance(error, CrescandoError) else ""
+        detail = str(error) if isinstance(error, CrescandoError) else ""
         stack = "".join(traceback.format_tb(error.__traceback__))
-        logger.error("process %s stopped: %s: %s\n%s", self.core.me, type(error).__name__, said, stack)
+        logger.error("process %s stopped: %s: %s\n%s", self.core.me, type(error).__name__, detail, stack)
         self.stop()
         if self._stopped is not None:
             self._stopped(f"{type(error).__name__}: {error}")
@@ -232,4 +232,4 @@ class Pump:
         if self._now_s() < self._wake_at_s:
             self._arm(self._wake_at_s)
         else:
-            self.need_turn()
+            self.schedule_turn()

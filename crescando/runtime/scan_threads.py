@@ -15,17 +15,17 @@ from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
-from crescando.runtime.affinity import Seat
+from crescando.runtime.affinity import ThreadAffinity
 
 T = TypeVar("T")
 
-_mine = threading.local()
+_local = threading.local()
 """Per thread, `helped_s`: the total CPU time by which its helpers have outlasted it."""
 
 
 def worked_s() -> float:
     """Return the calling thread's CPU time, plus the time by which its helpers have outlasted it."""
-    return time.thread_time() + float(getattr(_mine, "helped_s", 0.0))
+    return time.thread_time() + float(getattr(_local, "helped_s", 0.0))
 
 
 Done = Callable[[Any, Exception | None], None]
@@ -83,7 +83,7 @@ class ScanThreads:
             result = None
 
 
-class Team:
+class HelperPool:
     """An `engine.parallel.Workers` that runs `width` tasks at once: in the caller and ``width - 1`` helper
     threads.
 
@@ -94,56 +94,59 @@ class Team:
     def __init__(self, width: int) -> None:
         self.width = width
         self._jobs: SimpleQueue[_Job[Any] | None] = SimpleQueue()
-        self._seats: list[Seat] = []
+        self._affinities: list[ThreadAffinity] = []
         self._helpers = [
             threading.Thread(
-                target=_help, args=(self._jobs, self._seats), name=f"crescando-scan-part-{i}", daemon=True
+                target=_run_helper,
+                args=(self._jobs, self._affinities),
+                name=f"crescando-scan-part-{i}",
+                daemon=True,
             )
             for i in range(1, width)
         ]
         for helper in self._helpers:
             helper.start()
-        self._dismiss = weakref.finalize(self, _dismiss, self._jobs, len(self._helpers))
+        self._stop_helpers = weakref.finalize(self, _stop_helpers, self._jobs, len(self._helpers))
 
     def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
         """Run the tasks and return their results in order."""
         if len(tasks) == 1 or not self._helpers:
             return [task() for task in tasks]
         job = _Job(tasks)
-        for seat in self._seats:
-            seat.keep_off()
+        for affinity in self._affinities:
+            affinity.avoid_caller_cpu()
         for _ in range(min(len(tasks) - 1, len(self._helpers))):
             self._jobs.put(job)
         begin_s = time.thread_time()
         job.work()
         own_s = time.thread_time() - begin_s
         results = job.results()
-        _mine.helped_s = getattr(_mine, "helped_s", 0.0) + max(0.0, job.longest_s - own_s)
+        _local.helped_s = getattr(_local, "helped_s", 0.0) + max(0.0, job.longest_s - own_s)
         return results
 
     def close(self, timeout_s: float) -> None:
         """Stop the helpers. Later calls of `run` use the calling thread only."""
         helpers, self._helpers = self._helpers, []
-        self._dismiss()
+        self._stop_helpers()
         end_s = time.monotonic() + timeout_s
         for helper in helpers:
             helper.join(max(0.0, end_s - time.monotonic()))
 
 
-def _help(jobs: SimpleQueue[_Job[Any] | None], seats: list[Seat]) -> None:
+def _run_helper(jobs: SimpleQueue[_Job[Any] | None], affinities: list[ThreadAffinity]) -> None:
     # Holds no reference to the pool, so that an unreferenced pool is finalised and stops its helpers.
-    seat = Seat()
-    seats.append(seat)
-    seat.rest()
+    affinity = ThreadAffinity()
+    affinities.append(affinity)
+    affinity.on_sleep()
     while (job := jobs.get()) is not None:
-        seat.take()
+        affinity.on_wake()
         job.work()
         # An idle helper must not keep the last scan's rows alive.
         del job
-        seat.rest()
+        affinity.on_sleep()
 
 
-def _dismiss(jobs: SimpleQueue[_Job[Any] | None], n_helpers: int) -> None:
+def _stop_helpers(jobs: SimpleQueue[_Job[Any] | None], n_helpers: int) -> None:
     for _ in range(n_helpers):
         jobs.put(None)
 
@@ -153,7 +156,7 @@ class _Job(Generic[T]):
 
     def __init__(self, tasks: Sequence[Callable[[], T]]) -> None:
         self._tasks = tasks
-        self._places = itertools.count()
+        self._indexes = itertools.count()
         self._results: dict[int, T] = {}
         self._errors: dict[int, BaseException] = {}
         self.longest_s = 0.0
@@ -163,11 +166,11 @@ class _Job(Generic[T]):
     def work(self) -> None:
         """Run tasks until all have been claimed."""
         begin_s = time.thread_time()
-        while (place := next(self._places)) < len(self._tasks):
+        while (index := next(self._indexes)) < len(self._tasks):
             try:
-                self._results[place] = self._tasks[place]()
+                self._results[index] = self._tasks[index]()
             except BaseException as error:  # noqa: BLE001  # Re-raised in the calling thread.
-                self._errors[place] = error
+                self._errors[index] = error
             # A race may lose an update, which is harmless: the time is only an estimate for later cycles.
             self.longest_s = max(self.longest_s, time.thread_time() - begin_s)
             self._done.put(None)
@@ -178,4 +181,4 @@ class _Job(Generic[T]):
             self._done.get()
         if self._errors:
             raise self._errors[min(self._errors)]
-        return [self._results[place] for place in range(len(self._tasks))]
+        return [self._results[index] for index in range(len(self._tasks))]

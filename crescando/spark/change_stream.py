@@ -26,7 +26,7 @@ from crescando.schema import TableSchema
 from crescando.spark.change_rows import change_rows, change_schema, chunks, rewound_rows
 from crescando.spark.connections import connected
 from crescando.spark.options import StreamOptions
-from crescando.spark.reading import arrow_schema, condition
+from crescando.spark.reading import arrow_schema, parse_where
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -66,9 +66,9 @@ class Offset:
 
 def stream_schema(options: StreamOptions) -> StructType:
     """Look up the table, check the predicate, and return the schema of the stream."""
-    with connected(options.place, options.timeout_s) as store:
+    with connected(options.target, options.timeout_s) as store:
         table = store.table(options.table, timeout_s=options.timeout_s)
-        table.prepare_select(None, condition(options.where))
+        table.prepare_select(None, parse_where(options.where))
         return change_schema(table.schema, options.columns)
 
 
@@ -185,11 +185,11 @@ class ChangeStream:
     @contextmanager
     def _subscribed(self, after: str) -> Iterator[tuple[Table, Feed]]:
         options = self._options
-        with connected(options.place, options.timeout_s) as store:
+        with connected(options.target, options.timeout_s) as store:
             table = store.table(options.table, timeout_s=options.timeout_s)
             self._check(table.schema)
             with table.subscribe(
-                condition(options.where), keep=options.keep, after=after or None, retain_s=options.retain_s
+                parse_where(options.where), keep=options.keep, after=after or None, retain_s=options.retain_s
             ) as feed:
                 yield table, feed
 

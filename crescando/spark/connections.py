@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 IDLE_S = 20.0
 """Idle time before a connection is closed. Spark kills idle workers after a minute."""
 
-TRUSTED_S, TRIED_S = 2.0, 2.0
+PROBE_AFTER_S, PROBE_TIMEOUT_S = 2.0, 2.0
 """The idle time after which a connection is probed before reuse, and the probe's timeout."""
 
 CONNECT_S = 30.0
@@ -35,7 +35,7 @@ CONNECT_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ConnectionInfo:
     """The address of a cluster and the credentials for it; also the key of the pool.
 
     Attributes
@@ -61,12 +61,12 @@ class Place:
 
 
 @dataclass(slots=True)
-class _Kept:
+class _PooledConnection:
     store: Store[RemoteCluster]
     n_users: int = 0
     n_uses: int = 0
     """Total acquisitions, from which the idle timer detects use since it started."""
-    is_timed: bool = False
+    has_timer: bool = False
     """Whether an idle timer is running; there is at most one."""
     used_s: float = field(default_factory=time.monotonic)
     """When the connection was last released or probed."""
@@ -75,9 +75,9 @@ class _Kept:
         """Return whether the connection is reusable. Probe it if idle: the cluster may have dropped it."""
         if self.store.is_closed or self.store.cluster.default.is_over:
             return False
-        if time.monotonic() - self.used_s > TRUSTED_S:
+        if time.monotonic() - self.used_s > PROBE_AFTER_S:
             try:
-                self.store.tables(timeout_s=TRIED_S)
+                self.store.tables(timeout_s=PROBE_TIMEOUT_S)
             except ClosedError:
                 return False
             except CrescandoError:
@@ -88,96 +88,98 @@ class _Kept:
 
 
 @dataclass(slots=True)
-class _Connections:
+class _ConnectionPool:
     """The reusable connections of this process, one per `ConnectionInfo`."""
 
-    kept: dict[Place, _Kept] = field(default_factory=dict)
+    pooled: dict[ConnectionInfo, _PooledConnection] = field(default_factory=dict)
     lock: threading.Lock = field(default_factory=threading.Lock)
-    doors: dict[Place, threading.Lock] = field(default_factory=dict)
+    connect_locks: dict[ConnectionInfo, threading.Lock] = field(default_factory=dict)
     """Held while connecting. One per cluster, so that an unresponsive cluster does not block the others."""
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Discard the parent's connections and locks in a forked child, without closing them."""
-        self.kept, self.lock, self.doors = {}, threading.Lock(), {}
+        self.pooled, self.lock, self.connect_locks = {}, threading.Lock(), {}
 
-    def take(self, place: Place, connect_s: float) -> _Kept:
+    def acquire(self, target: ConnectionInfo, connect_s: float) -> _PooledConnection:
         from crescando import connect
 
         with self.lock:
-            door = self.doors.setdefault(place, threading.Lock())
-        with door:
-            found = self._lend(place, None)
+            connect_lock = self.connect_locks.setdefault(target, threading.Lock())
+        with connect_lock:
+            found = self._add_user(target, None)
             if found is not None and not found.is_alive():
-                self.drop(place, found)
-                self.give_back(place, found)
+                self.drop(target, found)
+                self.release(target, found)
                 found = None
             if found is None:
-                made = connect(place.url, tls=place.certificate(), client=place.client, connect_s=connect_s)
-                found = self._lend(place, _Kept(made))
+                store = connect(
+                    target.url, tls=target.certificate(), client=target.client, connect_s=connect_s
+                )
+                found = self._add_user(target, _PooledConnection(store))
             assert found is not None
             return found
 
-    def _lend(self, place: Place, made: _Kept | None) -> _Kept | None:
+    def _add_user(self, target: ConnectionInfo, new: _PooledConnection | None) -> _PooledConnection | None:
         """Store `new`, if given, then add a user to the pooled connection and return it, if there is one."""
         with self.lock:
-            if made is not None:
-                self.kept[place] = made
-            found = self.kept.get(place)
+            if new is not None:
+                self.pooled[target] = new
+            found = self.pooled.get(target)
             if found is not None:
                 found.n_users += 1
                 found.n_uses += 1
             return found
 
-    def give_back(self, place: Place, used: _Kept) -> None:
+    def release(self, target: ConnectionInfo, used: _PooledConnection) -> None:
         with self.lock:
             used.n_users -= 1
             used.used_s = time.monotonic()
-            if used.n_users == 0 and not used.is_timed:
-                self._set_timer(place, used)
+            if used.n_users == 0 and not used.has_timer:
+                self._set_timer(target, used)
 
-    def _set_timer(self, place: Place, kept: _Kept) -> None:
-        kept.is_timed = True
-        timer = threading.Timer(IDLE_S, self._close_rested, (place, kept, kept.n_uses))
+    def _set_timer(self, target: ConnectionInfo, entry: _PooledConnection) -> None:
+        entry.has_timer = True
+        timer = threading.Timer(IDLE_S, self._close_if_idle, (target, entry, entry.n_uses))
         timer.daemon = True
         timer.start()
 
-    def _close_rested(self, place: Place, kept: _Kept, n_uses: int) -> None:
+    def _close_if_idle(self, target: ConnectionInfo, entry: _PooledConnection, n_uses: int) -> None:
         with self.lock:
-            kept.is_timed = False
-            if kept.n_users:
+            entry.has_timer = False
+            if entry.n_users:
                 return  # The last release starts a new timer.
-            if kept.n_uses != n_uses:
-                self._set_timer(place, kept)
+            if entry.n_uses != n_uses:
+                self._set_timer(target, entry)
                 return
-            if self.kept.get(place) is kept:
-                del self.kept[place]
-        kept.store.close()
+            if self.pooled.get(target) is entry:
+                del self.pooled[target]
+        entry.store.close()
 
-    def drop(self, place: Place, broken: _Kept) -> None:
+    def drop(self, target: ConnectionInfo, broken: _PooledConnection) -> None:
         with self.lock:
-            if self.kept.get(place) is broken:
-                del self.kept[place]
+            if self.pooled.get(target) is broken:
+                del self.pooled[target]
 
 
-_connections = _Connections()
+_pool = _ConnectionPool()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_connections.forget)
+    os.register_at_fork(after_in_child=_pool.reset)
 
 
 @contextmanager
-def connected(place: Place, timeout_s: float | None = None) -> Iterator[Store[RemoteCluster]]:
+def connected(target: ConnectionInfo, timeout_s: float | None = None) -> Iterator[Store[RemoteCluster]]:
     """Yield this process's pooled connection to a cluster, connecting if necessary.
 
     `timeout_s` can only shorten `CONNECT_S`.
     """
-    lent = _connections.take(place, CONNECT_S if timeout_s is None else min(timeout_s, CONNECT_S))
+    entry = _pool.acquire(target, CONNECT_S if timeout_s is None else min(timeout_s, CONNECT_S))
     try:
-        yield lent.store
+        yield entry.store
     except StatementError:
         raise
     except CrescandoError:
         # The connection may be broken, so the next caller gets a new one.
-        _connections.drop(place, lent)
+        _pool.drop(target, entry)
         raise
     finally:
-        _connections.give_back(place, lent)
+        _pool.release(target, entry)

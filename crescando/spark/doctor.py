@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from crescando.nodes.doctor import Finding, java
+from crescando.nodes.doctor import CheckResult, check_java
 from crescando.nodes.inspection import VERSION
 from crescando.spark.session import SETTINGS
 
@@ -28,20 +28,20 @@ SOURCE_SINCE = (4, 1)
 FUNCTIONS_SINCE = (3, 5)
 UNKNOWN_FROM = (5, 0)
 
-NEEDED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
+REQUIRED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
 """Each package's minimum version and exclusive upper bound."""
 
-PYTHON_S = 30.0
+PROBE_TIMEOUT_S = 30.0
 """Timeout for the workers' interpreter to import crescando and pyarrow."""
 
-_MEND = "install the spark extra: pip install '.[spark]' in a checkout"
+_INSTALL_HINT = "install the spark extra: pip install '.[spark]' in a checkout"
 
 
-def examine_spark() -> tuple[Finding, ...]:
+def examine_spark() -> tuple[CheckResult, ...]:
     """Run all checks and return their findings."""
     python = ".".join(map(str, sys.version_info[:3]))
     return (
-        Finding("versions", "good", f"crescando {VERSION}, Python {python}"),
+        CheckResult("versions", "good", f"crescando {VERSION}, Python {python}"),
         *_java(),
         *_pyspark(),
         *_packages(),
@@ -51,10 +51,10 @@ def examine_spark() -> tuple[Finding, ...]:
     )
 
 
-def _java() -> Iterator[Finding]:
-    found = java()
+def _java() -> Iterator[CheckResult]:
+    found = check_java()
     # The cluster doctor only warns about Java, but Spark cannot run without it.
-    yield found if found.grade == "good" else Finding("Java", "fault", found.text, found.mend)
+    yield found if found.grade == "good" else CheckResult("Java", "fault", found.text, found.fix)
 
 
 def _version(package: str) -> tuple[int, ...] | None:
@@ -65,37 +65,41 @@ def _version(package: str) -> tuple[int, ...] | None:
     return tuple(int(part) for part in re.findall(r"\d+", text)[:2])
 
 
-def _shown(version: tuple[int, ...]) -> str:
+def _format_version(version: tuple[int, ...]) -> str:
     return ".".join(map(str, version))
 
 
-def _pyspark() -> Iterator[Finding]:
+def _pyspark() -> Iterator[CheckResult]:
     version = _version("pyspark")
     if version is None:
-        yield Finding("pyspark", "fault", "pyspark is not installed", _MEND)
+        yield CheckResult("pyspark", "fault", "pyspark is not installed", _INSTALL_HINT)
         return
-    shown = importlib.metadata.version("pyspark")
+    installed = importlib.metadata.version("pyspark")
     if version < FUNCTIONS_SINCE:
-        yield Finding(
+        yield CheckResult(
             "pyspark",
             "fault",
-            f"pyspark {shown} is older than {_shown(FUNCTIONS_SINCE)}, the oldest supported version",
-            _MEND,
+            f"pyspark {installed} is older than {_format_version(FUNCTIONS_SINCE)}, "
+            "the oldest supported version",
+            _INSTALL_HINT,
         )
     elif version < SOURCE_SINCE:
-        yield Finding(
+        yield CheckResult(
             "pyspark",
             "warning",
-            f"pyspark {shown} does not support format('crescando'), which requires {_shown(SOURCE_SINCE)}",
-            "use crescando.spark.load, extract, lookup and update_from, or " + _MEND,
+            f"pyspark {installed} does not support format('crescando'), "
+            f"which requires {_format_version(SOURCE_SINCE)}",
+            "use crescando.spark.load, extract, lookup and update_from, or " + _INSTALL_HINT,
         )
     elif version >= UNKNOWN_FROM:
-        yield Finding("pyspark", "warning", f"pyspark {shown} is newer than the tested versions", _MEND)
+        yield CheckResult(
+            "pyspark", "warning", f"pyspark {installed} is newer than the tested versions", _INSTALL_HINT
+        )
     else:
-        yield Finding("pyspark", "good", f"pyspark {shown}")
+        yield CheckResult("pyspark", "good", f"pyspark {installed}")
     home = os.environ.get("SPARK_HOME")
     if home and not Path(home, "jars").is_dir():
-        yield Finding(
+        yield CheckResult(
             "pyspark",
             "fault",
             f"SPARK_HOME is {home}, which is not a Spark installation",
@@ -103,98 +107,103 @@ def _pyspark() -> Iterator[Finding]:
         )
 
 
-def _packages() -> Iterator[Finding]:
-    for package, (least, below) in NEEDED.items():
+def _packages() -> Iterator[CheckResult]:
+    for package, (least, below) in REQUIRED.items():
         version = _version(package)
         if version is None:
-            yield Finding(package, "fault", f"{package} is not installed", _MEND)
+            yield CheckResult(package, "fault", f"{package} is not installed", _INSTALL_HINT)
             continue
-        shown = importlib.metadata.version(package)
+        installed = importlib.metadata.version(package)
         if version < least:
-            yield Finding(package, "fault", f"{package} {shown} is older than {_shown(least)}", _MEND)
-        elif below is not None and version >= below:
-            yield Finding(
+            yield CheckResult(
                 package,
                 "fault",
-                f"{package} {shown}: Spark supports only versions below {_shown(below)}",
-                _MEND,
+                f"{package} {installed} is older than {_format_version(least)}",
+                _INSTALL_HINT,
+            )
+        elif below is not None and version >= below:
+            yield CheckResult(
+                package,
+                "fault",
+                f"{package} {installed}: Spark supports only versions below {_format_version(below)}",
+                _INSTALL_HINT,
             )
         else:
-            yield Finding(package, "good", f"{package} {shown}")
+            yield CheckResult(package, "good", f"{package} {installed}")
 
 
-def _source() -> Iterator[Finding]:
+def _source() -> Iterator[CheckResult]:
     # Spark discovers data sources by listing modules on the path, which misses those behind an import hook.
     if not any(module.name == "pyspark_crescando" for module in pkgutil.iter_modules()):
-        yield Finding(
+        yield CheckResult(
             "format",
             "fault",
             "package pyspark_crescando was not found, so format('crescando') is unavailable",
             "reinstall crescando on the driver and on every executor host",
         )
     else:
-        yield Finding("format", "good", "format('crescando') is registered automatically")
+        yield CheckResult("format", "good", "format('crescando') is registered automatically")
 
 
-def _interpreters() -> Iterator[Finding]:
+def _interpreters() -> Iterator[CheckResult]:
     for variable in ("PYSPARK_PYTHON", "PYSPARK_DRIVER_PYTHON"):
         path = os.environ.get(variable)
         if path and os.path.isabs(path) and not Path(path).exists():
-            yield Finding(
+            yield CheckResult(
                 "interpreter", "fault", f"{variable} is {path}, which does not exist", f"unset {variable}"
             )
             return
     yield _workers_python()
 
 
-def _workers_python() -> Finding:
+def _workers_python() -> CheckResult:
     """Check that the workers' interpreter can import crescando and has the driver's Python version."""
     named = os.environ.get("PYSPARK_PYTHON") or "python3"
-    mend = f"export PYSPARK_PYTHON={sys.executable}, or activate that virtual environment"
+    fix = f"export PYSPARK_PYTHON={sys.executable}, or activate that virtual environment"
     path = shutil.which(named)
     if path is None:
-        return Finding("interpreter", "fault", f"worker interpreter {named} was not found", mend)
+        return CheckResult("interpreter", "fault", f"worker interpreter {named} was not found", fix)
     probe = "import sys, crescando, pyarrow; print(*sys.version_info[:2], sep='.')"
     try:
-        told = subprocess.run(
-            [path, "-c", probe], capture_output=True, text=True, timeout=PYTHON_S, check=False
+        result = subprocess.run(
+            [path, "-c", probe], capture_output=True, text=True, timeout=PROBE_TIMEOUT_S, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Finding("interpreter", "fault", f"could not run worker interpreter {path}: {error}", mend)
-    mine = f"{sys.version_info[0]}.{sys.version_info[1]}"
-    if told.returncode:
-        why = (told.stderr.strip().splitlines() or ["no error output"])[-1]
-        return Finding(
+        return CheckResult("interpreter", "fault", f"could not run worker interpreter {path}: {error}", fix)
+    driver_version = f"{sys.version_info[0]}.{sys.version_info[1]}"
+    if result.returncode:
+        reason = (result.stderr.strip().splitlines() or ["no error output"])[-1]
+        return CheckResult(
             "interpreter",
             "fault",
-            f"worker interpreter {path} cannot import crescando and pyarrow: {why}",
-            mend,
+            f"worker interpreter {path} cannot import crescando and pyarrow: {reason}",
+            fix,
         )
-    if told.stdout.strip() != mine:
-        found = told.stdout.strip()
-        return Finding(
+    if result.stdout.strip() != driver_version:
+        found = result.stdout.strip()
+        return CheckResult(
             "interpreter",
             "fault",
-            f"worker interpreter {path} is Python {found}, but the driver uses {mine}",
-            mend,
+            f"worker interpreter {path} is Python {found}, but the driver uses {driver_version}",
+            fix,
         )
-    return Finding("interpreter", "good", f"worker interpreter {path} is Python {mine}")
+    return CheckResult("interpreter", "good", f"worker interpreter {path} is Python {driver_version}")
 
 
-def _settings() -> Iterator[Finding]:
+def _settings() -> Iterator[CheckResult]:
     path = _defaults()
-    told = {} if path is None else dict(_lines(path))
+    configured = {} if path is None else dict(_lines(path))
     for name, wanted in SETTINGS.items():
-        found = told.get(name)
+        found = configured.get(name)
         if found is not None and found != wanted:
-            yield Finding(
+            yield CheckResult(
                 "settings",
                 "warning",
                 f"{path} sets {name} to {found}; the recommended value is {wanted}",
                 "crescando.spark.configure(builder) sets it for a session",
             )
     where = "no spark-defaults.conf found" if path is None else f"using {path}"
-    yield Finding(
+    yield CheckResult(
         "settings", "good", f"{where}; crescando.spark.configure(builder) sets {', '.join(sorted(SETTINGS))}"
     )
 

@@ -64,7 +64,7 @@ def driver_defaults(given: Mapping[str, object]) -> dict[str, str]:
     if not missing:
         return {}
     address = recall(_ADDRESS)
-    current = local_defaults() if address is None else _ask(address)
+    current = local_defaults() if address is None else _query_driver(address)
     defaults = {name: current[name] for name in missing if name in current}
     if address is None:
         for name, value in defaults.items():
@@ -78,7 +78,7 @@ def driver_defaults(given: Mapping[str, object]) -> dict[str, str]:
     return defaults
 
 
-def _ask(address: str) -> dict[str, str]:
+def _query_driver(address: str) -> dict[str, str]:
     with suppress(OSError, EOFError), Client(address) as driver:
         if driver.poll(REPLY_S):
             return dict(json.loads(driver.recv_bytes()))

@@ -18,7 +18,7 @@ from crescando.client.expressions.expression import Expr
 from crescando.errors import CrescandoError, PluginError, SpecError
 from crescando.registry import Choice, Factory, select
 from crescando.schema import CustomPartition, Partition, select_partition
-from crescando.spark.connections import Place
+from crescando.spark.connections import ConnectionInfo
 from crescando.spark.options import (
     CLIENT,
     LOAD_LEASE_S,
@@ -26,9 +26,9 @@ from crescando.spark.options import (
     read_options,
     write_options,
 )
-from crescando.spark.reading import Piece, arrow_schema, condition, look_up, pin
+from crescando.spark.reading import ReadPartition, arrow_schema, fetch_schema, parse_where, pin
 from crescando.spark.types import numbered, spark_schema
-from crescando.spark.writing import Staged, abort, begin, commit, kept_alive, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -102,7 +102,7 @@ def load(
     """
     options = write_options(
         {
-            **_where_to(url, tls, client, table, columns),
+            **_common_options(url, tls, client, table, columns),
             "write": write,
             "rule": rule,
             "job": job,
@@ -122,24 +122,24 @@ def load(
     if ticket.is_committed:
         return commit(options, ticket, ())
     try:
-        with _told_by_spark(), kept_alive(options, ticket):
+        with _unwrap_task_errors(), kept_alive(options, ticket):
             task = partial(
-                _staged,
-                options.place,
+                _stage_task,
+                options.target,
                 ticket.encode(),
                 df.columns,
                 options.timeout_s,
-                factories=_uninstalled(partition),
+                factories=_factories_to_ship(partition),
             )
             rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
-        return commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows])
+        return commit(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
     except BaseException:
         with suppress(CrescandoError):
             abort(options, ticket)
         raise
 
 
-def _uninstalled(partition: Partition | Choice | None) -> list[tuple[str, Factory]]:
+def _factories_to_ship(partition: Partition | Choice | None) -> list[tuple[str, Factory]]:
     """Return the partitioner factory that must be sent to the tasks, if any, with its qualified name."""
     selected = select_partition(partition)
     if isinstance(selected, CustomPartition) and ":" in selected.plugin.name:
@@ -147,8 +147,8 @@ def _uninstalled(partition: Partition | Choice | None) -> list[tuple[str, Factor
     return []
 
 
-def _staged(
-    place: Place,
+def _stage_task(
+    target: ConnectionInfo,
     ticket: bytes,
     names: list[str],
     timeout_s: float | None,
@@ -161,7 +161,7 @@ def _staged(
         factory.__qualname__ = qualified_name  # It names the plug-in, and pickling by value loses it.
         select("partitioner", factory)
     named = (batch.rename_columns(names) for batch in batches)
-    staged = stage(place, LoadTicket.decode(ticket), named, timeout_s)
+    staged = stage(target, LoadTicket.decode(ticket), named, timeout_s)
     yield pa.RecordBatch.from_arrays(
         [
             pa.array([staged.partition], pa.int32()),
@@ -234,12 +234,12 @@ def extract(
         The rows as of this call; later writes are not visible.
     """
     options = read_options(
-        {**_where_to(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}
+        {**_common_options(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}
     )
-    schema = spark_schema(look_up(options), options.columns)
-    pieces = pin(options, schema.fieldNames(), condition(where), n_parts or _parallelism(spark))
-    indices = spark.range(0, len(pieces), 1, len(pieces))
-    return indices.mapInArrow(partial(_extracted, pieces, schema), schema)
+    schema = spark_schema(fetch_schema(options), options.columns)
+    partitions = pin(options, schema.fieldNames(), parse_where(where), n_parts or _parallelism(spark))
+    indices = spark.range(0, len(partitions), 1, len(partitions))
+    return indices.mapInArrow(partial(_extract_task, partitions, schema), schema)
 
 
 def _parallelism(spark: SparkSession) -> int | None:
@@ -250,13 +250,15 @@ def _parallelism(spark: SparkSession) -> int | None:
         return None
 
 
-def _extracted(pieces: tuple[Piece, ...], schema: Any, batches: Iterable[Any]) -> Iterator[Any]:
+def _extract_task(
+    partitions: tuple[ReadPartition, ...], schema: Any, batches: Iterable[Any]
+) -> Iterator[Any]:
     for batch in batches:
         for index in batch.column(0).to_pylist():
-            yield from pieces[index].batches(arrow_schema(schema))
+            yield from partitions[index].batches(arrow_schema(schema))
 
 
-def _where_to(
+def _common_options(
     url: str | None, tls: Path | str | None, client: str, table: str, columns: Iterable[str] | None
 ) -> dict[str, object]:
     named: object = [columns] if isinstance(columns, str) else columns
@@ -269,18 +271,18 @@ def _where_to(
     }
 
 
-_TOLD = re.compile(r"crescando\.errors\.(?P<kind>\w+): (?P<text>.*)")
+_TASK_ERROR = re.compile(r"crescando\.errors\.(?P<kind>\w+): (?P<text>.*)")
 
 
 @contextmanager
-def _told_by_spark() -> Iterator[None]:
+def _unwrap_task_errors() -> Iterator[None]:
     """Replace Spark's exception with a one-line error if a task failed with a crescando error."""
     try:
         yield
     except CrescandoError:
         raise
     except Exception as error:
-        found = _TOLD.search(str(error))
+        found = _TASK_ERROR.search(str(error))
         if found is None:
             raise
         kind = PluginError if found["kind"] == "PluginError" else CrescandoError

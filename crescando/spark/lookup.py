@@ -15,9 +15,9 @@ from crescando.client.expressions.expression import Expr, col, param
 from crescando.errors import TypeMismatchError
 from crescando.protocol.requests import Isolation
 from crescando.schema import DataType, TableSchema
-from crescando.spark.connections import Place, connected
+from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import CLIENT, read_options
-from crescando.spark.reading import arrow_schema, look_up
+from crescando.spark.reading import arrow_schema, fetch_schema
 from crescando.spark.types import column_of, columns_of, data_type, fits, numbered, resolve, spark_schema
 
 if TYPE_CHECKING:
@@ -88,14 +88,14 @@ def lookup(
             "timeout_s": timeout_s,
         }
     )
-    schema = look_up(options)
+    schema = fetch_schema(options)
     keys = _keys(df.schema, schema, on)
     names = _names(df.schema, schema, columns)
     found = spark_schema(schema, names)
     added = [StructField(names[field.name], field.dataType, True) for field in found.fields]
     task = partial(
-        _looked_up,
-        options.place,
+        _lookup_task,
+        options.target,
         table,
         df.columns,
         keys,
@@ -119,7 +119,8 @@ def _keys(
         pairs = {name: name for name in on}
     names = frame.fieldNames()
     pairs = {
-        resolve(mine, names, "the DataFrame"): column_of(table, theirs).name for mine, theirs in pairs.items()
+        resolve(df_name, names, "the DataFrame"): column_of(table, column).name
+        for df_name, column in pairs.items()
     }
     if sorted(pairs.values()) != sorted(table.primary_key):
         wanted = ", ".join(table.primary_key) or "none defined"
@@ -127,16 +128,16 @@ def _keys(
             f"lookup must match by the primary key of table {table.name!r} ({wanted}), not by "
             f"{', '.join(pairs.values()) or 'an empty key'}; join with extract() instead"
         )
-    mine_of = {theirs: mine for mine, theirs in pairs.items()}
-    for theirs in table.primary_key:
-        kind = data_type(frame[mine_of[theirs]].dataType, mine_of[theirs])
-        wanted_kind = table.column(theirs).type
+    df_names = {column: df_name for df_name, column in pairs.items()}
+    for column in table.primary_key:
+        kind = data_type(frame[df_names[column]].dataType, df_names[column])
+        wanted_kind = table.column(column).type
         if not (fits(kind, wanted_kind) or (_family(kind) and _family(kind) == _family(wanted_kind))):
             raise TypeMismatchError(
-                f"DataFrame column {mine_of[theirs]!r} is {kind.value}, but key column {theirs!r} of "
+                f"DataFrame column {df_names[column]!r} is {kind.value}, but key column {column!r} of "
                 f"table {table.name!r} is {wanted_kind.value}: cast it"
             )
-    return tuple((mine_of[theirs], theirs) for theirs in table.primary_key)
+    return tuple((df_names[column], column) for column in table.primary_key)
 
 
 def _family(kind: DataType) -> str:
@@ -162,18 +163,18 @@ def _names(
         )
     names = dict(zip(columns_of(table, names), names.values(), strict=True))
     taken = [name.lower() for name in frame.fieldNames()]
-    for theirs, mine in names.items():
-        if mine.lower() in taken:
+    for column, df_name in names.items():
+        if df_name.lower() in taken:
             raise TypeMismatchError(
-                f"the DataFrame already has a column {mine!r}: rename it, as in "
-                f"columns={{{theirs!r}: 'their_{theirs}'}}"
+                f"the DataFrame already has a column {df_name!r}: rename it, as in "
+                f"columns={{{column!r}: 'their_{column}'}}"
             )
-        taken.append(mine.lower())
+        taken.append(df_name.lower())
     return names
 
 
-def _looked_up(
-    place: Place,
+def _lookup_task(
+    target: ConnectionInfo,
     table: str,
     names: list[str],
     keys: tuple[tuple[str, str], ...],
@@ -187,8 +188,8 @@ def _looked_up(
     import pyarrow as pa
 
     types = arrow_schema(added)
-    with connected(place, timeout_s) as store:
-        tests: list[Expr] = [col(theirs) == param(number) for number, (_, theirs) in enumerate(keys)]
+    with connected(target, timeout_s) as store:
+        tests: list[Expr] = [col(column) == param(number) for number, (_, column) in enumerate(keys)]
         where = reduce(lambda left, right: left & right, tests)
         statement = (
             store.table_nowait(table)
@@ -196,15 +197,15 @@ def _looked_up(
             .prepare_select([col(name) for name in columns], where, isolation=isolation)
         )
         for batch in (each.rename_columns(names) for each in batches):
-            wanted = list(zip(*(_values(pa, batch.column(mine)) for mine, _ in keys), strict=True))
+            wanted = list(zip(*(_values(pa, batch.column(df_name)) for df_name, _ in keys), strict=True))
             rows = _rows(statement, wanted, timeout_s)
-            nothing = (None,) * len(columns)
-            found = [rows.get(key, nothing) for key in wanted]
-            news = [
+            null_row = (None,) * len(columns)
+            found = [rows.get(key, null_row) for key in wanted]
+            appended = [
                 pa.array([row[number] for row in found], field.type) for number, field in enumerate(types)
             ]
             yield pa.RecordBatch.from_arrays(
-                [*batch.columns, *news], schema=pa.schema([*batch.schema, *types])
+                [*batch.columns, *appended], schema=pa.schema([*batch.schema, *types])
             )
 
 
@@ -221,8 +222,8 @@ def _rows(statement: Any, wanted: list[Key], timeout_s: float | None) -> dict[Ke
     distinct = [key for key in dict.fromkeys(wanted) if None not in key]
     found: dict[Key, tuple[Any, ...]] = {}
     for start in range(0, len(distinct), WINDOW):
-        asked = distinct[start : start + WINDOW]
-        for key, handle in zip(asked, statement.many(asked), strict=True):
+        window = distinct[start : start + WINDOW]
+        for key, handle in zip(window, statement.many(window), strict=True):
             for row in handle.result(timeout_s):
                 found[key] = row
     return found

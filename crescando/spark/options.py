@@ -16,7 +16,7 @@ from crescando.client.feeds.feed import RETAIN_S_MAX, RETAIN_S_MIN
 from crescando.errors import SpecError, nearest_name
 from crescando.registry import Choice, plugin
 from crescando.schema import Partition
-from crescando.spark.connections import Place
+from crescando.spark.connections import ConnectionInfo
 from crescando.spark.environment import ENVIRONMENT, local_defaults
 from crescando.spark.files import shipped_name
 
@@ -34,7 +34,7 @@ _NAME = re.compile(r"\s*`((?:[^`]|``)+)`\s*,|([^,]*),")
 """One item of a column list: in backticks, as in Spark SQL, or plain."""
 
 _CHECKPOINT = "checkpointlocation"
-_SPARKS_OWN = frozenset({_CHECKPOINT, "queryname", "outputmode"})
+_SPARK_OPTIONS = frozenset({_CHECKPOINT, "queryname", "outputmode"})
 """Streaming options that Spark passes to every sink."""
 
 
@@ -54,7 +54,7 @@ class ReadOptions:
         The timeout for each step.
     """
 
-    place: Place
+    target: ConnectionInfo
     table: str
     where: str | None = None
     columns: tuple[str, ...] | None = None
@@ -66,7 +66,7 @@ class ReadOptions:
 class StreamOptions:
     """The options of a change stream: `keep` and `retain_s` as for `Table.subscribe`, others as for reads."""
 
-    place: Place
+    target: ConnectionInfo
     table: str
     where: str | None = None
     columns: tuple[str, ...] | None = None
@@ -87,7 +87,7 @@ class WriteOptions:
         A stream's checkpoint location, which identifies it across restarts.
     """
 
-    place: Place
+    target: ConnectionInfo
     table: str
     write: Write = "insert"
     rule: Rule = "fail"
@@ -127,7 +127,7 @@ def _names(name: str, given: object) -> tuple[str, ...]:
     return listed
 
 
-def _text(name: str, given: object) -> str:
+def _string(name: str, given: object) -> str:
     if not isinstance(given, (str, os.PathLike)) or not str(given).strip():
         raise SpecError(f"option {name} must be a non-empty string, not {given!r}")
     return str(given).strip()
@@ -135,7 +135,7 @@ def _text(name: str, given: object) -> str:
 
 def _one_of(known: tuple[str, ...]) -> Callable[[str, object], str]:
     def checked(name: str, given: object) -> str:
-        text = _text(name, given).lower()
+        text = _string(name, given).lower()
         if text not in known:
             near = nearest_name(text, known)
             hint = f"; did you mean {near!r}?" if near else ""
@@ -151,7 +151,7 @@ def _boolean(name: str, given: object) -> bool:
 
 def _json_object(name: str, given: object) -> dict[str, Any]:
     try:
-        found = json.loads(_text(name, given))
+        found = json.loads(_string(name, given))
     except json.JSONDecodeError:
         found = None
     if not isinstance(found, dict):
@@ -160,35 +160,35 @@ def _json_object(name: str, given: object) -> dict[str, Any]:
 
 
 _COMMON: dict[str, Callable[[str, object], Any]] = {
-    "url": _text,
-    "tls": _text,
-    "client": _text,
-    "table": _text,
+    "url": _string,
+    "tls": _string,
+    "client": _string,
+    "table": _string,
     "columns": _names,
     "lease_s": _seconds,
     "timeout_s": _seconds,
 }
-_READ = {**_COMMON, "where": _text}
+_READ = {**_COMMON, "where": _string}
 _STREAM_ONLY = {"changes": _boolean, "keep": _one_of(get_args(Keep)), "retain_s": _seconds}
 _STREAM = {name: check for name, check in _READ.items() if name != "lease_s"} | _STREAM_ONLY
 _WRITE = {
     **_COMMON,
     "write": _one_of(get_args(Write)),
     "rule": _one_of(get_args(Rule)),
-    "job": _text,
-    "confirm_overwrite": _text,
+    "job": _string,
+    "confirm_overwrite": _string,
     "create_table": _boolean,
     "primary_key": _names,
-    "partition_key": lambda name, given: "" if given == "" else _text(name, given),
-    "partition": lambda name, given: _text(name, given) if isinstance(given, str) else given,
+    "partition_key": lambda name, given: "" if given == "" else _string(name, given),
+    "partition": lambda name, given: _string(name, given) if isinstance(given, str) else given,
     "partition_options": _json_object,
 }
 
 
 def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None) -> ReadOptions:
     """Validate the options of a batch read; `defaults` and errors are as for `write_options`."""
-    parsed = _parsed(given, _READ, "a read", _WRITE | _STREAM, defaults)
-    return ReadOptions(_place(parsed), **parsed)
+    parsed = _parse(given, _READ, "a read", _WRITE | _STREAM, defaults)
+    return ReadOptions(_connection_info(parsed), **parsed)
 
 
 def is_stream(given: Mapping[str, object]) -> bool:
@@ -200,7 +200,7 @@ def stream_options(
     given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None
 ) -> StreamOptions:
     """Validate the options of a change stream; `defaults` and errors are as for `write_options`."""
-    parsed = _parsed(given, _STREAM, "a streaming read", _READ | _WRITE, defaults)
+    parsed = _parse(given, _STREAM, "a streaming read", _READ | _WRITE, defaults)
     # Spark asks for the schema without reporting whether the read is a stream.
     if not parsed.pop("changes", False):
         raise SpecError(
@@ -212,7 +212,7 @@ def stream_options(
             f"option retain_s must be between {RETAIN_S_MIN:.0f} and {RETAIN_S_MAX:.0f} seconds, "
             f"not {parsed['retain_s']:g}"
         )
-    return StreamOptions(_place(parsed), **parsed)
+    return StreamOptions(_connection_info(parsed), **parsed)
 
 
 def write_options(
@@ -223,18 +223,18 @@ def write_options(
     `overwrites` is true if Spark's save mode is ``overwrite``. `defaults` supplies ``url`` and ``tls``; if it
     is None, they come from this process's environment.
     """
-    parsed = _parsed(given, _WRITE, "a write", _READ | _STREAM, defaults)
+    parsed = _parse(given, _WRITE, "a write", _READ | _STREAM, defaults)
     confirmed = parsed.pop("confirm_overwrite", None)
-    place = _place(parsed)
+    target = _connection_info(parsed)
     write = parsed.setdefault("write", "overwrite" if overwrites else "insert")
     if overwrites and write != "overwrite":
         raise SpecError(f"mode overwrite conflicts with option write={write!r}; use mode append")
     table = parsed["table"]
     if write == "overwrite" and confirmed != table:
-        said = "" if confirmed is None else f" (got {confirmed!r})"
+        got = "" if confirmed is None else f" (got {confirmed!r})"
         raise SpecError(
             f"overwrite replaces every row of table {table!r}: confirm it with the option "
-            f"confirm_overwrite={table!r}{said}"
+            f"confirm_overwrite={table!r}{got}"
         )
     if write != "overwrite" and confirmed is not None:
         raise SpecError(f"option confirm_overwrite applies only to an overwrite, not to write={write!r}")
@@ -255,10 +255,10 @@ def write_options(
         if write in ("update", "delete"):
             raise SpecError(f"option create_table does not apply to write {write!r}, which adds no rows")
     checkpoint = next((str(value) for name, value in given.items() if name.lower() == _CHECKPOINT), None)
-    return WriteOptions(place, **parsed, checkpoint=checkpoint)
+    return WriteOptions(target, **parsed, checkpoint=checkpoint)
 
 
-def _parsed(
+def _parse(
     given: Mapping[str, object],
     known: Mapping[str, Callable[[str, object], Any]],
     what: str,
@@ -268,7 +268,7 @@ def _parsed(
     parsed: dict[str, Any] = dict(local_defaults() if defaults is None else defaults)
     for name, value in given.items():
         lower = name.lower()
-        if lower in _SPARKS_OWN or value is None:
+        if lower in _SPARK_OPTIONS or value is None:
             continue
         if lower == "path":
             raise SpecError(
@@ -290,7 +290,9 @@ def _parsed(
     return parsed
 
 
-def _place(parsed: dict[str, Any]) -> Place:
+def _connection_info(parsed: dict[str, Any]) -> ConnectionInfo:
     tls = parsed.pop("tls")
     # Make the path absolute, since workers have their own working directories.
-    return Place(parsed.pop("url"), os.path.abspath(tls), parsed.pop("client", CLIENT), shipped_name(tls))
+    return ConnectionInfo(
+        parsed.pop("url"), os.path.abspath(tls), parsed.pop("client", CLIENT), shipped_name(tls)
+    )

@@ -16,7 +16,7 @@ from crescando.client.expressions.expression import Expr, col
 from crescando.errors import SnapshotExpiredError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
-from crescando.spark.connections import Place, connected
+from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.files import once
 from crescando.spark.options import ReadOptions
 from crescando.spark.types import check_read
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class ReadPartition:
     """A picklable description of one task's read. `ticket` and `part` are an encoded `PinTicket` and
     `PinnedPart`.
     """
 
-    place: Place
+    target: ConnectionInfo
     ticket: bytes
     part: bytes
     columns: tuple[str, ...]
@@ -41,7 +41,7 @@ class Piece:
     def batches(self, schema: Any) -> Iterator[Any]:
         """Read the part and yield record batches cast to the pyarrow `schema`."""
         try:
-            with connected(self.place, self.timeout_s) as store:
+            with connected(self.target, self.timeout_s) as store:
                 for answer in store.read_pinned(
                     PinTicket.decode(self.ticket),
                     PinnedPart.decode(self.part),
@@ -58,23 +58,23 @@ class Piece:
             ) from None
 
 
-def look_up(options: ReadOptions) -> TableSchema:
+def fetch_schema(options: ReadOptions) -> TableSchema:
     """Fetch the schema of the table to read. Raise `UnknownTableError` if it does not exist."""
-    with connected(options.place, options.timeout_s) as store:
+    with connected(options.target, options.timeout_s) as store:
         return store.table_nowait(options.table).result(options.timeout_s).schema
 
 
-def condition(where: str | Expr | None) -> Expr | None:
+def parse_where(where: str | Expr | None) -> Expr | None:
     """Parse a predicate string on the driver, so that syntax errors are reported before any task starts."""
     return expr(where) if isinstance(where, str) else where
 
 
 def pin(
     options: ReadOptions, columns: Iterable[str], where: Expr | None, n_parts: int | None = None
-) -> tuple[Piece, ...]:
+) -> tuple[ReadPartition, ...]:
     """Pin the table and return one `ReadPartition` per task. By default, their number depends on its size."""
     names = tuple(columns)
-    with connected(options.place, options.timeout_s) as store:
+    with connected(options.target, options.timeout_s) as store:
         # Validate the query once here, rather than in every task.
         table = store.table_nowait(options.table).result(options.timeout_s)
         table.prepare_select([col(name) for name in names], where)
@@ -82,21 +82,21 @@ def pin(
         pinned = store.pin(options.table, lease_s=options.lease_s, timeout_s=options.timeout_s)
         ticket = pinned.ticket.encode()
         return tuple(
-            Piece(options.place, ticket, part.encode(), names, where, options.timeout_s)
+            ReadPartition(options.target, ticket, part.encode(), names, where, options.timeout_s)
             for part in pinned.parts(options.table, n_parts)
         )
 
 
-def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[Piece, ...]:
+def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[ReadPartition, ...]:
     """Pin the table when a frame is first planned, and return the same partitions for every later plan."""
-    where = condition(options.where)
+    where = parse_where(options.where)
 
     def first_plan() -> list[list[Any]]:
-        columns = check_read(schema, look_up(options))
-        return [[piece.ticket, piece.part, columns] for piece in pin(options, columns, where)]
+        columns = check_read(schema, fetch_schema(options))
+        return [[partition.ticket, partition.part, columns] for partition in pin(options, columns, where)]
 
     return tuple(
-        Piece(options.place, ticket, part, tuple(columns), where, options.timeout_s)
+        ReadPartition(options.target, ticket, part, tuple(columns), where, options.timeout_s)
         for ticket, part, columns in once(f"frame-{frame_id}", first_plan)
     )
 

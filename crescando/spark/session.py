@@ -50,12 +50,12 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     >>> spark = crescando.spark.configure(SparkSession.builder).getOrCreate()  # doctest: +SKIP
     """
     # Imported here because it loads the server modules, which workers do not need.
-    from crescando.nodes.doctor import java
+    from crescando.nodes.doctor import check_java
 
     remote = builder._options.get("spark.remote", os.environ.get("SPARK_REMOTE", ""))
     is_remote = str(remote).startswith("sc://")
-    if not is_remote and (found := java()).grade != "good":
-        raise SpecError(f"Spark needs Java: {found.text}; {found.mend}")
+    if not is_remote and (found := check_java()).grade != "good":
+        raise SpecError(f"Spark needs Java: {found.text}; {found.fix}")
     for name, value in SETTINGS.items():
         # A Spark Connect client can change only the settings of its own session.
         if not is_remote or name.startswith("spark.sql."):

@@ -16,23 +16,23 @@ from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
-from crescando.spark.writing import Staged, abort, begin, commit, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-QUERY = "sql.streaming.queryId"
+QUERY_ID_PROPERTY = "sql.streaming.queryId"
 """The task property that holds the query ID, which is stable across restarts from one checkpoint."""
 
 
 @dataclass(frozen=True, slots=True)
-class Epoch:
+class EpochPart:
     """The result of one task of an epoch, with the encoded load ticket and the query ID."""
 
     ticket: bytes
     query: str
-    staged: Staged
+    staged: TaskResult
 
 
 def check_same_cluster(options: WriteOptions) -> None:
@@ -44,10 +44,10 @@ def check_same_cluster(options: WriteOptions) -> None:
         If an earlier epoch used another URL.
     """
     stream = repr((options.checkpoint, options.job, options.table)).encode()
-    first = once(f"stream-{hashlib.blake2b(stream, digest_size=16).hexdigest()}", lambda: options.place.url)
-    if first != options.place.url:
+    first = once(f"stream-{hashlib.blake2b(stream, digest_size=16).hexdigest()}", lambda: options.target.url)
+    if first != options.target.url:
         raise SpecError(
-            f"CRESCANDO_URL changed from {first} to {options.place.url} after the stream to table "
+            f"CRESCANDO_URL changed from {first} to {options.target.url} after the stream to table "
             f"{options.table!r} started: restart it with the option url"
         )
 
@@ -61,17 +61,17 @@ def begin_stream(options: WriteOptions, frame: StructType) -> LoadTicket:
     return begin(options, frame, AT_COMMIT, job=job)
 
 
-def stage_epoch(options: WriteOptions, ticket: LoadTicket, batches: Iterable[Any]) -> Epoch:
+def stage_epoch(options: WriteOptions, ticket: LoadTicket, batches: Iterable[Any]) -> EpochPart:
     """Stage the current task's rows."""
     from pyspark import TaskContext
 
-    staged = stage(options.place, ticket, batches, options.timeout_s)
+    staged = stage(options.target, ticket, batches, options.timeout_s)
     context = TaskContext.get()
-    query = None if context is None else context.getLocalProperty(QUERY)
-    return Epoch(ticket.encode(), query or "", staged)
+    query = None if context is None else context.getLocalProperty(QUERY_ID_PROPERTY)
+    return EpochPart(ticket.encode(), query or "", staged)
 
 
-def commit_epoch(options: WriteOptions, epochs: Sequence[Epoch], epoch: int) -> None:
+def commit_epoch(options: WriteOptions, epochs: Sequence[EpochPart], epoch: int) -> None:
     """Commit an epoch's rows, unless the epoch was already committed.
 
     If this fails, Spark retries the epoch when the query restarts.
@@ -85,7 +85,7 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[Epoch], epoch: int) -> 
     commit(options, ticket, [each.staged for each in epochs], job=job, epoch=epoch)
 
 
-def abort_epoch(options: WriteOptions, epochs: Sequence[Epoch]) -> None:
+def abort_epoch(options: WriteOptions, epochs: Sequence[EpochPart]) -> None:
     """Abort a failed epoch's load. If no task returned its ticket, the load expires with its lease."""
     if epochs:
         abort(options, LoadTicket.decode(epochs[0].ticket))

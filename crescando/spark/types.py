@@ -42,7 +42,7 @@ _NESTED = (
     "(explode), or store it as a string (to_json)"
 )
 
-_INSTEAD = {
+_UNSUPPORTED_HINTS = {
     "ArrayType": _NESTED,
     "MapType": _NESTED,
     "StructType": _NESTED,
@@ -154,8 +154,8 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
         )
     found = _TYPES.get(name)
     if found is None:
-        instead = _INSTEAD.get(name, "is not supported: cast it to a supported type, such as string")
-        raise TypeMismatchError(f"column {column!r}: {kind.simpleString()} {instead.format(column)}")
+        hint = _UNSUPPORTED_HINTS.get(name, "is not supported: cast it to a supported type, such as string")
+        raise TypeMismatchError(f"column {column!r}: {kind.simpleString()} {hint.format(column)}")
     return found
 
 
@@ -242,17 +242,17 @@ def _largest(kind: DataType) -> int:
     return 1 << (int(kind.value.removeprefix("int")) - 1)
 
 
-def _is_readable_as(source: DataType, asked: spark.DataType) -> bool:
+def _is_readable_as(source: DataType, requested: spark.DataType) -> bool:
     from pyspark.sql import types as spark
 
-    if isinstance(asked, spark.DecimalType):
-        return _fits_decimal(source, asked.precision, asked.scale)
-    return any(asked == spark_type(kind) and fits(source, kind) for kind in _NAMES)
+    if isinstance(requested, spark.DecimalType):
+        return _fits_decimal(source, requested.precision, requested.scale)
+    return any(requested == spark_type(kind) and fits(source, kind) for kind in _NAMES)
 
 
-def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
+def check_read(requested: spark.StructType, table: TableSchema) -> tuple[str, ...]:
     """Check a read schema against the table, and return the table's names for its columns."""
-    for field in asked.fields:
+    for field in requested.fields:
         definition = column_of(table, field.name)
         kind = spark_type(definition.type)
         if not _is_readable_as(definition.type, field.dataType):
@@ -267,7 +267,7 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
                 f"column {field.name!r} of table {table.name!r} is nullable: remove NOT NULL from the "
                 "read schema"
             )
-    return columns_of(table, asked.fieldNames(), "the read schema")
+    return columns_of(table, requested.fieldNames(), "the read schema")
 
 
 def check_write(
@@ -323,10 +323,10 @@ def check_write(
         target = definition.type
         is_checked_by_value = kind.is_exact and target.is_exact and (kind.is_decimal or target.is_decimal)
         if not (fits(kind, target) or is_checked_by_value):
-            meant = spark_type(definition.type).simpleString()
+            expected = spark_type(definition.type).simpleString()
             raise TypeMismatchError(
                 f"DataFrame column {field.name!r} is {field.dataType.simpleString()}, but table "
-                f"{table.name!r} expects {meant}: cast it, as in col({field.name!r}).cast({meant!r})"
+                f"{table.name!r} expects {expected}: cast it, as in col({field.name!r}).cast({expected!r})"
             )
     return tuple(name for name in table.column_names if name in wanted)
 

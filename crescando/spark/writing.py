@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.execution.dispatcher import PER_LEASE
+from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
     CrescandoError,
     RefusedError,
@@ -24,7 +24,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.schema import TableSchema
-from crescando.spark.connections import Place, connected
+from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
 from crescando.spark.types import check_write, resolve, table_schema
 from crescando.types import NAMELESS
@@ -38,7 +38,7 @@ _ATTEMPT_BITS = (1 << 31) - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Staged:
+class TaskResult:
     """The result of one task attempt.
 
     Attributes
@@ -61,8 +61,8 @@ def begin(
 
     `job` applies only if the options name none. `epoch` numbers the load within its job.
     """
-    with connected(options.place, options.timeout_s) as store:
-        columns = check_write(frame, _target(store, options, frame), options.write, options.columns)
+    with connected(options.target, options.timeout_s) as store:
+        columns = check_write(frame, _target_schema(store, options, frame), options.write, options.columns)
         return store.begin_load(
             options.table,
             job=options.job or job or f"{NAMELESS}spark-{uuid.uuid4()}",
@@ -75,7 +75,7 @@ def begin(
         ).ticket
 
 
-def _target(store: Store[Any], options: WriteOptions, frame: StructType) -> TableSchema:
+def _target_schema(store: Store[Any], options: WriteOptions, frame: StructType) -> TableSchema:
     """Return the schema of the table to write to, creating the table if the options ask for that."""
     try:
         return store.table_nowait(options.table).result(options.timeout_s).schema
@@ -100,7 +100,9 @@ def _target(store: Store[Any], options: WriteOptions, frame: StructType) -> Tabl
         raise
 
 
-def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: float | None) -> Staged:
+def stage(
+    target: ConnectionInfo, ticket: LoadTicket, batches: Iterable[Any], timeout_s: float | None
+) -> TaskResult:
     """Stage the current task's pyarrow record batches."""
     from pyspark import TaskContext
 
@@ -111,37 +113,37 @@ def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: f
     remaining = iter(batches)
     if ticket.is_committed:
         _drain(remaining)
-        return Staged(partition)
-    with connected(place, timeout_s) as store:
+        return TaskResult(partition)
+    with connected(target, timeout_s) as store:
         try:
             with store.stage(ticket, partition, attempt) as part:
                 for batch in remaining:
                     names = [resolve(name, ticket.columns, ticket.table) for name in batch.schema.names]
                     part.write(batch.rename_columns(names), timeout_s)
-                return Staged(partition, part.finish(timeout_s).encode())
+                return TaskResult(partition, part.finish(timeout_s).encode())
         except StatementError as error:
             fault = str(error)
     # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
-    return Staged(partition, fault=fault)
+    return TaskResult(partition, fault=fault)
 
 
 @contextmanager
 def kept_alive(options: WriteOptions, ticket: LoadTicket) -> Iterator[None]:
     """Renew a load's lease in the background, since Spark may take long to produce the first row."""
-    is_over = threading.Event()
+    stop = threading.Event()
 
     def renew() -> None:
-        while not is_over.wait(ticket.lease_s / PER_LEASE):
+        while not stop.wait(ticket.lease_s / RENEWALS_PER_LEASE):
             # If the load has ended, its tasks and its commit report that.
-            with suppress(CrescandoError), connected(options.place, options.timeout_s) as store:
+            with suppress(CrescandoError), connected(options.target, options.timeout_s) as store:
                 store.resume_load(ticket).renew(options.timeout_s)
 
     threading.Thread(target=renew, name="crescando-lease", daemon=True).start()
     try:
         yield
     finally:
-        is_over.set()
+        stop.set()
 
 
 def _drain(batches: Iterator[Any]) -> None:
@@ -152,7 +154,7 @@ def _drain(batches: Iterator[Any]) -> None:
 def commit(
     options: WriteOptions,
     ticket: LoadTicket,
-    staged: Iterable[Staged | None],
+    staged: Iterable[TaskResult | None],
     *,
     job: str | None = None,
     epoch: int | None = None,
@@ -173,7 +175,7 @@ def commit(
         raise TypeMismatchError(
             f"nothing was written to {ticket.table!r}: partition {partition}: {fault}{more}"
         )
-    with connected(options.place, options.timeout_s) as store:
+    with connected(options.target, options.timeout_s) as store:
         load = store.resume_load(ticket, job=job, epoch=epoch)
         receipts = [PartReceipt.decode(each.receipt) for each in parts if each.receipt]
         if not receipts and not ticket.is_committed:
@@ -185,5 +187,5 @@ def commit(
 
 def abort(options: WriteOptions, ticket: LoadTicket) -> None:
     """Abort a load and discard its staged rows."""
-    with connected(options.place, options.timeout_s) as store:
+    with connected(options.target, options.timeout_s) as store:
         store.resume_load(ticket).abort(options.timeout_s)

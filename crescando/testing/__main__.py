@@ -13,7 +13,7 @@ from crescando.testing.harness.scenario import Scenario
 from crescando.testing.harness.shrink import shrink
 from crescando.testing.harness.transcript import describe_fault, describe_trace, describe_verdict
 from crescando.testing.ordering.groups import GroupsScenario
-from crescando.testing.ordering.run import draw_order_faults, judge_world, run_order
+from crescando.testing.ordering.run import check_world, draw_order_faults, run_order
 from crescando.testing.ordering.world import OrderWorld
 from crescando.testing.runs import WORLDS, small_engine
 from crescando.testing.simulation.crash_matrix import soak_matrix
@@ -25,37 +25,39 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit status, which is 1 if a seed fails."""
     parser = argparse.ArgumentParser(prog="python -m crescando.testing", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    one = argparse.ArgumentParser(add_help=False)
-    one.add_argument("--world", choices=sorted(WORLDS), default="ecast")
-    add = partial(commands.add_parser, parents=[one])
-    many = add("soak", help="run many seeds in several processes")
-    many.add_argument("--seeds", type=_at_least_one, default=1000)
-    many.add_argument("--first", type=int, default=0)
-    many.add_argument("--workers", type=_at_least_one, default=2)
-    again = add("replay", help="run one seed and print schedule, counters and violations")
-    again.add_argument("seed", type=int)
-    again.add_argument("--trace", action="store_true", help="print what was learned and delivered")
-    again.add_argument("--messages", action="store_true", help="print every message; ecast only")
-    every = commands.add_parser("soak-elastic", help="crash a process at each stage of each ring change")
-    every.add_argument("--rounds", type=_at_least_one, default=200)
-    every.add_argument("--workers", type=_at_least_one, default=2)
-    less = add("shrink", help="find the fewest faults under which a seed fails")
-    less.add_argument("seed", type=int)
-    given = parser.parse_args(arguments)
-    if given.command == "soak":
-        return _soak(given.world, range(given.first, given.first + given.seeds), given.workers)
-    if given.command == "soak-elastic":
-        matrix = soak_matrix(given.rounds, engine=small_engine, workers=given.workers)
+    common = argparse.ArgumentParser(add_help=False)
+    common.add_argument("--world", choices=sorted(WORLDS), default="ecast")
+    add = partial(commands.add_parser, parents=[common])
+    soak_parser = add("soak", help="run many seeds in several processes")
+    soak_parser.add_argument("--seeds", type=_at_least_one, default=1000)
+    soak_parser.add_argument("--first", type=int, default=0)
+    soak_parser.add_argument("--workers", type=_at_least_one, default=2)
+    replay_parser = add("replay", help="run one seed and print schedule, counters and violations")
+    replay_parser.add_argument("seed", type=int)
+    replay_parser.add_argument("--trace", action="store_true", help="print what was learned and delivered")
+    replay_parser.add_argument("--messages", action="store_true", help="print every message; ecast only")
+    matrix_parser = commands.add_parser(
+        "soak-elastic", help="crash a process at each stage of each ring change"
+    )
+    matrix_parser.add_argument("--rounds", type=_at_least_one, default=200)
+    matrix_parser.add_argument("--workers", type=_at_least_one, default=2)
+    shrink_parser = add("shrink", help="find the fewest faults under which a seed fails")
+    shrink_parser.add_argument("seed", type=int)
+    args = parser.parse_args(arguments)
+    if args.command == "soak":
+        return _soak(args.world, range(args.first, args.first + args.seeds), args.workers)
+    if args.command == "soak-elastic":
+        matrix = soak_matrix(args.rounds, engine=small_engine, workers=args.workers)
         print(matrix.table())
         # A stage at which no process crashed is untested, so too few rounds also fail.
-        return int(bool(matrix.failing or matrix.bare))
-    if given.command == "shrink":
-        return _shrink(given.world, given.seed)
-    if given.trace or given.messages:
-        if given.world != "ecast":
+        return int(bool(matrix.failing or matrix.uncovered))
+    if args.command == "shrink":
+        return _shrink(args.world, args.seed)
+    if args.trace or args.messages:
+        if args.world != "ecast":
             parser.error("--trace and --messages require --world ecast")
-        return _replay_in_full(given.seed, messages=given.messages)
-    verdict = WORLDS[given.world].attempt(given.seed)
+        return _replay_in_full(args.seed, messages=args.messages)
+    verdict = WORLDS[args.world].attempt(args.seed)
     print(describe_verdict(verdict))
     return int(not verdict.is_correct)
 
@@ -72,9 +74,9 @@ def _shrink(world: str, seed: int) -> int:
     if verdict.is_correct:
         print(f"seed {seed} does not fail")
         return 0
-    least = shrink(lambda faults: attempt(seed, faults=faults), verdict.faults)
-    print(f"{len(verdict.faults)} faults, reduced to {len(least.faults)}:")
-    print(describe_verdict(least))
+    minimal = shrink(lambda faults: attempt(seed, faults=faults), verdict.faults)
+    print(f"{len(verdict.faults)} faults, reduced to {len(minimal.faults)}:")
+    print(describe_verdict(minimal))
     return 1
 
 
@@ -85,15 +87,15 @@ def _at_least_one(text: str) -> int:
     return number
 
 
-class _TellingWorld(OrderWorld):
+class _VerboseWorld(OrderWorld):
     """Prints messages and faults as they occur. It schedules no events, so the run is unchanged."""
 
     def __init__(self, seed: int, *, scenario: Scenario) -> None:
         super().__init__(seed, scenario=scenario)
-        self.network.witness = self._tell
+        self.network.on_send = self._print_message
 
-    def _tell(self, sender: ProcessId, receiver: ProcessId, message: object) -> None:
-        self.watch.on_send(sender, receiver, message)
+    def _print_message(self, sender: ProcessId, receiver: ProcessId, message: object) -> None:
+        self.situations.on_send(sender, receiver, message)
         print(f"{self.time.now_s():9.5f}  {sender} -> {receiver}  {str(message)[:160]}")
 
     def inject(self, fault: Fault) -> None:
@@ -102,14 +104,14 @@ class _TellingWorld(OrderWorld):
 
 
 def _replay_in_full(seed: int, *, messages: bool) -> int:
-    kind = _TellingWorld if messages else OrderWorld
+    kind = _VerboseWorld if messages else OrderWorld
     world, faults = kind(seed, scenario=GroupsScenario()), draw_order_faults(seed)
     try:
         run_order(world, faults)
     finally:
         # Print the trace even if the run raised.
         print("\n".join(describe_trace(world.trace)))
-    verdict = judge_world(world, faults)
+    verdict = check_world(world, faults)
     print(describe_verdict(verdict))
     return int(not verdict.is_correct)
 

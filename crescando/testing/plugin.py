@@ -56,9 +56,9 @@ def simulate(seeds: range, scenario: Scenario) -> int:
     for seed in seeds:
         verdict = run(seed)
         if not verdict.is_correct:
-            least = shrink(lambda faults, seed=seed: run(seed, faults=faults), verdict.faults)  # type: ignore[misc]
-            again = f"rerun this seed: @pytest.mark.order_seeds(1, first={seed})"
-            pytest.fail(f"{type(scenario).__qualname__}: {describe_verdict(least)}\n{again}", pytrace=False)
+            minimal = shrink(lambda faults, seed=seed: run(seed, faults=faults), verdict.faults)  # type: ignore[misc]
+            hint = f"rerun this seed: @pytest.mark.order_seeds(1, first={seed})"
+            pytest.fail(f"{type(scenario).__qualname__}: {describe_verdict(minimal)}\n{hint}", pytrace=False)
         n_messages += verdict.counted["appended"]
     return n_messages
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from crescando.engine.scan.engine import ScanEngine
-from crescando.testing.harness.attempt import Draw, Run, attempt
+from crescando.testing.harness.attempt import DrawFaults, RunSeed, attempt
 from crescando.testing.harness.faults import KINDS, Fault, draw_faults
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.ordering.faults import INJECTIONS
@@ -30,7 +30,7 @@ from crescando.testing.simulation.transactions import (
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class WorldSpec:
     """How to run one world, and the coverage that a long soak of it must reach.
 
     Attributes
@@ -43,8 +43,8 @@ class Known:
         A counter that must be non-zero in a minimum share of the seeds; empty for none.
     """
 
-    run: Run
-    draw: Draw
+    run: RunSeed
+    draw: DrawFaults
     kinds: tuple[str, ...]
     situations: tuple[str, ...] = ()
     share: str = ""
@@ -79,13 +79,15 @@ def small_engine() -> ScanEngine:
     return ScanEngine(block_rows=8, long_rows=16)
 
 
-WORLDS: dict[str, Known] = {
-    "ecast": Known(run_order_seed, draw_order_faults, tuple(INJECTIONS), SITUATIONS, "fault_during_change"),
-    "cluster": Known(run_cluster_seed, draw_cluster_faults, KINDS),
-    "elastic": Known(
+WORLDS: dict[str, WorldSpec] = {
+    "ecast": WorldSpec(
+        run_order_seed, draw_order_faults, tuple(INJECTIONS), SITUATIONS, "fault_during_change"
+    ),
+    "cluster": WorldSpec(run_cluster_seed, draw_cluster_faults, KINDS),
+    "elastic": WorldSpec(
         run_changing_seed, draw_changing_faults, ELASTIC_KINDS, tuple(f"step_{step}" for step in STEPS)
     ),
-    "transactions": Known(
+    "transactions": WorldSpec(
         run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS
     ),
 }

@@ -19,12 +19,12 @@ from typing import TextIO
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.runs import WORLDS
 
-SEEDS_A_TASK = 25
+SEEDS_PER_TASK = 25
 
 SHOWN_MAX = 40
 """Maximum number of failing seeds listed in a summary."""
 
-BOUNDS_FROM_SEEDS = 20_000
+COVERAGE_FROM_SEEDS = 20_000
 """The coverage minimums below apply from this number of seeds."""
 
 FAULTS_MIN = 1_000
@@ -34,7 +34,7 @@ SHARE_MIN = 0.30
 
 
 @dataclass(slots=True)
-class Tally:
+class SoakTotals:
     """The totals of many verdicts.
 
     Attributes
@@ -59,7 +59,7 @@ class Tally:
         if verdict.violations:
             self.violations[verdict.seed] = verdict.violations[:5]
 
-    def merge(self, other: Tally) -> None:
+    def merge(self, other: SoakTotals) -> None:
         self.n_seeds += other.n_seeds
         self.virtual_s += other.virtual_s
         self.counted.update(other.counted)
@@ -67,19 +67,19 @@ class Tally:
         self.violations.update(other.violations)
 
 
-def tally_seeds(run: Callable[[int], Verdict], seeds: range) -> Tally:
+def tally_seeds(run: Callable[[int], Verdict], seeds: range) -> SoakTotals:
     """Run seeds sequentially in this process."""
     logging.disable(logging.WARNING)
-    tally = Tally()
+    tally = SoakTotals()
     for seed in seeds:
         tally.add(run(seed))
     return tally
 
 
-def soak(world: str, seeds: range, *, workers: int = 2, progress: TextIO | None = None) -> Tally:
+def soak(world: str, seeds: range, *, workers: int = 2, progress: TextIO | None = None) -> SoakTotals:
     """Run seeds of one of `WORLDS` in worker processes, reporting progress on standard error."""
     progress = progress or sys.stderr
-    total = Tally()
+    total = SoakTotals()
     begun_s = time.monotonic()
     task = partial(tally_seeds, WORLDS[world].attempt)
     with ProcessPoolExecutor(max_workers=workers) as pool:
@@ -100,38 +100,38 @@ def soak(world: str, seeds: range, *, workers: int = 2, progress: TextIO | None 
 
 
 def _parts(seeds: range) -> Iterator[range]:
-    for first in range(seeds.start, seeds.stop, SEEDS_A_TASK):
-        yield range(first, min(first + SEEDS_A_TASK, seeds.stop))
+    for first in range(seeds.start, seeds.stop, SEEDS_PER_TASK):
+        yield range(first, min(first + SEEDS_PER_TASK, seeds.stop))
 
 
-def shortfalls(world: str, tally: Tally) -> list[str]:
+def shortfalls(world: str, tally: SoakTotals) -> list[str]:
     """List the coverage minimums that a long soak missed. A short soak has none."""
-    if tally.n_seeds < BOUNDS_FROM_SEEDS:
+    if tally.n_seeds < COVERAGE_FROM_SEEDS:
         return []
-    known = WORLDS[world]
+    spec = WORLDS[world]
     short = [
-        f"{name}: {tally.counted[name]} of {least}"
-        for names, least in ((known.kinds, FAULTS_MIN), (known.situations, SITUATIONS_MIN))
+        f"{name}: {tally.counted[name]} of {minimum}"
+        for names, minimum in ((spec.kinds, FAULTS_MIN), (spec.situations, SITUATIONS_MIN))
         for name in names
-        if tally.counted[name] < least
+        if tally.counted[name] < minimum
     ]
-    if known.share and tally.seeds_with[known.share] < SHARE_MIN * tally.n_seeds:
-        short.append(f"{known.share}: in {tally.seeds_with[known.share]} of {tally.n_seeds} seeds")
+    if spec.share and tally.seeds_with[spec.share] < SHARE_MIN * tally.n_seeds:
+        short.append(f"{spec.share}: in {tally.seeds_with[spec.share]} of {tally.n_seeds} seeds")
     return short
 
 
-def summary(world: str, tally: Tally) -> str:
+def summary(world: str, tally: SoakTotals) -> str:
     """Return the final report of a soak."""
-    known = WORLDS[world]
+    spec = WORLDS[world]
     lines = [f"{tally.n_seeds} seeds, {tally.virtual_s / 3600:.1f} simulated hours"]
-    for title, names in (("faults", known.kinds), ("situations", known.situations)):
+    for title, names in (("faults", spec.kinds), ("situations", spec.situations)):
         lines.append(f"{title} (times; seeds):")
         lines += [f"  {name:28} {tally.counted[name]:9}; {tally.seeds_with[name]}" for name in names]
-    others = sorted(tally.counted.keys() - {*known.kinds, *known.situations})
+    others = sorted(tally.counted.keys() - {*spec.kinds, *spec.situations})
     lines.append("also:")
     lines += [f"  {name:28} {tally.counted[name]:9}; {tally.seeds_with[name]}" for name in others]
-    if known.share:
-        share = tally.seeds_with[known.share] / max(1, tally.n_seeds)
+    if spec.share:
+        share = tally.seeds_with[spec.share] / max(1, tally.n_seeds)
         lines.append(f"seeds with a fault during a membership change: {share:.1%}")
     lines += [f"too rare: {text}" for text in shortfalls(world, tally)]
     lines.append(f"violations: {len(tally.violations)} seeds")

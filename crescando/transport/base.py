@@ -35,53 +35,53 @@ MESSAGE_BYTES = 128
 """Approximate per-message overhead in bytes."""
 
 
-def weight_of(message: Any) -> int:
+def size_of(message: Any) -> int:
     """Estimate the size in bytes of a message in flight.
 
     Uses the message's ``n_bytes`` attribute if it has one, and otherwise sums its fields.
     """
     kind = type(message)
-    known = _LARGE.get(kind)
-    if known is None:
+    info = _SIZE_INFO.get(kind)
+    if info is None:
         if not isinstance(message, msgspec.Struct):
-            return MESSAGE_BYTES + _weight_of_parts(message)
-        known = _LARGE[kind] = (hasattr(kind, "n_bytes"), _large_fields(kind))
-    states_it, names = known
+            return MESSAGE_BYTES + _payload_size(message)
+        info = _SIZE_INFO[kind] = (hasattr(kind, "n_bytes"), _variable_fields(kind))
+    has_n_bytes, names = info
     if not names:
         return MESSAGE_BYTES
-    if states_it:
+    if has_n_bytes:
         return MESSAGE_BYTES + int(message.n_bytes)
-    weight = MESSAGE_BYTES
+    size = MESSAGE_BYTES
     for name in names:
-        weight += _weight_of_parts(getattr(message, name))
-    return weight
+        size += _payload_size(getattr(message, name))
+    return size
 
 
-_LARGE: dict[type, tuple[bool, tuple[str, ...]]] = {}
+_SIZE_INFO: dict[type, tuple[bool, tuple[str, ...]]] = {}
 """Cache by message type: whether it has ``n_bytes``, and its `_variable_fields`."""
 
 
-def _large_fields(kind: type[msgspec.Struct]) -> tuple[str, ...]:
+def _variable_fields(kind: type[msgspec.Struct]) -> tuple[str, ...]:
     """Return the fields whose size varies between messages of this type."""
     hints = get_type_hints(kind)
-    return tuple(name for name in kind.__struct_fields__ if not _holds_little(hints[name]))
+    return tuple(name for name in kind.__struct_fields__ if not _is_fixed_size(hints[name]))
 
 
-def _holds_little(hint: Any) -> bool:
+def _is_fixed_size(hint: Any) -> bool:
     if hint in (int, float, bool, type(None)):
         return True
     if isinstance(hint, UnionType):
-        return all(map(_holds_little, get_args(hint)))
+        return all(map(_is_fixed_size, get_args(hint)))
     # Strings in a named tuple are short names, such as a role or a node.
     is_named = isinstance(hint, type) and issubclass(hint, tuple) and hasattr(hint, "_fields")
-    return is_named and all(part is str or _holds_little(part) for part in get_type_hints(hint).values())
+    return is_named and all(part is str or _is_fixed_size(part) for part in get_type_hints(hint).values())
 
 
-_TEXTS = bytes | str
+_STRING_TYPES = bytes | str
 """Built once, because `_payload_size` runs for every field."""
 
 
-def _weight_of_parts(value: Any) -> int:
+def _payload_size(value: Any) -> int:
     kind = type(value)
     if kind is int or kind is float:
         return 8
@@ -90,10 +90,10 @@ def _weight_of_parts(value: Any) -> int:
     if isinstance(value, np.ndarray):
         return value.nbytes
     if isinstance(value, tuple):
-        return sum(map(weight_of, value)) if value and not isinstance(value[0], int) else 8 * len(value)
+        return sum(map(size_of, value)) if value and not isinstance(value[0], int) else 8 * len(value)
     if isinstance(value, msgspec.Struct):
-        return weight_of(value)
-    return len(value) if isinstance(value, _TEXTS) else 8
+        return size_of(value)
+    return len(value) if isinstance(value, _STRING_TYPES) else 8
 
 
 class Channel(ABC):

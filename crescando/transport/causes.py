@@ -14,25 +14,30 @@ MAGIC_BYTES = b"CRDO"
 """The first bytes of every frame."""
 
 
-class Cause(NamedTuple):
+class CloseReason(NamedTuple):
     """Why a connection failed or closed. `is_permanent`: retrying cannot help until the setup changes."""
 
     text: str
     is_permanent: bool = False
 
 
-PEER_CLOSED = Cause("the peer closed the connection")
+PEER_CLOSED = CloseReason("the peer closed the connection")
 
-CLOSED_IN_HANDSHAKE = Cause(
+CLOSED_IN_HANDSHAKE = CloseReason(
     "the peer closed the connection during the TLS handshake; if this persists, check that its port uses TLS"
 )
 
 DISCONNECTS = frozenset(
-    {PEER_CLOSED, CLOSED_IN_HANDSHAKE, Cause(os.strerror(errno.ECONNRESET)), Cause(os.strerror(errno.EPIPE))}
+    {
+        PEER_CLOSED,
+        CLOSED_IN_HANDSHAKE,
+        CloseReason(os.strerror(errno.ECONNRESET)),
+        CloseReason(os.strerror(errno.EPIPE)),
+    }
 )
 """Ordinary disconnects. These include resets, which closing a socket with unread data causes."""
 
-_VERIFY = {
+_VERIFY_ERRORS = {
     2: "its certificate was not issued by a trusted CA",
     3: "there is no revocation list for its issuer; provide one, or disable revocation checking",
     9: "its certificate is not valid yet; compare the clocks of the two hosts",
@@ -67,7 +72,7 @@ _ALERTS = {
 }
 """By the part of OpenSSL's reason string that follows ``ALERT_``."""
 
-_SPOKEN = {
+_FOREIGN_PROTOCOLS = {
     b"\x16\x03": "received TLS on a plaintext port; configure certificates on both sides",
     b"\x15\x03": "connected to a TLS port without TLS; configure certificates on both sides",
     b"GET ": "received HTTP instead of the crescando protocol",
@@ -82,7 +87,7 @@ _SPOKEN = {
 """By the first bytes of a stream that uses the wrong protocol."""
 
 
-def words_of(error: Exception) -> str:
+def error_message(error: Exception) -> str:
     """Return the operating system's message for an error, without the errno or Python's additions."""
     if isinstance(error, OSError) and error.errno is not None:
         # Name resolution errors have negative codes, which `os.strerror` does not know.
@@ -90,28 +95,28 @@ def words_of(error: Exception) -> str:
     return str(error)
 
 
-def spoken(first: bytes) -> str:
+def guess_protocol(first: bytes) -> str:
     """Describe the protocol that a stream's first bytes indicate; empty if it is unknown."""
-    for begin, text in _SPOKEN.items():
-        if first.startswith(begin):
+    for prefix, text in _FOREIGN_PROTOCOLS.items():
+        if first.startswith(prefix):
             return text
     return ""
 
 
-def cause_of(error: ssl.SSLError, first: bytes) -> Cause:
+def explain_tls_error(error: ssl.SSLError, first: bytes) -> CloseReason:
     """Explain a TLS error. `first` holds the first bytes received from the peer."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        text = _VERIFY.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
-        return Cause(f"peer rejected: {text}", is_permanent=True)
+        text = _VERIFY_ERRORS.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
+        return CloseReason(f"peer rejected: {text}", is_permanent=True)
     reason = error.reason or ""
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return Cause("peer rejected: it presented no certificate", is_permanent=True)
+        return CloseReason("peer rejected: it presented no certificate", is_permanent=True)
     if reason == "UNSUPPORTED_PROTOCOL":
-        return Cause("peer rejected: it does not support TLS 1.3", is_permanent=True)
+        return CloseReason("peer rejected: it does not support TLS 1.3", is_permanent=True)
     _, is_alert, alert = reason.partition("ALERT_")
     if is_alert and alert in _ALERTS:
-        return Cause(f"the peer refused this process: {_ALERTS[alert]}", is_permanent=True)
+        return CloseReason(f"the peer refused this process: {_ALERTS[alert]}", is_permanent=True)
     if first[:1] not in (b"\x15", b"\x16"):
         # A TLS stream always starts with an alert or a handshake record.
-        return Cause(spoken(first) or "the peer does not use TLS; check the port", True)
-    return Cause(f"TLS error: {reason or error}")
+        return CloseReason(guess_protocol(first) or "the peer does not use TLS; check the port", True)
+    return CloseReason(f"TLS error: {reason or error}")

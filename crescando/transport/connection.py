@@ -25,9 +25,9 @@ from crescando.transport.causes import (
     CLOSED_IN_HANDSHAKE,
     MAGIC_BYTES,
     PEER_CLOSED,
-    Cause,
-    cause_of,
-    words_of,
+    CloseReason,
+    error_message,
+    explain_tls_error,
 )
 from crescando.transport.framing import HEADER_BYTES, Body, FrameKind, Framer, header
 from crescando.transport.tls import TlsStream
@@ -35,13 +35,13 @@ from crescando.transport.tls import TlsStream
 LINGER_S = 5.0
 """How long a closed connection may take to flush its remaining bytes."""
 
-PARTING_S = 1.0
+HALF_CLOSE_S = 1.0
 """How long a refused peer has to read the reason.
 
 Closing a socket with unread input resets the connection, which can discard data in flight to the peer.
 """
 
-STRANGER_BYTES_MAX = 65536
+UNAUTHENTICATED_BYTES_MAX = 65536
 """Limit on bytes received before the peer is authenticated; far more than a TLS handshake needs."""
 
 RECEIVE_BYTES = 65536
@@ -50,7 +50,7 @@ RECEIVE_BYTES = 65536
 The default is so large that the C library maps and unmaps memory for each read.
 """
 
-SEAL_BYTES = 1 << 18
+ENCRYPT_BYTES = 1 << 18
 """Bytes encrypted per call, limited because TLS buffers never shrink."""
 
 
@@ -58,42 +58,42 @@ _MESSAGE = FrameKind.MESSAGE
 """A global is faster to look up than an enum member."""
 
 
-class Handler(Protocol):
+class ConnectionHandler(Protocol):
     """The callbacks of a `StreamConnection`."""
 
-    def connected(self, connection: Connection) -> None:
+    def connected(self, connection: StreamConnection) -> None:
         """The socket is connected; the peer is not yet authenticated."""
         ...
 
-    def made(self, connection: Connection) -> None:
+    def made(self, connection: StreamConnection) -> None:
         """Frames can be sent: the TLS handshake, if any, is complete."""
         ...
 
-    def framed(self, connection: Connection, kind: FrameKind, body: Body) -> None:
+    def framed(self, connection: StreamConnection, kind: FrameKind, body: Body) -> None:
         """Handle a control frame, copying any bytes to be retained.
 
         Raises `RemoteProtocolError` if the frame is unexpected, which ends the connection.
         """
         ...
 
-    def broken(self, connection: Connection, why: str) -> None:
+    def broken(self, connection: StreamConnection, why: str) -> None:
         """The peer violated the protocol; the handler must close the connection."""
         ...
 
-    def ended(self, connection: Connection, cause: Cause) -> None:
+    def ended(self, connection: StreamConnection, cause: CloseReason) -> None:
         """The connection has ended; called once."""
         ...
 
-    def gone(self, connection: Connection) -> None:
+    def gone(self, connection: StreamConnection) -> None:
         """The socket is closed; called once."""
         ...
 
-    def unsent(self, connection: Connection) -> None:
+    def unsent(self, connection: StreamConnection) -> None:
         """The send queue became non-empty; the handler must call `write` later."""
         ...
 
 
-class Connection(asyncio.Protocol):
+class StreamConnection(asyncio.Protocol):
     """One connection, with its send queue and frame parser.
 
     Parameters
@@ -112,7 +112,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        handler: Handler,
+        handler: ConnectionHandler,
         *,
         body_bytes_max: int,
         queue_bytes_max: int,
@@ -121,21 +121,21 @@ class Connection(asyncio.Protocol):
         self._loop = loop
         self._handler = handler
         self._framer = Framer(body_bytes_max)
-        self._sent_max = body_bytes_max
+        self._send_max = body_bytes_max
         self._queue_bytes_max = queue_bytes_max
         self._tls = tls
         self._receive: Callable[[Body], None] | None = None
         self._transport: asyncio.Transport
         self._queue: list[bytes] = []
         self._n_queued = 0
-        self._n_left = 0  # Bytes in the event loop's write buffer when last checked.
+        self._n_buffered = 0  # Bytes in the event loop's write buffer when last checked.
         self._n_longest = 0
-        self._n_strange = 0
-        self._first = b""
-        self._is_made = False
-        self._is_up = False
+        self._n_unauthenticated = 0
+        self._first_bytes = b""
+        self._has_socket = False
+        self._is_open = False
         self._is_ended = False
-        self.is_heard = True
+        self.has_received = True
 
     @property
     def address(self) -> str:
@@ -153,26 +153,26 @@ class Connection(asyncio.Protocol):
         """The `ssl.SSLObject`, or None without TLS."""
         return self._tls.ssl_object if self._tls is not None else None
 
-    def begin_session(self, taken_max: int, sent_max: int, receive: Callable[[Body], None]) -> None:
+    def establish(self, receive_max: int, send_max: int, receive: Callable[[Body], None]) -> None:
         """End the handshake phase: set the frame size limits and pass message bodies to `receive`.
 
         `receive` must copy any bytes it retains. It may raise `RemoteProtocolError`, which ends the
         connection.
         """
-        self._framer.body_bytes_max, self._sent_max = taken_max, sent_max
+        self._framer.body_bytes_max, self._send_max = receive_max, send_max
         self._receive = receive
 
     def send(self, kind: FrameKind, body: bytes) -> None:
         """Queue a frame for the next `write`; it is dropped if the connection is not open."""
-        if not self._is_up:
+        if not self._is_open:
             return
-        if self._n_queued + self._n_left > self._queue_bytes_max and not self._has_room():
+        if self._n_queued + self._n_buffered > self._queue_bytes_max and not self._has_room():
             self.abort("send queue overflow: the peer is not reading fast enough")
             return
         n_bytes = len(body)
         if n_bytes > self._n_longest:
-            if n_bytes > self._sent_max:
-                self.abort(f"cannot send a frame of {n_bytes} bytes; the limit is {self._sent_max}")
+            if n_bytes > self._send_max:
+                self.abort(f"cannot send a frame of {n_bytes} bytes; the limit is {self._send_max}")
                 return
             self._n_longest = n_bytes
         if not self._queue:
@@ -182,8 +182,8 @@ class Connection(asyncio.Protocol):
 
     def _has_room(self) -> bool:
         """Check the queue limit against the current size of the event loop's write buffer."""
-        self._n_left = self._transport.get_write_buffer_size()
-        return self._n_queued + self._n_left <= self._queue_bytes_max + HEADER_BYTES + self._n_longest
+        self._n_buffered = self._transport.get_write_buffer_size()
+        return self._n_queued + self._n_buffered <= self._queue_bytes_max + HEADER_BYTES + self._n_longest
 
     def write(self) -> None:
         """Write the queued frames to the socket."""
@@ -197,65 +197,65 @@ class Connection(asyncio.Protocol):
             self._transport.write(data)
         else:
             try:
-                self._write_sealed(self._transport, self._tls, data)
+                self._write_encrypted(self._transport, self._tls, data)
             except ssl.SSLError as error:
                 self.abort(str(error))
                 return
-        self._n_left = self._transport.get_write_buffer_size()
-        if not self._n_left:
+        self._n_buffered = self._transport.get_write_buffer_size()
+        if not self._n_buffered:
             self._n_longest = 0
 
-    def _write_sealed(self, transport: asyncio.Transport, tls: TlsStream, data: bytes) -> None:
-        if len(data) <= SEAL_BYTES:
-            transport.write(tls.seal(data))
+    def _write_encrypted(self, transport: asyncio.Transport, tls: TlsStream, data: bytes) -> None:
+        if len(data) <= ENCRYPT_BYTES:
+            transport.write(tls.encrypt(data))
             return
         view = memoryview(data)
-        for at in range(0, len(data), SEAL_BYTES):
-            transport.write(tls.seal(view[at : at + SEAL_BYTES]))
+        for at in range(0, len(data), ENCRYPT_BYTES):
+            transport.write(tls.encrypt(view[at : at + ENCRYPT_BYTES]))
 
     def close(self, why: str = "", *, is_permanent: bool = False) -> None:
         """Flush the queued frames and close; nothing more is received."""
         self.write()
         if self._is_ended:
             return
-        if self._is_up:
+        if self._is_open:
             transport = self._transport
             if self._tls is not None:
-                transport.write(self._tls.end())
+                transport.write(self._tls.close_notify())
             transport.close()
             if transport.get_write_buffer_size():
                 self._loop.call_later(LINGER_S, transport.abort)
-        self._end(Cause(why, is_permanent))
+        self._end(CloseReason(why, is_permanent))
 
-    def part(self, why: str, *, is_permanent: bool = False) -> None:
+    def half_close(self, why: str, *, is_permanent: bool = False) -> None:
         """Like `close`, but half-close the socket first, so that the peer can read the last frames."""
         self.write()
         if self._is_ended:
             return
-        if self._is_up:
+        if self._is_open:
             transport = self._transport
             if self._tls is not None:
-                transport.write(self._tls.end())
+                transport.write(self._tls.close_notify())
             if transport.can_write_eof():
                 transport.write_eof()
-                self._loop.call_later(PARTING_S, transport.abort)
+                self._loop.call_later(HALF_CLOSE_S, transport.abort)
             else:
                 transport.close()
-        self._end(Cause(why, is_permanent))
+        self._end(CloseReason(why, is_permanent))
 
     def abort(self, why: str, *, is_permanent: bool = False) -> None:
         """Close immediately and discard unsent data, even if an earlier `close` is still flushing."""
-        if self._is_ended and self._is_made:
+        if self._is_ended and self._has_socket:
             self._transport.abort()
         elif not self._is_ended:
             self._queue.clear()
             self._n_queued = 0
-            if self._is_up:
+            if self._is_open:
                 self._transport.abort()
-            self._end(Cause(why, is_permanent))
+            self._end(CloseReason(why, is_permanent))
 
-    def _end(self, cause: Cause) -> None:
-        self._is_up, self._is_ended = False, True
+    def _end(self, cause: CloseReason) -> None:
+        self._is_open, self._is_ended = False, True
         # Deferred, because the handler is not re-entrant.
         self._loop.call_soon(self._handler.ended, self, cause)
 
@@ -269,35 +269,35 @@ class Connection(asyncio.Protocol):
                 raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(transport, "max_size"):
             transport.max_size = RECEIVE_BYTES
-        self._is_made = True
-        self._is_up = not self._is_ended
-        if self._is_up:
+        self._has_socket = True
+        self._is_open = not self._is_ended
+        if self._is_open:
             self._handler.connected(self)
         if self._is_ended:
             self._transport.abort()
         elif self._tls is None:
             self._handler.made(self)
         else:
-            self._open(self._tls, b"")
+            self._decrypt(self._tls, b"")
 
-    def _open(self, tls: TlsStream, data: bytes) -> bytes:
+    def _decrypt(self, tls: TlsStream, data: bytes) -> bytes:
         """Feed received bytes to TLS, send its handshake records or alerts, and return the plaintext."""
         was_ready, fault, plain = tls.is_ready, None, b""
         try:
             if was_ready or data:
                 plain = tls.receive(data)
             else:
-                tls.shake()
+                tls.handshake()
         except ssl.SSLError as error:
-            fault = cause_of(error, self._first)
-        if told := tls.outgoing():
-            self._transport.write(told)
-        if fault is not None and not tls.is_ready and self._first == MAGIC_BYTES:
+            fault = explain_tls_error(error, self._first_bytes)
+        if records := tls.outgoing():
+            self._transport.write(records)
+        if fault is not None and not tls.is_ready and self._first_bytes == MAGIC_BYTES:
             # The peer sends plaintext frames and would not understand a TLS alert.
             self._tls = None
             self._handler.broken(self, fault.text)
         elif fault is not None:
-            self.part(fault.text, is_permanent=fault.is_permanent)
+            self.half_close(fault.text, is_permanent=fault.is_permanent)
         elif tls.is_ready and not was_ready:
             self._handler.made(self)
         return plain
@@ -305,30 +305,30 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._is_ended:
             return
-        self.is_heard = True
+        self.has_received = True
         if self._receive is None:
-            self._first = self._first or data[:4]
-            self._n_strange += len(data)
+            self._first_bytes = self._first_bytes or data[:4]
+            self._n_unauthenticated += len(data)
         if self._tls is not None:
-            data = self._open(self._tls, data)
+            data = self._decrypt(self._tls, data)
             if self._is_ended:
                 return
         try:
-            self._framer.feed(data, self._take)
+            self._framer.feed(data, self._on_frame)
         except RemoteProtocolError as error:
             self._handler.broken(self, str(error))
             return
-        if self._tls is not None and self._tls.is_over:
+        if self._tls is not None and self._tls.is_eof:
             self.close(PEER_CLOSED.text)
-        elif self._receive is None and self._n_strange > STRANGER_BYTES_MAX:
+        elif self._receive is None and self._n_unauthenticated > UNAUTHENTICATED_BYTES_MAX:
             self.abort("the peer sent too much data before authenticating")
 
-    def _take(self, kind: FrameKind, body: Body) -> bool:
+    def _on_frame(self, kind: FrameKind, body: Body) -> bool:
         if kind is _MESSAGE and self._receive is not None:
             self._receive(body)
         else:
             self._handler.framed(self, kind, body)
-        return self._is_up
+        return self._is_open
 
     def eof_received(self) -> bool:
         return False
@@ -337,9 +337,11 @@ class Connection(asyncio.Protocol):
         if not self._is_ended:
             self._queue.clear()
             self._n_queued = 0
-            is_shaking = self._tls is not None and not self._tls.is_ready
-            closed = CLOSED_IN_HANDSHAKE if is_shaking else PEER_CLOSED
+            in_handshake = self._tls is not None and not self._tls.is_ready
+            closed = CLOSED_IN_HANDSHAKE if in_handshake else PEER_CLOSED
             # ENOTCONN only means that the peer closed while a reply was being sent.
-            has_left = isinstance(error, OSError) and error.errno == errno.ENOTCONN
-            self._end(Cause(words_of(error)) if error is not None and not has_left else closed)
+            is_disconnect = isinstance(error, OSError) and error.errno == errno.ENOTCONN
+            self._end(
+                CloseReason(error_message(error)) if error is not None and not is_disconnect else closed
+            )
         self._loop.call_soon(self._handler.gone, self)

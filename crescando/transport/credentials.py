@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Protocol
 
 from crescando.errors import CredentialsError
-from crescando.transport.causes import cause_of
+from crescando.transport.causes import explain_tls_error
 from crescando.transport.identity import Certificate, certificate_of
 from crescando.transport.tls import TlsStream
 
@@ -34,7 +34,7 @@ PROTOCOL_NAME = "crescando"
 REVOKED_FILE, DENIED_FILE = "revoked.pem", "denied.txt"
 """Default names of the revocation list and the deny-list, in the certificate's directory."""
 
-_FLIGHTS = 4
+_ROUND_TRIPS = 4
 """Upper bound on the round trips of a TLS handshake."""
 
 
@@ -98,7 +98,7 @@ class FileCredentials(Credentials):
         self._authorities = Path(authorities) if authorities is not None else None
         self._revoked = Path(revoked) if revoked is not None else None
         self._denied_path = Path(denied) if denied is not None else None
-        self._fault = ""
+        self._last_error = ""
         self._stamps = self._stamp()
         self._tls = self._build()
         self._denied = self._read_denied()
@@ -128,34 +128,34 @@ class FileCredentials(Credentials):
         An unusable file is logged once, and the current credentials stay in use.
         """
         stamps = self._stamp()
-        if stamps == self._stamps and not self._fault:
+        if stamps == self._stamps and not self._last_error:
             return False
         self._stamps = stamps
         try:
             tls, denied = self._build(), self._read_denied()
         except CredentialsError as error:
-            if str(error) != self._fault:
-                self._fault = str(error)
+            if str(error) != self._last_error:
+                self._last_error = str(error)
                 logger.error("reload failed, certificate %s stays in use: %s", self.certificate.serial, error)
             return False
-        self._tls, self._denied, self._fault = tls, denied, ""
+        self._tls, self._denied, self._last_error = tls, denied, ""
         logger.info("loaded certificate %s", self.certificate.serial)
         return True
 
     def _stamp(self) -> tuple[tuple[int, int, int] | None, ...]:
-        lists = self._list(self._revoked, REVOKED_FILE), self._list(self._denied_path, DENIED_FILE)
+        lists = self._list_path(self._revoked, REVOKED_FILE), self._list_path(self._denied_path, DENIED_FILE)
         paths = self.path, self._authorities, *lists
         return tuple(_stamp_of(path) if path is not None else None for path in paths)
 
-    def _list(self, given: Path | None, name: str) -> Path | None:
+    def _list_path(self, configured: Path | None, name: str) -> Path | None:
         """Return the configured path of a list, or else its default path if that file exists."""
-        beside = self.path.with_name(name)
-        return given if given is not None else beside if beside.exists() else None
+        default = self.path.with_name(name)
+        return configured if configured is not None else default if default.exists() else None
 
     def _build(self) -> Tls:
         check_private(self.path)
         server, client = self._context(ssl.PROTOCOL_TLS_SERVER), self._context(ssl.PROTOCOL_TLS_CLIENT)
-        certificate = _tried(server, client, self.path)
+        certificate = _trial_handshake(server, client, self.path)
         if certificate.malformed or not certificate.identities:
             raise CredentialsError(
                 str(self.path), f"the certificate names no process: {certificate.malformed or 'no name'}"
@@ -178,7 +178,7 @@ class FileCredentials(Credentials):
             raise CredentialsError(
                 str(self.path),
                 "the file must contain a private key, its certificate and the CA certificates: "
-                f"{_said(error)}",
+                f"{_error_text(error)}",
             ) from error
         trusted = self._authorities
         try:
@@ -186,32 +186,34 @@ class FileCredentials(Credentials):
                 context.load_verify_locations(trusted)
             else:
                 trusted = self.path
-                if authorities := _certificates_behind_the_first(self.path.read_text("ascii")):
+                if authorities := _ca_certificates(self.path.read_text("ascii")):
                     context.load_verify_locations(cadata=authorities)
         except (ssl.SSLError, OSError, ValueError) as error:
             raise CredentialsError(
-                str(trusted), f"cannot read the CA certificates: {_said(error)}"
+                str(trusted), f"cannot read the CA certificates: {_error_text(error)}"
             ) from error
-        revoked = self._list(self._revoked, REVOKED_FILE)
+        revoked = self._list_path(self._revoked, REVOKED_FILE)
         if revoked is not None:
             try:
                 context.load_verify_locations(revoked)
             except (ssl.SSLError, OSError) as error:
                 raise CredentialsError(
-                    str(revoked), f"cannot read the revocation list: {_said(error)}"
+                    str(revoked), f"cannot read the revocation list: {_error_text(error)}"
                 ) from error
             context.verify_flags |= ssl.VerifyFlags.VERIFY_CRL_CHECK_LEAF
         check_context(context, str(trusted))
         return context
 
     def _read_denied(self) -> frozenset[str]:
-        path = self._list(self._denied_path, DENIED_FILE)
+        path = self._list_path(self._denied_path, DENIED_FILE)
         if path is None:
             return frozenset()
         try:
             lines = path.read_text("utf-8").splitlines()
         except (OSError, ValueError) as error:
-            raise CredentialsError(str(path), f"the deny-list cannot be read: {_said(error)}") from error
+            raise CredentialsError(
+                str(path), f"the deny-list cannot be read: {_error_text(error)}"
+            ) from error
         entries = (line.partition("#")[0].strip() for line in lines)
         return frozenset(
             entry if "/" in entry else entry.replace(":", "").lower().lstrip("0")
@@ -223,7 +225,7 @@ class FileCredentials(Credentials):
 def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
     """Raise `CredentialsError` unless a context enforces mutual TLS 1.3; system settings can alter it."""
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
-    demands = {
+    requirements = {
         "the TLS context must allow only TLS 1.3": context.minimum_version == ssl.TLSVersion.TLSv1_3
         and context.maximum_version in (ssl.TLSVersion.TLSv1_3, ssl.TLSVersion.MAXIMUM_SUPPORTED),
         "the TLS context must require a peer certificate": context.verify_mode == ssl.CERT_REQUIRED,
@@ -233,28 +235,30 @@ def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
         # SSLKEYLOGFILE would expose the secrets of every connection.
         "the TLS context must not log keys": context.keylog_filename is None,
     }
-    for demand, is_met in demands.items():
+    for requirement, is_met in requirements.items():
         if not is_met:
-            raise CredentialsError(name, demand)
+            raise CredentialsError(name, requirement)
 
 
-def _tried(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certificate:
+def _trial_handshake(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certificate:
     """Run an in-memory handshake, which finds faults that loading the files does not."""
-    near, far = TlsStream(client, is_server=False), TlsStream(server, is_server=True)
+    client_side, server_side = TlsStream(client, is_server=False), TlsStream(server, is_server=True)
     try:
-        near.shake()
-        for _ in range(_FLIGHTS):
-            far.receive(near.outgoing())
-            near.receive(far.outgoing())
-        shown = certificate_of(near.ssl_object) if near.is_ready and far.is_ready else None
+        client_side.handshake()
+        for _ in range(_ROUND_TRIPS):
+            server_side.receive(client_side.outgoing())
+            client_side.receive(server_side.outgoing())
+        certificate = (
+            certificate_of(client_side.ssl_object) if client_side.is_ready and server_side.is_ready else None
+        )
     except ssl.SSLError as error:
-        why = cause_of(error, b"\x16").text.removeprefix("peer rejected: ")
+        why = explain_tls_error(error, b"\x16").text.removeprefix("peer rejected: ")
         raise CredentialsError(str(path), f"peers would reject this file: {why}") from error
-    if shown is None or near.ssl_object.version() != "TLSv1.3":
+    if certificate is None or client_side.ssl_object.version() != "TLSv1.3":
         raise CredentialsError(
             str(path), "this system's OpenSSL cannot establish a TLS 1.3 connection with this certificate"
         )
-    return shown
+    return certificate
 
 
 def check_private(path: Path) -> None:
@@ -266,7 +270,7 @@ def check_private(path: Path) -> None:
     try:
         status = os.stat(path)
     except OSError as error:
-        raise CredentialsError(str(path), f"the file cannot be read: {_said(error)}") from error
+        raise CredentialsError(str(path), f"the file cannot be read: {_error_text(error)}") from error
     mode = stat.S_IMODE(status.st_mode)
     forbidden = stat.S_IWGRP | stat.S_IROTH | stat.S_IWOTH | (stat.S_IRGRP if mode & stat.S_IWUSR else 0)
     if mode & forbidden:
@@ -286,7 +290,7 @@ def check_private(path: Path) -> None:
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 
 
-def _certificates_behind_the_first(pem: str) -> str:
+def _ca_certificates(pem: str) -> str:
     """Return the CA certificates of a PEM file: all but the first, which is the process's own."""
     _, *others = pem.split(_BEGIN)[1:]
     return "\n".join(f"{_BEGIN}{other.partition(_END)[0]}{_END}\n" for other in others)
@@ -300,6 +304,6 @@ def _stamp_of(path: Path) -> tuple[int, int, int] | None:
     return status.st_mtime_ns, status.st_ino, status.st_size
 
 
-def _said(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     """Return an error's message without OpenSSL's source location."""
     return getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)

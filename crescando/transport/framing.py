@@ -17,7 +17,7 @@ from enum import IntEnum
 from zlib import crc32
 
 from crescando.errors import RemoteProtocolError
-from crescando.transport.causes import MAGIC_BYTES, spoken
+from crescando.transport.causes import MAGIC_BYTES, guess_protocol
 
 MAGIC = int.from_bytes(MAGIC_BYTES, "little")
 
@@ -48,9 +48,9 @@ class FrameKind(IntEnum):
     """The dialler acknowledges the welcome, which establishes the connection."""
     MESSAGE = 5
     """An encoded message."""
-    PROBE = 6
+    PING = 6
     """A keepalive request, sent when nothing has been received for a while."""
-    SIGN = 7
+    PONG = 7
     """The reply to a ping."""
     WHO = 8
     """A request for the processes at this address."""
@@ -61,7 +61,7 @@ class FrameKind(IntEnum):
 _HEADS = {kind: MAGIC | VERSION << 32 | int(kind) << 48 for kind in FrameKind}
 _KINDS = {head: kind for kind, head in _HEADS.items()}
 
-Take = Callable[[FrameKind, Body], bool]
+FrameHandler = Callable[[FrameKind, Body], bool]
 """Handles a frame; returns False to stop parsing."""
 
 
@@ -75,30 +75,30 @@ class Framer:
 
     def __init__(self, body_bytes_max: int) -> None:
         self.body_bytes_max = body_bytes_max
-        self._pieces: list[bytes | bytearray] = []
-        self._n_kept = 0
-        self._n_wanted = HEADER_BYTES
+        self._chunks: list[bytes | bytearray] = []
+        self._n_buffered = 0
+        self._n_needed = HEADER_BYTES
 
-    def feed(self, data: bytes, take: Take) -> None:
+    def feed(self, data: bytes, on_frame: FrameHandler) -> None:
         """Pass each frame that `data` completes to `on_frame`, which may change the limit for the next one.
 
         Raises `RemoteProtocolError` for an invalid or oversized frame. After that, or after `on_frame`
         returns False, the parser must not be used again.
         """
-        if self._pieces:
+        if self._chunks:
             self._add(data)
-            if self._n_kept < self._n_wanted:
-                if self._n_wanted == HEADER_BYTES:
-                    self._check_begin(b"".join(self._pieces))
+            if self._n_buffered < self._n_needed:
+                if self._n_needed == HEADER_BYTES:
+                    self._check_prefix(b"".join(self._chunks))
                 return
-            data = b"".join(self._pieces)
-            self._pieces.clear()
+            data = b"".join(self._chunks)
+            self._chunks.clear()
         at, end = 0, len(data)
         while end - at >= HEADER_BYTES:
             head, n_bytes, checksum = _HEADER.unpack_from(data, at)
             kind = _KINDS.get(head)
             if kind is None or n_bytes > self.body_bytes_max:
-                raise self._fault_of(data[at : at + HEADER_BYTES], head, n_bytes)
+                raise self._header_error(data[at : at + HEADER_BYTES], head, n_bytes)
             start = at + HEADER_BYTES
             stop = start + n_bytes
             if stop > end:
@@ -107,36 +107,36 @@ class Framer:
             body = data[start:stop] if n_bytes < VIEW_BYTES else memoryview(data)[start:stop]
             if crc32(body, kind << 28 ^ n_bytes) != checksum:
                 raise RemoteProtocolError("frame checksum mismatch: the data was corrupted in transit")
-            if not take(kind, body):
+            if not on_frame(kind, body):
                 return
             at = stop
         if at < end:
-            self._check_begin(data[at:])
+            self._check_prefix(data[at:])
             self._keep(data[at:], HEADER_BYTES)
 
-    def _check_begin(self, begin: bytes) -> None:
+    def _check_prefix(self, prefix: bytes) -> None:
         """Check a partial header, so that a foreign protocol is refused on its first bytes."""
-        if not begin.startswith(MAGIC_BYTES[: len(begin)]):
-            raise self._fault_of(begin, 0, 0)
+        if not prefix.startswith(MAGIC_BYTES[: len(prefix)]):
+            raise self._header_error(prefix, 0, 0)
 
-    def _keep(self, rest: bytes, n_wanted: int) -> None:
-        self._n_kept, self._n_wanted = 0, n_wanted
+    def _keep(self, rest: bytes, n_needed: int) -> None:
+        self._n_buffered, self._n_needed = 0, n_needed
         self._add(rest)
 
-    def _add(self, piece: bytes) -> None:
-        self._n_kept += len(piece)
-        if len(piece) >= VIEW_BYTES:
-            self._pieces.append(piece)
-        elif self._pieces and isinstance(self._pieces[-1], bytearray):
+    def _add(self, chunk: bytes) -> None:
+        self._n_buffered += len(chunk)
+        if len(chunk) >= VIEW_BYTES:
+            self._chunks.append(chunk)
+        elif self._chunks and isinstance(self._chunks[-1], bytearray):
             # Coalesce small chunks, or a peer that sends single bytes would cost one object for each.
-            self._pieces[-1] += piece
+            self._chunks[-1] += chunk
         else:
-            self._pieces.append(bytearray(piece))
+            self._chunks.append(bytearray(chunk))
 
-    def _fault_of(self, begin: bytes, head: int, n_bytes: int) -> RemoteProtocolError:
+    def _header_error(self, prefix: bytes, head: int, n_bytes: int) -> RemoteProtocolError:
         version, kind = head >> 32 & 0xFFFF, head >> 48
         if head & 0xFFFFFFFF != MAGIC:
-            return RemoteProtocolError(spoken(begin) or "not a crescando protocol frame")
+            return RemoteProtocolError(guess_protocol(prefix) or "not a crescando protocol frame")
         if version != VERSION:
             return RemoteProtocolError(
                 f"received frame version {version}, expected {VERSION}; run the same crescando version on "

@@ -15,7 +15,7 @@ from crescando.transport.handshake import SocketLimits
 
 C = TypeVar("C")
 
-HALF_OPEN_PART, CLIENTS_PART = 4, 2
+HALF_OPEN_DIVISOR, CLIENTS_DIVISOR = 4, 2
 """Half-open connections may use a quarter of the open-file limit and clients half.
 
 The rest is reserved for cluster processes and local files.
@@ -30,69 +30,69 @@ def files_max() -> int:
     return soft if soft != resource.RLIM_INFINITY else 1 << 20
 
 
-class Gate(Generic[C]):
+class HalfOpenLimiter(Generic[C]):
     """Limits half-open connections, in total and per address; `abort` closes an evicted one."""
 
-    def __init__(self, n_max: int, n_of_address_max: int, give_up: Callable[[C], None]) -> None:
+    def __init__(self, n_max: int, n_per_address_max: int, abort: Callable[[C], None]) -> None:
         self._n_max = n_max
-        self._n_of_address_max = n_of_address_max
-        self._give_up = give_up
+        self._n_per_address_max = n_per_address_max
+        self._abort = abort
         self._waiting: dict[C, str] = {}
         self._by_address: dict[str, dict[C, None]] = {}
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def enter(self, connection: C, address: str) -> None:
+    def add(self, connection: C, address: str) -> None:
         """Add a connection, evicting an older one if a limit is reached."""
-        same = self._by_address.get(address, {})
-        if len(same) >= self._n_of_address_max:
-            self._evict(next(iter(same)))
+        from_address = self._by_address.get(address, {})
+        if len(from_address) >= self._n_per_address_max:
+            self._evict(next(iter(from_address)))
         elif len(self._waiting) >= self._n_max:
             # Evict from the address with the most, so that a peer with one connection keeps it.
-            crowd = max(self._by_address.values(), key=len)
-            self._evict(next(iter(crowd)))
+            busiest = max(self._by_address.values(), key=len)
+            self._evict(next(iter(busiest)))
         self._waiting[connection] = address
         self._by_address.setdefault(address, {})[connection] = None
 
-    def leave(self, connection: C) -> None:
+    def discard(self, connection: C) -> None:
         """Remove a connection that is established or closed."""
         address = self._waiting.pop(connection, None)
         if address is None:
             return
-        same = self._by_address[address]
-        del same[connection]
-        if not same:
+        from_address = self._by_address[address]
+        del from_address[connection]
+        if not from_address:
             del self._by_address[address]
 
     def _evict(self, connection: C) -> None:
-        self.leave(connection)
-        self._give_up(connection)
+        self.discard(connection)
+        self._abort(connection)
 
 
-class Places(Generic[C]):
+class ConnectionLimiter(Generic[C]):
     """Limits accepted connections, per certificate and for all clients. `n_files` is the open-file limit."""
 
     def __init__(self, limits: SocketLimits, n_files: int) -> None:
         self._n_files = n_files
-        self._n_clients_max = max(1, min(limits.client_sessions_max, n_files // CLIENTS_PART))
+        self._n_clients_max = max(1, min(limits.client_sessions_max, n_files // CLIENTS_DIVISOR))
         # Whatever the settings, one certificate cannot take every client connection.
-        self._n_of_holder_max = max(1, min(limits.sessions_of_certificate_max, self._n_clients_max // 2))
-        self._taken: dict[C, tuple[Hashable, bool]] = {}
+        self._n_per_holder_max = max(1, min(limits.sessions_of_certificate_max, self._n_clients_max // 2))
+        self._admitted: dict[C, tuple[Hashable, bool]] = {}
         self._by_holder: Counter[Hashable] = Counter()
         self._n_clients = 0
 
     def __len__(self) -> int:
-        return len(self._taken)
+        return len(self._admitted)
 
-    def fault_of(self, holder: Hashable, name: str, *, is_client: bool) -> str:
+    def refusal(self, holder: Hashable, name: str, *, is_client: bool) -> str:
         """Return why another connection exceeds a limit, or an empty string.
 
         `holder` identifies the peer's certificate, and `name` is used in the message.
         """
-        if self._by_holder[holder] >= self._n_of_holder_max:
+        if self._by_holder[holder] >= self._n_per_holder_max:
             return (
-                f"reached the limit of {self._n_of_holder_max} connections for the certificate of {name}; "
+                f"reached the limit of {self._n_per_holder_max} connections for the certificate of {name}; "
                 "close unused stores, give each program its own certificate, or raise "
                 "network.sessions_of_certificate_max in the cluster file (capped at half of the "
                 f"{self._n_clients_max} connections allowed for all clients)"
@@ -105,17 +105,17 @@ class Places(Generic[C]):
             )
         return ""
 
-    def enter(self, connection: C, holder: Hashable, *, is_client: bool) -> None:
-        self._taken[connection] = holder, is_client
+    def add(self, connection: C, holder: Hashable, *, is_client: bool) -> None:
+        self._admitted[connection] = holder, is_client
         self._by_holder[holder] += 1
         self._n_clients += is_client
 
-    def leave(self, connection: C) -> None:
+    def discard(self, connection: C) -> None:
         """Remove a closed connection, if it was counted."""
-        taken = self._taken.pop(connection, None)
-        if taken is None:
+        entry = self._admitted.pop(connection, None)
+        if entry is None:
             return
-        holder, is_client = taken
+        holder, is_client = entry
         self._n_clients -= is_client
         self._by_holder[holder] -= 1
         if not self._by_holder[holder]:

@@ -29,7 +29,7 @@ Address = tuple[str, int] | str
 """Host and port, or the path of a Unix socket."""
 
 
-def said(address: Address) -> str:
+def format_address(address: Address) -> str:
     return address if isinstance(address, str) else f"{address[0]}:{address[1]}"
 
 
@@ -40,10 +40,10 @@ REASON_CHARACTERS_MAX = 400
 """Longer refusal reasons are truncated, which bounds what a peer can write to logs and errors."""
 
 
-CLIENT_ROOM_BYTES = 32 << 20
+CLIENT_OVERHEAD_BYTES = 32 << 20
 """The part of a client message reserved for headers, statements and earlier requests of the batch."""
 
-CLIENT_BYTES_MIN = CLIENT_ROOM_BYTES + (16 << 20)
+CLIENT_BYTES_MIN = CLIENT_OVERHEAD_BYTES + (16 << 20)
 """Lowest valid `client_bytes_max`: bulk loads size their chunks without regard to that setting."""
 
 
@@ -103,7 +103,7 @@ class SocketLimits:
     @property
     def request_bytes(self) -> int:
         """Maximum size of one client request, in bytes."""
-        return self.client_bytes_max - CLIENT_ROOM_BYTES
+        return self.client_bytes_max - CLIENT_OVERHEAD_BYTES
 
 
 class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
@@ -139,7 +139,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True):
     sender: ProcessId
 
 
-class Refusal(msgspec.Struct, frozen=True, array_like=True):
+class Refuse(msgspec.Struct, frozen=True, array_like=True):
     """Refuses a connection. `is_crossed`: both sides dialled, and the refusing side's dial proceeds."""
 
     reason: str
@@ -162,47 +162,47 @@ class Here(msgspec.Struct, frozen=True, array_like=True):
     processes: tuple[ProcessId, ...]
 
 
-class _Speaker(msgspec.Struct, frozen=True, array_like=True):
+class _VersionPrefix(msgspec.Struct, frozen=True, array_like=True):
     """The prefix that handshake messages share across protocol versions."""
 
     protocol: int
 
 
-Word = Hello | Welcome | Refusal | Who | Here
-W = TypeVar("W", Hello, Welcome, Refusal, Who, Here)
+HandshakeMessage = Hello | Welcome | Refuse | Who | Here
+W = TypeVar("W", Hello, Welcome, Refuse, Who, Here)
 
-_DECODERS: dict[type, msgspec.msgpack.Decoder[Word]] = {
-    kind: msgspec.msgpack.Decoder(kind) for kind in (Hello, Welcome, Refusal, Who, Here)
+_DECODERS: dict[type, msgspec.msgpack.Decoder[HandshakeMessage]] = {
+    kind: msgspec.msgpack.Decoder(kind) for kind in (Hello, Welcome, Refuse, Who, Here)
 }
-_SPEAKER = msgspec.msgpack.Decoder(_Speaker)
+_VERSION_DECODER = msgspec.msgpack.Decoder(_VersionPrefix)
 
 
-def encode_word(word: Word) -> bytes:
-    return msgspec.msgpack.encode(word)
+def encode_handshake(message: HandshakeMessage) -> bytes:
+    return msgspec.msgpack.encode(message)
 
 
-def decode_word(kind: type[W], body: bytes) -> W:
+def decode_handshake(kind: type[W], body: bytes) -> W:
     """Decode a handshake message.
 
     Raises `RemoteProtocolError` if it is malformed, has another version or contains an invalid process name.
     """
     try:
-        if kind is not Refusal:
-            spoken = _SPEAKER.decode(body).protocol
-            if spoken != PROTOCOL:
+        if kind is not Refuse:
+            version = _VERSION_DECODER.decode(body).protocol
+            if version != PROTOCOL:
                 raise RemoteProtocolError(
-                    f"received protocol version {spoken}, expected {PROTOCOL}; run the same crescando "
+                    f"received protocol version {version}, expected {PROTOCOL}; run the same crescando "
                     "version on both sides"
                 )
-        word = _DECODERS[kind].decode(body)
+        message = _DECODERS[kind].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         fault = str(error)[:REASON_CHARACTERS_MAX]
         raise RemoteProtocolError(f"malformed {kind.__name__.lower()}: {fault}") from error
-    assert isinstance(word, kind)
-    named = [value for field in kind.__struct_fields__ for value in _processes(getattr(word, field))]
+    assert isinstance(message, kind)
+    named = [value for field in kind.__struct_fields__ for value in _processes(getattr(message, field))]
     if not all(is_name(process.role) and is_name(process.node) for process in named):
         raise RemoteProtocolError(f"malformed {kind.__name__.lower()}: invalid process name")
-    return word
+    return message
 
 
 def _processes(value: object) -> tuple[ProcessId, ...]:
@@ -230,11 +230,13 @@ def plugin_mismatch(hello: Hello, plugins: tuple[Fingerprint, ...]) -> str:
     return ""
 
 
-def fault_of(peer: ProcessId, cluster: str, mine: str, certificate: Certificate | None) -> str:
+def identity_mismatch(
+    peer: ProcessId, cluster: str, own_cluster: str, certificate: Certificate | None
+) -> str:
     """Return why a peer's claimed process and cluster are rejected, or an empty string.
 
     Without TLS, `certificate` is None and only the cluster name is checked.
     """
-    if cluster != mine:
-        return f"{peer} belongs to cluster {cluster!r:.100}, not {mine!r}"
+    if cluster != own_cluster:
+        return f"{peer} belongs to cluster {cluster!r:.100}, not {own_cluster!r}"
     return "" if certificate is None else certificate.fault_of(cluster, peer)

@@ -105,16 +105,16 @@ class Certificate:
 
 def certificate_of(ssl_object: Any) -> Certificate | None:
     """Return the peer's certificate after a TLS handshake; None if there is no verified one."""
-    shown = ssl_object.getpeercert()
-    if not shown:
+    fields = ssl_object.getpeercert()
+    if not fields:
         return None
-    names = [value for kind, value in shown.get("subjectAltName", ()) if kind == "URI"]
-    ours = [name for name in names if name.lower().startswith(SCHEME)]
-    identities = {name: identity_of(name) for name in ours}
+    names = [value for kind, value in fields.get("subjectAltName", ()) if kind == "URI"]
+    uris = [name for name in names if name.lower().startswith(SCHEME)]
+    identities = {name: identity_of(name) for name in uris}
     return Certificate(
-        identities=frozenset(known for known in identities.values() if known is not None),
-        serial=shown["serialNumber"].lower(),
-        begins_s=float(ssl.cert_time_to_seconds(shown["notBefore"])),
-        expires_s=float(ssl.cert_time_to_seconds(shown["notAfter"])),
-        malformed=tuple(name for name, known in identities.items() if known is None),
+        identities=frozenset(identity for identity in identities.values() if identity is not None),
+        serial=fields["serialNumber"].lower(),
+        begins_s=float(ssl.cert_time_to_seconds(fields["notBefore"])),
+        expires_s=float(ssl.cert_time_to_seconds(fields["notAfter"])),
+        malformed=tuple(name for name, identity in identities.items() if identity is None),
     )

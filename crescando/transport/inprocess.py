@@ -11,16 +11,16 @@ from functools import partial
 from typing import Any
 
 from crescando.process import Scheduler
-from crescando.transport.base import QUEUE_BYTES, Channel, Endpoint, Transport, weight_of
+from crescando.transport.base import QUEUE_BYTES, Channel, Endpoint, Transport, size_of
 from crescando.types import ProcessId
 
 QUEUE_MAX = 65_536
 """Limit on messages in flight in one direction; far above what flow control allows."""
 
-UNWEIGHED = 16
+SIZE_CHECK_MIN = 16
 """Sizes are not estimated while an inbox is shorter than this, because its process is keeping up."""
 
-_BEGIN, _END = object(), object()
+_OPENED, _CLOSED = object(), object()
 
 
 class _Inbox:
@@ -34,28 +34,28 @@ class _Inbox:
         Schedules a delivery; call it before appending to an empty inbox.
     """
 
-    __slots__ = ("_has_marks", "arrived", "call", "endpoint", "n_emptied")
+    __slots__ = ("_has_events", "arrived", "endpoint", "n_drained", "schedule")
 
     def __init__(self, endpoint: Endpoint, scheduler: Scheduler) -> None:
         self.endpoint: Endpoint | None = endpoint
-        self.call: Callable[[], object] = partial(scheduler.call_soon, self._deliver)
+        self.schedule: Callable[[], object] = partial(scheduler.call_soon, self._deliver)
         self.arrived: list[tuple[InProcessChannel, Any]] = []
-        self.n_emptied = 0
-        self._has_marks = False
+        self.n_drained = 0
+        self._has_events = False
 
-    def mark(self, channel: InProcessChannel, mark: object) -> None:
+    def post_event(self, channel: InProcessChannel, event: object) -> None:
         """Queue the event `_OPENED` or `_CLOSED`."""
         if not self.arrived:
-            self.call()
-        self.arrived.append((channel, mark))
-        self._has_marks = True
+            self.schedule()
+        self.arrived.append((channel, event))
+        self._has_events = True
 
     def _deliver(self) -> None:
         # Later arrivals wait for the next delivery, so that other processes are not starved.
         arrived, self.arrived = self.arrived, []
-        self.n_emptied += 1
-        if self._has_marks:
-            self._has_marks = False
+        self.n_drained += 1
+        if self._has_events:
+            self._has_events = False
             self._deliver_one_by_one(arrived)
         elif self.endpoint is not None:
             self.endpoint.received_all(arrived)
@@ -65,9 +65,9 @@ class _Inbox:
             endpoint = self.endpoint
             if endpoint is None:
                 return
-            if message is _BEGIN:
+            if message is _OPENED:
                 endpoint.opened(channel)
-            elif message is _END:
+            elif message is _CLOSED:
                 endpoint.closed(channel)
             else:
                 endpoint.received(channel, message)
@@ -82,14 +82,14 @@ class InProcessChannel(Channel):
         self._hub = hub
         self._owner = owner
         self._other: InProcessChannel | None = None
-        self._n_weighed = self._weighed_bytes = self._longest = 0
-        self._weighed_since = 0
+        self._n_queued = self._queued_bytes = self._largest = 0
+        self._counted_since = 0
         self._is_open = True
 
-    def begin(self, other: InProcessChannel) -> None:
+    def open(self, other: InProcessChannel) -> None:
         """Link this end to the other one and report the connection as open."""
         self._other = other
-        self.inbox.mark(self, _BEGIN)
+        self.inbox.post_event(self, _OPENED)
 
     def send(self, message: Any) -> None:
         other = self._other
@@ -97,8 +97,8 @@ class InProcessChannel(Channel):
             return
         arrived = other.inbox.arrived
         if not arrived:
-            other.inbox.call()
-        elif len(arrived) >= UNWEIGHED and not other._has_room_for(message):
+            other.inbox.schedule()
+        elif len(arrived) >= SIZE_CHECK_MIN and not other._has_room_for(message):
             self.close()
             return
         arrived.append((other, message))
@@ -111,16 +111,16 @@ class InProcessChannel(Channel):
 
     def _has_room_for(self, message: Any) -> bool:
         """Count a message towards the queue limits, which reset whenever the inbox is drained."""
-        if self._weighed_since != self.inbox.n_emptied:
-            self._weighed_since = self.inbox.n_emptied
-            self._n_weighed = self._weighed_bytes = self._longest = 0
+        if self._counted_since != self.inbox.n_drained:
+            self._counted_since = self.inbox.n_drained
+            self._n_queued = self._queued_bytes = self._largest = 0
         # The largest message is exempt, so that one of any size can pass.
-        if self._n_weighed >= QUEUE_MAX or self._weighed_bytes > QUEUE_BYTES + self._longest:
+        if self._n_queued >= QUEUE_MAX or self._queued_bytes > QUEUE_BYTES + self._largest:
             return False
-        weight = weight_of(message)
-        self._n_weighed += 1
-        self._weighed_bytes += weight
-        self._longest = max(self._longest, weight)
+        size = size_of(message)
+        self._n_queued += 1
+        self._queued_bytes += size
+        self._largest = max(self._largest, size)
         return True
 
     def _end(self) -> None:
@@ -129,7 +129,7 @@ class InProcessChannel(Channel):
             self._other = None
             self._hub.forget(self._owner, self)
             # Messages that are already queued are delivered first.
-            self.inbox.mark(self, _END)
+            self.inbox.post_event(self, _CLOSED)
 
 
 class InProcessHub(Transport):
@@ -164,8 +164,8 @@ class InProcessHub(Transport):
         far = InProcessChannel(self, peer, process, self._inboxes[peer])
         channels[peer] = near
         self._channels[peer][process] = far
-        near.begin(far)
-        far.begin(near)
+        near.open(far)
+        far.open(near)
 
     def forget(self, process: ProcessId, channel: InProcessChannel) -> None:
         """Unregister a closed channel."""

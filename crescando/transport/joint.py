@@ -25,53 +25,53 @@ Admit = Callable[[ProcessId], None]
 class JointTransport(Transport):
     """Attaches each process to a local transport and, while serving, to a network transport."""
 
-    def __init__(self, near: Transport) -> None:
-        self._near = near
-        self._far: Transport | None = None
-        self._admit: Admit = _nobody_asks
+    def __init__(self, local: Transport) -> None:
+        self._local = local
+        self._remote: Transport | None = None
+        self._admit: Admit = _admit_all
         self._endpoints: dict[ProcessId, Endpoint] = {}
 
-    def join(self, far: Transport, admit: Admit) -> None:
+    def add_remote(self, remote: Transport, admit: Admit) -> None:
         """Expose current and future processes through a network transport as well."""
-        self._far, self._admit = far, admit
+        self._remote, self._admit = remote, admit
         for process, endpoint in self._endpoints.items():
-            self._attach_far(process, endpoint)
+            self._attach_remote(process, endpoint)
 
-    def is_inside(self, process: ProcessId) -> bool:
+    def is_local(self, process: ProcessId) -> bool:
         """Return whether a process runs in this event loop; a remote peer must not claim its name."""
         return process in self._endpoints
 
-    def part(self) -> None:
-        self._far = None
+    def remove_remote(self) -> None:
+        self._remote = None
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
-        self._near.attach(process, endpoint)
+        self._local.attach(process, endpoint)
         self._endpoints[process] = endpoint
         try:
-            self._attach_far(process, endpoint)
+            self._attach_remote(process, endpoint)
         except CredentialsError as error:
             # Local peers can still use the process.
             logger.error("%s is not reachable by remote clients: %s", process, error)
 
     def detach(self, process: ProcessId) -> None:
-        self._near.detach(process)
+        self._local.detach(process)
         self._endpoints.pop(process, None)
-        if self._far is not None and process.role != CLIENT:
-            self._far.detach(process)
+        if self._remote is not None and process.role != CLIENT:
+            self._remote.detach(process)
 
     def connect(self, process: ProcessId, peer: ProcessId) -> None:
-        self._near.connect(process, peer)
+        self._local.connect(process, peer)
 
     def flush(self) -> None:
-        self._near.flush()
-        if self._far is not None:
-            self._far.flush()
+        self._local.flush()
+        if self._remote is not None:
+            self._remote.flush()
 
-    def _attach_far(self, process: ProcessId, endpoint: Endpoint) -> None:
-        if self._far is not None and process.role != CLIENT:
+    def _attach_remote(self, process: ProcessId, endpoint: Endpoint) -> None:
+        if self._remote is not None and process.role != CLIENT:
             self._admit(process)
-            self._far.attach(process, endpoint)
+            self._remote.attach(process, endpoint)
 
 
-def _nobody_asks(process: ProcessId) -> None:
+def _admit_all(process: ProcessId) -> None:
     """The `Admit` hook until a network transport is added."""

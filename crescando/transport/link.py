@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.transport.base import Channel, Decode, Endpoint
-from crescando.transport.connection import Connection
+from crescando.transport.connection import StreamConnection
 from crescando.transport.framing import Body, FrameKind
 from crescando.transport.identity import Certificate
 from crescando.types import ProcessId
@@ -25,7 +25,7 @@ class SocketChannel(Channel):
         self,
         pair: Pair,
         endpoint: Endpoint,
-        connection: Connection,
+        connection: StreamConnection,
         *,
         encode: Callable[[Any], bytes],
         decode: Decode,
@@ -53,7 +53,7 @@ class SocketChannel(Channel):
             self._connection.close()
 
 
-class Link:
+class SocketLink:
     """The handshake state of one socket.
 
     Attributes
@@ -88,27 +88,27 @@ class Link:
         self,
         dialled: Pair | None,
         attempt: int,
-        question: asyncio.Future[tuple[ProcessId, ...]] | None = None,
+        lookup: asyncio.Future[tuple[ProcessId, ...]] | None = None,
     ) -> None:
         self.dialled = dialled
         self.attempt = attempt
-        self.question = question
+        self.lookup = lookup
         self.pair: Pair | None = dialled
-        self.connection: Connection
+        self.connection: StreamConnection
         self.is_connected = False
         self.certificate: Certificate | None = None
         self.decode: Decode
         self.channel: SocketChannel | None = None
-        self.ends_s = math.inf
-        self.heard_s = 0.0
+        self.expires_s = math.inf
+        self.active_s = 0.0
         self.is_routine_close = False
         self.timer: asyncio.TimerHandle | None = None
 
     @property
-    def is_answered(self) -> bool:
-        return self.dialled is None and self.question is None
+    def is_incoming(self) -> bool:
+        return self.dialled is None and self.lookup is None
 
-    def settle(self) -> None:
+    def cancel_timer(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -121,6 +121,6 @@ class Dial:
     `link` is None before dialling starts, and while the peer's dial proceeds instead.
     """
 
-    link: Link | None
+    link: SocketLink | None
     timer: asyncio.TimerHandle
     task: asyncio.Task[None] | None = None

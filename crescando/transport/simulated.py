@@ -20,12 +20,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from crescando.transport.base import QUEUE_BYTES, Channel, Codec, Endpoint, Transport, weight_of
+from crescando.transport.base import QUEUE_BYTES, Channel, Codec, Endpoint, Transport, size_of
 from crescando.types import ProcessId
 
 
 @dataclass(slots=True, eq=False)
-class Event:
+class VirtualTimer:
     """A callback scheduled in virtual time. Ties run in scheduling order."""
 
     callback: Callable[[], None]
@@ -41,32 +41,32 @@ class VirtualTime:
     def __init__(self) -> None:
         self._now_s = 0.0
         # Tuples compare fast, and the unique sequence number breaks ties.
-        self._agenda: list[tuple[float, int, Event]] = []
-        self._order = 0
+        self._timers: list[tuple[float, int, VirtualTimer]] = []
+        self._sequence = 0
         self.n_events = 0
 
     def now_s(self) -> float:
         return self._now_s
 
-    def call_soon(self, callback: Callable[[], None]) -> Event:
+    def call_soon(self, callback: Callable[[], None]) -> VirtualTimer:
         """Schedule a callback after those that are already due."""
         return self.call_at(self._now_s, callback)
 
-    def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
+    def call_at(self, when_s: float, callback: Callable[[], None]) -> VirtualTimer:
         """Schedule a callback at a virtual time, or now if that has passed."""
-        self._order += 1
-        event = Event(callback)
+        self._sequence += 1
+        event = VirtualTimer(callback)
         now_s = self._now_s
-        heapq.heappush(self._agenda, (when_s if when_s > now_s else now_s, self._order, event))
+        heapq.heappush(self._timers, (when_s if when_s > now_s else now_s, self._sequence, event))
         return event
 
     def run_until(self, until_s: float, *, events_max: int | None = None) -> None:
         """Run callbacks and advance the clock to `until_s`, unless `n_events` reaches `events_max`."""
-        agenda, next_of = self._agenda, heapq.heappop
-        while agenda and agenda[0][0] <= until_s:
+        timers, pop = self._timers, heapq.heappop
+        while timers and timers[0][0] <= until_s:
             if events_max is not None and self.n_events >= events_max:
                 return
-            when_s, _, event = next_of(agenda)
+            when_s, _, event = pop(timers)
             if event.is_cancelled:
                 continue
             self._now_s = when_s
@@ -89,15 +89,17 @@ class NetworkFaults:
 class SimulatedChannel(Channel):
     """One end of a simulated connection."""
 
-    def __init__(self, network: SimulatedNetwork, owner: ProcessId, peer: ProcessId, *, asked: bool) -> None:
+    def __init__(
+        self, network: SimulatedNetwork, owner: ProcessId, peer: ProcessId, *, is_initiator: bool
+    ) -> None:
         self.peer = peer
         self.network = network
         self.owner = owner
-        self.asked = asked
+        self.is_initiator = is_initiator
         self.other: SimulatedChannel | None = None
         self.is_open = True
-        self.is_known = False
-        self.is_deaf = False
+        self.is_announced = False
+        self.is_broken = False
         self.unread_bytes = 0
         self.arrives_s = 0.0
         self.held: list[Callable[[Endpoint], None]] = []
@@ -107,34 +109,34 @@ class SimulatedChannel(Channel):
         other = self.other
         if not self.is_open or other is None:
             return
-        if self.network.witness is not None:
-            self.network.witness(self.owner, self.peer, message)
-        if self.is_deaf:
+        if self.network.on_send is not None:
+            self.network.on_send(self.owner, self.peer, message)
+        if self.is_broken:
             return
         if self.unread_bytes > self.network.queue_bytes:
             self.close()
             return
-        carried, weight = self.network.carry(self, message), self.network.weigh(message)
-        self.unread_bytes += weight
+        carried, size = self.network.carry(self, message), self.network.message_size(message)
+        self.unread_bytes += size
 
         def read(endpoint: Endpoint) -> None:
-            self.unread_bytes -= weight
-            other.take(endpoint, carried)
+            self.unread_bytes -= size
+            other.deliver(endpoint, carried)
 
         self.network.dispatch(self, read)
 
-    def begin(self, endpoint: Endpoint) -> None:
+    def announce(self, endpoint: Endpoint) -> None:
         """Notify this end that the connection is open."""
-        self.is_known = True
+        self.is_announced = True
         endpoint.opened(self)
 
-    def take(self, endpoint: Endpoint, message: Any) -> None:
+    def deliver(self, endpoint: Endpoint, message: Any) -> None:
         self.arrived.append(message)
         endpoint.received(self, message)
 
-    def taking(self, message: Any) -> Callable[[Endpoint], None]:
+    def delivery(self, message: Any) -> Callable[[Endpoint], None]:
         """Return a callback that delivers a message to this end."""
-        return lambda endpoint: self.take(endpoint, message)
+        return lambda endpoint: self.deliver(endpoint, message)
 
     def close(self) -> None:
         self.network.end(self)
@@ -173,7 +175,7 @@ class SimulatedNetwork(Transport):
         self.time = time
         self.keep_arrived = keep_arrived
         self.queue_bytes = queue_bytes
-        self.witness: Callable[[ProcessId, ProcessId, Any], None] | None = None
+        self.on_send: Callable[[ProcessId, ProcessId, Any], None] | None = None
         self.faults = NetworkFaults()
         self.n_messages = 0
         self._rng = rng
@@ -183,8 +185,8 @@ class SimulatedNetwork(Transport):
         self._stalled: dict[ProcessId, list[Callable[[], None]]] = {}
         self._channels: dict[ProcessId, dict[ProcessId, SimulatedChannel]] = {}
         self._repeats: dict[tuple[ProcessId, ProcessId], list[Any]] = {}
-        self._weighed: Any = None
-        self._weight = weight_of(None)
+        self._last_message: Any = None
+        self._last_size = size_of(None)
 
     # Transport.
 
@@ -209,7 +211,7 @@ class SimulatedNetwork(Transport):
     @property
     def unread_bytes(self) -> int:
         """Bytes in flight on all open connections."""
-        return sum(end.unread_bytes for known in self._channels.values() for end in known.values())
+        return sum(end.unread_bytes for channels in self._channels.values() for end in channels.values())
 
     # Fault injection.
 
@@ -220,9 +222,9 @@ class SimulatedNetwork(Transport):
     def wake(self, process: ProcessId) -> None:
         """Resume delivery to a stalled process, starting with its backlog."""
         for event in self._stalled.pop(process, ()):
-            self._when_read(process, event)
+            self._unless_stalled(process, event)
 
-    def _when_read(self, process: ProcessId, event: Callable[[], None]) -> None:
+    def _unless_stalled(self, process: ProcessId, event: Callable[[], None]) -> None:
         if process in self._stalled:
             self._stalled[process].append(event)
         else:
@@ -236,9 +238,9 @@ class SimulatedNetwork(Transport):
         self.end(channel)
         return True
 
-    def sessions(self) -> list[tuple[ProcessId, ProcessId]]:
+    def connections(self) -> list[tuple[ProcessId, ProcessId]]:
         """Return each open connection once."""
-        return [(p, q) for p, known in self._channels.items() for q in known if p < q]
+        return [(p, q) for p, channels in self._channels.items() for q in channels if p < q]
 
     def half_open(self, process: ProcessId, peer: ProcessId, *, both: bool) -> Callable[[], None] | None:
         """Break a connection without notifying `process`, nor `peer` if `both`; messages sent on it are lost.
@@ -250,21 +252,23 @@ class SimulatedNetwork(Transport):
         far = self._channels.get(peer, {}).get(process)
         if near is None or far is None or near.other is not far:
             return None
-        near.is_deaf = far.is_deaf = True
+        near.is_broken = far.is_broken = True
         if not both:
             self._end(far)
         return lambda: self.end(near)
 
-    def repeat(self, process: ProcessId, peer: ProcessId, which: Callable[[Any], bool]) -> bool:
+    def repeat(self, process: ProcessId, peer: ProcessId, predicate: Callable[[Any], bool]) -> bool:
         """Close a connection, and start the next with duplicates of the last messages from `peer`.
 
         Only messages that satisfy `predicate` are repeated. Return False, and do nothing, if there are none.
         """
         channel = self._channels.get(process, {}).get(peer)
-        again = [message for message in channel.arrived if which(message)] if channel is not None else []
-        if channel is None or not again:
+        duplicates = (
+            [message for message in channel.arrived if predicate(message)] if channel is not None else []
+        )
+        if channel is None or not duplicates:
             return False
-        self._repeats[peer, process] = again
+        self._repeats[peer, process] = duplicates
         self.end(channel)
         return True
 
@@ -278,7 +282,9 @@ class SimulatedNetwork(Transport):
             self.faults.slow.clear()
         else:
             self.faults.cut.difference_update(cut)
-        waiting = [channel for known in self._channels.values() for channel in known.values() if channel.held]
+        waiting = [
+            channel for channels in self._channels.values() for channel in channels.values() if channel.held
+        ]
         for channel in waiting:
             if (channel.owner, channel.peer) in self.faults.cut or not channel.is_open:
                 continue
@@ -301,11 +307,11 @@ class SimulatedNetwork(Transport):
         assert decode is not None, f"{channel.owner} sends {channel.peer} a {type(message).__name__}"
         return decode(encode(message))
 
-    def weigh(self, message: Any) -> int:
+    def message_size(self, message: Any) -> int:
         """Return a message's size, computed once for a message sent to several peers in a row."""
-        if message is not self._weighed:
-            self._weighed, self._weight = message, weight_of(message)
-        return self._weight
+        if message is not self._last_message:
+            self._last_message, self._last_size = message, size_of(message)
+        return self._last_size
 
     def dispatch(self, near: SimulatedChannel, event: Callable[[Endpoint], None]) -> None:
         """Schedule an event at the other end, after everything sent before it."""
@@ -317,7 +323,7 @@ class SimulatedNetwork(Transport):
         due_s = self.time.now_s() + self._delay(near.owner, near.peer)
         if due_s > near.arrives_s:
             near.arrives_s = due_s
-        self.time.call_at(near.arrives_s, partial(self._reach, far, event))
+        self.time.call_at(near.arrives_s, partial(self._arrive_or_stall, far, event))
 
     def end(self, channel: SimulatedChannel) -> None:
         """Close a connection; each end is notified after its own delay."""
@@ -327,25 +333,25 @@ class SimulatedNetwork(Transport):
 
     def _end(self, end: SimulatedChannel) -> None:
         end.is_open = False
-        known = self._channels.get(end.owner, {})
-        if known.get(end.peer) is end:
-            del known[end.peer]
-        self.time.call_at(self.time.now_s() + self._delay(end.peer, end.owner), self._closing(end))
+        channels = self._channels.get(end.owner, {})
+        if channels.get(end.peer) is end:
+            del channels[end.peer]
+        self.time.call_at(self.time.now_s() + self._delay(end.peer, end.owner), self._close_callback(end))
 
-    def _closing(self, channel: SimulatedChannel) -> Callable[[], None]:
-        def tell() -> None:
+    def _close_callback(self, channel: SimulatedChannel) -> Callable[[], None]:
+        def notify() -> None:
             endpoint = self._endpoints.get(channel.owner)
             if endpoint is None:
                 return
-            if channel.is_known:
+            if channel.is_announced:
                 endpoint.closed(channel)
-            elif channel.asked:
+            elif channel.is_initiator:
                 # It closed before `opened` was called, and the initiator still awaits a result.
                 endpoint.refused(channel.peer)
 
-        return lambda: self._when_read(channel.owner, tell)
+        return lambda: self._unless_stalled(channel.owner, notify)
 
-    def _reach(self, channel: SimulatedChannel, event: Callable[[Endpoint], None]) -> None:
+    def _arrive_or_stall(self, channel: SimulatedChannel, event: Callable[[Endpoint], None]) -> None:
         """Deliver an event now, or when the stalled process wakes."""
         if self._stalled and channel.owner in self._stalled:
             self._stalled[channel.owner].append(partial(self._arrive, channel, event))
@@ -362,14 +368,14 @@ class SimulatedNetwork(Transport):
             return
         is_cut = (process, peer) in self.faults.cut or (peer, process) in self.faults.cut
         if peer not in self._endpoints or is_cut:
-            self._when_read(process, partial(self._refuse, process, peer))
+            self._unless_stalled(process, partial(self._refuse, process, peer))
             return
         stale = self._channels[peer].get(process)
         if stale is not None:
             # The peer has not noticed that the previous connection is broken.
             self.end(stale)
-        near = SimulatedChannel(self, process, peer, asked=True)
-        far = SimulatedChannel(self, peer, process, asked=False)
+        near = SimulatedChannel(self, process, peer, is_initiator=True)
+        far = SimulatedChannel(self, peer, process, is_initiator=False)
         near.other, far.other = far, near
         self._channels[process][peer] = near
         self._channels[peer][process] = far
@@ -382,9 +388,9 @@ class SimulatedNetwork(Transport):
             endpoint.refused(peer)
 
     def _begin(self, near: SimulatedChannel, far: SimulatedChannel) -> None:
-        self.dispatch(near, far.begin)
+        self.dispatch(near, far.announce)
         for message in self._repeats.pop((near.owner, near.peer), ()):
-            self.dispatch(near, far.taking(message))
+            self.dispatch(near, far.delivery(message))
 
     def _delay(self, process: ProcessId, peer: ProcessId) -> float:
         delay_s = self._rng.uniform(*self._delay_s)

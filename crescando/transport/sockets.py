@@ -27,11 +27,11 @@ from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefus
 from crescando.registry import Plugin
 from crescando.transport.audit import Audit
 from crescando.transport.base import Codec, Decode, Endpoint, NetworkTransport
-from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, Cause, words_of
-from crescando.transport.connection import Connection
+from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, CloseReason, error_message
+from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import PROTOCOL_NAME, Credentials
 from crescando.transport.framing import Body, FrameKind
-from crescando.transport.gate import HALF_OPEN_PART, Gate, Places, files_max
+from crescando.transport.gate import HALF_OPEN_DIVISOR, ConnectionLimiter, HalfOpenLimiter, files_max
 from crescando.transport.handshake import (
     CLIENT,
     CLUSTER,
@@ -42,20 +42,20 @@ from crescando.transport.handshake import (
     Hello,
     Here,
     Locate,
-    Refusal,
+    Refuse,
     SocketLimits,
     Welcome,
     Who,
-    decode_word,
-    encode_word,
-    fault_of,
+    decode_handshake,
+    encode_handshake,
+    format_address,
+    identity_mismatch,
     plugin_mismatch,
-    said,
 )
 from crescando.transport.identity import certificate_of
-from crescando.transport.link import Dial, Link, Pair, SocketChannel
-from crescando.transport.redial import Redials
-from crescando.transport.tending import Tending
+from crescando.transport.link import Dial, Pair, SocketChannel, SocketLink
+from crescando.transport.redial import RedialBackoff
+from crescando.transport.tending import Keepalive
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
 
@@ -63,7 +63,7 @@ logger = logging.getLogger(__name__)
 
 _Address = TypeVar("_Address", tuple[str, int], str)
 
-_NOTHING: tuple[Any, bytes] = object(), b""
+_NO_ENCODING: tuple[Any, bytes] = object(), b""
 
 
 class SocketTransport(NetworkTransport):
@@ -99,28 +99,28 @@ class SocketTransport(NetworkTransport):
         self._endpoints: dict[ProcessId, Endpoint] = {}
         self._channels: dict[ProcessId, dict[ProcessId, SocketChannel]] = {}
         self._dials: dict[Pair, Dial] = {}
-        self._welcomed: dict[Pair, Link] = {}  # Incoming handshakes that await CONFIRM.
-        self._links: dict[Connection, Link] = {}
-        self._gate: Gate[Connection] = Gate(
-            min(self.limits.half_open_max, files_max() // HALF_OPEN_PART),
+        self._welcomed: dict[Pair, SocketLink] = {}  # Incoming handshakes that await CONFIRM.
+        self._links: dict[StreamConnection, SocketLink] = {}
+        self._half_open: HalfOpenLimiter[StreamConnection] = HalfOpenLimiter(
+            min(self.limits.half_open_max, files_max() // HALF_OPEN_DIVISOR),
             self.limits.half_open_of_address_max,
             lambda connection: connection.abort(
                 "dropped because too many connections are waiting to authenticate"
             ),
         )
-        self._places: Places[Connection] = Places(self.limits, files_max())
-        self._redials = Redials(self.limits, self._rng)
-        self._unsent: list[Connection] = []
+        self._admitted: ConnectionLimiter[StreamConnection] = ConnectionLimiter(self.limits, files_max())
+        self._backoff = RedialBackoff(self.limits, self._rng)
+        self._unsent: list[StreamConnection] = []
         self._n_attempts = 0
-        self._encoded = _NOTHING
-        self._tending = Tending(
+        self._encoded = _NO_ENCODING
+        self._keepalive = Keepalive(
             loop,
             self.limits,
             self._rng,
             credentials,
             links=self._links.values,
-            probe=lambda connection: self._say(connection, FrameKind.PROBE),
-            renewed=self._redials.try_all_again,
+            ping=lambda connection: self._send_control(connection, FrameKind.PING),
+            on_reload=self._backoff.reset,
         )
         if credentials is not None:
             identities = credentials.tls.certificate.identities
@@ -138,33 +138,35 @@ class SocketTransport(NetworkTransport):
     @property
     def n_half_open(self) -> int:
         """The number of incoming connections that are not established."""
-        return len(self._gate)
+        return len(self._half_open)
 
     @property
     def n_dials(self) -> int:
         """The number of outgoing connection attempts so far."""
-        return self._redials.n_dials
+        return self._backoff.n_dials
 
     def error_of(self, peer: ProcessId) -> SessionRefusedError | None:
         """Return why the last connection to a peer failed; None if it is open or was never requested."""
-        return self._redials.error_of(peer)
+        return self._backoff.error_of(peer)
 
     async def ask(self, address: Address) -> tuple[ProcessId, ...]:
         """Return the authenticated processes at an address, or raise `SessionRefusedError`."""
-        link = Link(None, 0, self._loop.create_future())
-        assert link.question is not None
+        link = SocketLink(None, 0, self._loop.create_future())
+        assert link.lookup is not None
         try:
             async with asyncio.timeout(self.limits.handshake_s):
-                await self._reach(link, address)
-                return await link.question
+                await self._open_socket(link, address)
+                return await link.lookup
         except TimeoutError:
-            raise SessionRefusedError(said(address), "timed out waiting for a response", False) from None
+            raise SessionRefusedError(
+                format_address(address), "timed out waiting for a response", False
+            ) from None
         except OSError as error:
-            raise SessionRefusedError(said(address), words_of(error), False) from error
+            raise SessionRefusedError(format_address(address), error_message(error), False) from error
         except RemoteProtocolError as error:
-            raise SessionRefusedError(said(address), str(error), True) from error
+            raise SessionRefusedError(format_address(address), str(error), True) from error
         finally:
-            link.question.cancel()
+            link.lookup.cancel()
             if link.is_connected:
                 link.connection.close()
 
@@ -175,7 +177,7 @@ class SocketTransport(NetworkTransport):
         else:
             server, address = await self.start_server(self._accept, address)
         self._servers.append(server)
-        self._tending.start()
+        self._keepalive.start()
         return address
 
     def close(self) -> None:
@@ -188,7 +190,7 @@ class SocketTransport(NetworkTransport):
         for connection, link in list(self._links.items()):
             link.is_routine_close = True
             connection.close("the transport is closed")
-        self._tending.stop()
+        self._keepalive.stop()
 
     # Hooks for other kinds of socket.
 
@@ -227,8 +229,8 @@ class SocketTransport(NetworkTransport):
 
     def detach(self, process: ProcessId) -> None:
         self._endpoints.pop(process, None)
-        for pair in [known for known in self._dials if known[0] == process]:
-            self._give_up(pair)
+        for pair in [key for key in self._dials if key[0] == process]:
+            self._cancel_dial(pair)
         for channel in list(self._channels.pop(process, {}).values()):
             channel.endpoint = None
             channel.close()
@@ -237,11 +239,11 @@ class SocketTransport(NetworkTransport):
         pair = process, peer
         if process not in self._endpoints or peer in self._channels[process] or pair in self._dials:
             return
-        if self._redials.is_denied(peer, self._loop.time()):
-            self._loop.call_soon(self._tell_refused, pair)
+        if self._backoff.is_denied(peer, self._loop.time()):
+            self._loop.call_soon(self._notify_refused, pair)
             return
         timer = self._loop.call_later(
-            self.limits.handshake_s, self._refuse, pair, Cause("timed out waiting for a response")
+            self.limits.handshake_s, self._refuse, pair, CloseReason("timed out waiting for a response")
         )
         dial = self._dials[pair] = Dial(None, timer)
         if pair not in self._welcomed:
@@ -249,43 +251,43 @@ class SocketTransport(NetworkTransport):
         # Otherwise the peer's dial is in progress, and this request shares its outcome.
 
     async def _dial(self, pair: Pair, dial: Dial) -> None:
-        if pause_s := self._redials.pause_s(pair[1]):
-            await asyncio.sleep(pause_s)
+        if delay_s := self._backoff.delay_s(pair[1]):
+            await asyncio.sleep(delay_s)
         address = self._locate(pair[1])
         if address is None:
-            self._refuse(pair, Cause("the peer's address is unknown"))
+            self._refuse(pair, CloseReason("the peer's address is unknown"))
             return
         self._n_attempts += 1
-        link = dial.link = Link(pair, self._n_attempts)
+        link = dial.link = SocketLink(pair, self._n_attempts)
         try:
-            await self._reach(link, address)
+            await self._open_socket(link, address)
         except OSError as error:
             if link.is_connected:
-                link.connection.abort(words_of(error))
+                link.connection.abort(error_message(error))
             else:
-                self._refuse(pair, Cause(words_of(error)))
+                self._refuse(pair, CloseReason(error_message(error)))
 
-    async def _reach(self, link: Link, address: Address) -> None:
-        self._redials.n_dials += 1
+    async def _open_socket(self, link: SocketLink, address: Address) -> None:
+        self._backoff.n_dials += 1
         if isinstance(address, str):
-            await self._loop.create_unix_connection(lambda: self._connection(link), address)
+            await self._loop.create_unix_connection(lambda: self._new_connection(link), address)
         else:
-            await self.open_connection(lambda: self._connection(link), address)
+            await self.open_connection(lambda: self._new_connection(link), address)
 
-    def _refuse(self, pair: Pair, cause: Cause) -> None:
-        if self._give_up(pair):
-            self._redials.fail(pair[1], cause, self._loop.time())
+    def _refuse(self, pair: Pair, cause: CloseReason) -> None:
+        if self._cancel_dial(pair):
+            self._backoff.fail(pair[1], cause, self._loop.time())
             # The caller handles transient failures; a permanent one needs an operator.
             level = logging.WARNING if cause.is_permanent else logging.DEBUG
             logger.log(level, "%s could not connect to %s: %s", *pair, cause.text)
-            self._tell_refused(pair)
+            self._notify_refused(pair)
 
-    def _tell_refused(self, pair: Pair) -> None:
+    def _notify_refused(self, pair: Pair) -> None:
         endpoint = self._endpoints.get(pair[0])
         if endpoint is not None:
             endpoint.refused(pair[1])
 
-    def _give_up(self, pair: Pair) -> bool:
+    def _cancel_dial(self, pair: Pair) -> bool:
         """Cancel a pending dial; return whether there was one."""
         dial = self._dials.pop(pair, None)
         if dial is None:
@@ -299,21 +301,21 @@ class SocketTransport(NetworkTransport):
 
     # Connections, and the `ConnectionHandler` callbacks.
 
-    def _accept(self) -> Connection:
-        link = Link(None, 0)
-        connection = self._connection(link)
+    def _accept(self) -> StreamConnection:
+        link = SocketLink(None, 0)
+        connection = self._new_connection(link)
         link.timer = self._loop.call_later(
             self.limits.handshake_s, connection.abort, "the handshake timed out"
         )
         return connection
 
-    def _connection(self, link: Link) -> Connection:
+    def _new_connection(self, link: SocketLink) -> StreamConnection:
         stream: TlsStream | None = None
         if self._credentials is not None:
             tls = self._credentials.tls
-            stream = TlsStream(tls.server if link.is_answered else tls.client, is_server=link.is_answered)
-            link.ends_s = tls.certificate.expires_s
-        connection = link.connection = Connection(
+            stream = TlsStream(tls.server if link.is_incoming else tls.client, is_server=link.is_incoming)
+            link.expires_s = tls.certificate.expires_s
+        connection = link.connection = StreamConnection(
             self._loop,
             self,
             body_bytes_max=self.limits.handshake_bytes_max,
@@ -324,25 +326,25 @@ class SocketTransport(NetworkTransport):
         self._links[connection] = link
         return connection
 
-    def connected(self, connection: Connection) -> None:
-        if self._links[connection].is_answered:
-            self._gate.enter(connection, connection.address)
+    def connected(self, connection: StreamConnection) -> None:
+        if self._links[connection].is_incoming:
+            self._half_open.add(connection, connection.address)
 
-    def made(self, connection: Connection) -> None:
+    def made(self, connection: StreamConnection) -> None:
         link = self._links[connection]
-        fault = self._prove(link)
+        fault = self._authenticate(link)
         if link.dialled is not None:
             wanted = link.dialled[1]
-            fault = fault or fault_of(wanted, self.cluster, self.cluster, link.certificate)
+            fault = fault or identity_mismatch(wanted, self.cluster, self.cluster, link.certificate)
             if not fault:
                 hello = Hello(PROTOCOL, self.cluster, *link.dialled, link.attempt, self._plugins)
-                self._say(connection, FrameKind.HELLO, encode_word(hello))
-        elif link.question is not None and not fault:
-            self._say(connection, FrameKind.WHO, encode_word(Who(PROTOCOL, self.cluster)))
+                self._send_control(connection, FrameKind.HELLO, encode_handshake(hello))
+        elif link.lookup is not None and not fault:
+            self._send_control(connection, FrameKind.WHO, encode_handshake(Who(PROTOCOL, self.cluster)))
         if fault:
-            self._turn_down(link, Refusal(fault, is_permanent=True))
+            self._reject(link, Refuse(fault, is_permanent=True))
 
-    def _prove(self, link: Link) -> str:
+    def _authenticate(self, link: SocketLink) -> str:
         """Verify the peer and record its certificate; return the reason to refuse it, or an empty string."""
         try:
             fault = self.check_peer(link.connection.raw_socket)
@@ -359,56 +361,56 @@ class SocketTransport(NetworkTransport):
             return "the peer does not use the crescando protocol"
         if all(identity.cluster != self.cluster for identity in certificate.identities):
             # The peer has not named its process yet; a placeholder suffices for the error message.
-            nobody = ProcessId("any", "process")
-            return certificate.fault_of(self.cluster, nobody)
-        link.ends_s = min(link.ends_s, certificate.expires_s)
+            placeholder = ProcessId("any", "process")
+            return certificate.fault_of(self.cluster, placeholder)
+        link.expires_s = min(link.expires_s, certificate.expires_s)
         return self._credentials.denial_of(certificate)
 
-    def framed(self, connection: Connection, kind: FrameKind, body: Body) -> None:
+    def framed(self, connection: StreamConnection, kind: FrameKind, body: Body) -> None:
         link = self._links[connection]
         if link.channel is not None and kind is not FrameKind.REFUSE:
-            self._on_sign(connection, kind)
+            self._on_keepalive(connection, kind)
             return
         match kind:
-            case FrameKind.HELLO if link.is_answered and link.pair is None:
-                self._on_hello(link, decode_word(Hello, bytes(body)))
-            case FrameKind.WHO if link.is_answered and link.pair is None:
-                self._on_who(link, decode_word(Who, bytes(body)))
+            case FrameKind.HELLO if link.is_incoming and link.pair is None:
+                self._on_hello(link, decode_handshake(Hello, bytes(body)))
+            case FrameKind.WHO if link.is_incoming and link.pair is None:
+                self._on_who(link, decode_handshake(Who, bytes(body)))
             case FrameKind.WELCOME if link.dialled is not None:
-                self._on_welcome(link, link.dialled, decode_word(Welcome, bytes(body)))
+                self._on_welcome(link, link.dialled, decode_handshake(Welcome, bytes(body)))
             case FrameKind.REFUSE:
-                self._on_refuse(link, decode_word(Refusal, bytes(body)))
-            case FrameKind.HERE if link.question is not None:
-                self._on_here(link, decode_word(Here, bytes(body)))
-            case FrameKind.CONFIRM if link.is_answered and link.pair is not None:
+                self._on_refuse(link, decode_handshake(Refuse, bytes(body)))
+            case FrameKind.HERE if link.lookup is not None:
+                self._on_here(link, decode_handshake(Here, bytes(body)))
+            case FrameKind.CONFIRM if link.is_incoming and link.pair is not None:
                 self._on_confirm(link, link.pair)
             case _:
                 raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 
-    def _on_sign(self, connection: Connection, kind: FrameKind) -> None:
-        if kind is FrameKind.PROBE:
-            self._say(connection, FrameKind.SIGN)
-        elif kind is not FrameKind.SIGN:
+    def _on_keepalive(self, connection: StreamConnection, kind: FrameKind) -> None:
+        if kind is FrameKind.PING:
+            self._send_control(connection, FrameKind.PONG)
+        elif kind is not FrameKind.PONG:
             raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 
-    def broken(self, connection: Connection, why: str) -> None:
-        self._turn_down(self._links[connection], Refusal(why, is_permanent=True))
+    def broken(self, connection: StreamConnection, why: str) -> None:
+        self._reject(self._links[connection], Refuse(why, is_permanent=True))
 
-    def ended(self, connection: Connection, cause: Cause) -> None:
+    def ended(self, connection: StreamConnection, cause: CloseReason) -> None:
         link = self._links.pop(connection)
-        link.settle()
+        link.cancel_timer()
         if link.channel is not None:
             channel = link.channel
             logger.info("connection from %s to %s closed: %s", channel.owner, channel.peer, cause.text)
             self._forget(channel)
             if channel.endpoint is not None:
-                self._redials.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())
+                self._backoff.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())
                 channel.endpoint.closed(channel)
             return
-        if link.question is not None and not link.question.done():
+        if link.lookup is not None and not link.lookup.done():
             kind = RemoteProtocolError if cause.is_permanent else ConnectionError
-            link.question.set_exception(kind(cause.text))
-        if link.is_answered and cause not in DISCONNECTS:
+            link.lookup.set_exception(kind(cause.text))
+        if link.is_incoming and cause not in DISCONNECTS:
             who = f"{link.pair[1]}" if link.pair is not None else "an unidentified peer"
             if link.is_routine_close:
                 logger.debug("ended the handshake with %s: %s", who, cause.text)
@@ -421,30 +423,30 @@ class SocketTransport(NetworkTransport):
             if dial is not None and (dial.link is link or dial.link is None):
                 self._refuse(link.pair, cause)
 
-    def gone(self, connection: Connection) -> None:
-        self._gate.leave(connection)
-        self._places.leave(connection)
+    def gone(self, connection: StreamConnection) -> None:
+        self._half_open.discard(connection)
+        self._admitted.discard(connection)
 
-    def unsent(self, connection: Connection) -> None:
+    def unsent(self, connection: StreamConnection) -> None:
         self._unsent.append(connection)
 
     def flush(self) -> None:
         # Release the cached encoding, which may be large.
-        self._encoded = _NOTHING
+        self._encoded = _NO_ENCODING
         unsent, self._unsent = self._unsent, []
         for connection in unsent:
             connection.write()
 
     # The handshake.
 
-    def _say(self, connection: Connection, kind: FrameKind, body: bytes = b"") -> None:
+    def _send_control(self, connection: StreamConnection, kind: FrameKind, body: bytes = b"") -> None:
         """Send a control frame immediately, because no flush by the driver follows it."""
         connection.send(kind, body)
         self.flush()
 
-    def _on_hello(self, link: Link, hello: Hello) -> None:
+    def _on_hello(self, link: SocketLink, hello: Hello) -> None:
         pair = hello.receiver, hello.sender
-        fault = fault_of(hello.sender, hello.cluster, self.cluster, link.certificate)
+        fault = identity_mismatch(hello.sender, hello.cluster, self.cluster, link.certificate)
         fault = fault or plugin_mismatch(hello, self._plugins)
         decode: Decode | None = None
         if not fault:
@@ -453,17 +455,17 @@ class SocketTransport(NetworkTransport):
                 fault = f"a {hello.sender.role} is not allowed to send messages to a {hello.receiver.role}"
         dial, earlier = self._dials.get(pair), self._welcomed.get(pair)
         if fault:
-            self._turn_down(link, Refusal(fault, is_permanent=True))
+            self._reject(link, Refuse(fault, is_permanent=True))
         elif hello.receiver not in self._endpoints:
-            self._defer(link, Refusal(f"{hello.receiver} is not running at this address"))
+            self._reject_quietly(link, Refuse(f"{hello.receiver} is not running at this address"))
         elif dial is not None and dial.link is not None and pair[0] < pair[1]:
-            self._defer(
-                link, Refusal("a connection in the opposite direction is in progress", is_crossed=True)
+            self._reject_quietly(
+                link, Refuse("a connection in the opposite direction is in progress", is_crossed=True)
             )
         elif earlier is not None and earlier.attempt > hello.attempt:
-            self._defer(link, Refusal("a newer connection attempt is in progress"))
-        elif full := self._fullness(link, pair):
-            self._turn_down(link, Refusal(full))
+            self._reject_quietly(link, Refuse("a newer connection attempt is in progress"))
+        elif limit_error := self._admit(link, pair):
+            self._reject(link, Refuse(limit_error))
         else:
             assert decode is not None
             if earlier is not None:
@@ -472,60 +474,60 @@ class SocketTransport(NetworkTransport):
             link.pair, link.attempt, link.decode = pair, hello.attempt, decode
             self._welcomed[pair] = link
             welcome = Welcome(PROTOCOL, self.cluster, hello.receiver)
-            self._say(link.connection, FrameKind.WELCOME, encode_word(welcome))
+            self._send_control(link.connection, FrameKind.WELCOME, encode_handshake(welcome))
 
-    def _fullness(self, link: Link, pair: Pair) -> str:
+    def _admit(self, link: SocketLink, pair: Pair) -> str:
         """Count a connection towards the limits; return the reason to refuse it, or an empty string."""
         peer = pair[1]
         holder = link.certificate.identities if link.certificate is not None else (peer.role, peer.node)
         is_client = peer.role == CLIENT
         # A redial replaces a connection that is still counted, so it is exempt.
         if not (pair in self._welcomed or peer in self._channels[pair[0]]):
-            full = self._places.fault_of(holder, f"{peer.role}/{peer.node}", is_client=is_client)
-            if full:
-                return full
-        self._places.enter(link.connection, holder, is_client=is_client)
+            limit_error = self._admitted.refusal(holder, f"{peer.role}/{peer.node}", is_client=is_client)
+            if limit_error:
+                return limit_error
+        self._admitted.add(link.connection, holder, is_client=is_client)
         return ""
 
-    def _decoder_of(self, link: Link, peer: ProcessId, owner: ProcessId) -> Decode | None:
+    def _decoder_of(self, link: SocketLink, peer: ProcessId, owner: ProcessId) -> Decode | None:
         """Return the decoder for the peer's role and privileges; None if it may not send to `owner`."""
         certificate = link.certificate
         denial = "" if certificate is None else certificate.right_fault_of(self.cluster, peer)
         return self._decoder_for(peer, owner, denial)
 
-    def _defer(self, link: Link, refusal: Refusal) -> None:
+    def _reject_quietly(self, link: SocketLink, refusal: Refuse) -> None:
         """Refuse an authorized peer without a warning: such races occur whenever nodes start or stop."""
         link.is_routine_close = True
-        self._turn_down(link, refusal)
+        self._reject(link, refusal)
 
-    def _turn_down(self, link: Link, refusal: Refusal) -> None:
+    def _reject(self, link: SocketLink, refusal: Refuse) -> None:
         """Refuse an incoming or outgoing connection, and send the peer the reason."""
-        told = Refusal(refusal.reason[:REASON_CHARACTERS_MAX], refusal.is_permanent, refusal.is_crossed)
-        link.connection.send(FrameKind.REFUSE, encode_word(told))
-        link.connection.part(refusal.reason, is_permanent=refusal.is_permanent)
+        truncated = Refuse(refusal.reason[:REASON_CHARACTERS_MAX], refusal.is_permanent, refusal.is_crossed)
+        link.connection.send(FrameKind.REFUSE, encode_handshake(truncated))
+        link.connection.half_close(refusal.reason, is_permanent=refusal.is_permanent)
 
-    def _on_welcome(self, link: Link, pair: Pair, welcome: Welcome) -> None:
+    def _on_welcome(self, link: SocketLink, pair: Pair, welcome: Welcome) -> None:
         decode = self._decoder_of(link, pair[1], pair[0])
         if (welcome.cluster, welcome.sender) != (self.cluster, pair[1]):
-            self._turn_down(
+            self._reject(
                 link,
-                Refusal(
+                Refuse(
                     f"{welcome.sender} of cluster {welcome.cluster!r:.100} responded instead of {pair[1]}",
                     True,
                 ),
             )
         elif decode is None:
-            self._turn_down(
-                link, Refusal(f"a {pair[1].role} is not allowed to send messages to a {pair[0].role}", True)
+            self._reject(
+                link, Refuse(f"a {pair[1].role} is not allowed to send messages to a {pair[0].role}", True)
             )
         else:
             link.decode = decode
             dial = self._dials.pop(pair)
             dial.timer.cancel()
-            self._say(link.connection, FrameKind.CONFIRM)
+            self._send_control(link.connection, FrameKind.CONFIRM)
             self._open(link, pair)
 
-    def _on_refuse(self, link: Link, refusal: Refusal) -> None:
+    def _on_refuse(self, link: SocketLink, refusal: Refuse) -> None:
         if refusal.is_crossed and link.dialled is not None and link.channel is None:
             # The peer's dial will satisfy this request; the timer bounds the wait.
             self._dials[link.dialled].link = link.pair = None
@@ -533,62 +535,63 @@ class SocketTransport(NetworkTransport):
         shown = reason if reason.isprintable() else ascii(reason)
         link.connection.close(f"refused by the peer: {shown}", is_permanent=refusal.is_permanent)
 
-    def _on_confirm(self, link: Link, pair: Pair) -> None:
+    def _on_confirm(self, link: SocketLink, pair: Pair) -> None:
         del self._welcomed[pair]
         if pair[0] not in self._endpoints:
             link.pair, link.is_routine_close = None, True
             link.connection.close("the process is no longer running at this address")
             return
-        self._give_up(pair)
+        self._cancel_dial(pair)
         old = self._channels[pair[0]].get(pair[1])
         if old is not None:
             old.close()
         self._open(link, pair)
 
-    def _open(self, link: Link, pair: Pair) -> None:
-        link.settle()
-        self._gate.leave(link.connection)
-        self._redials.succeed(pair[1], self._loop.time())
+    def _open(self, link: SocketLink, pair: Pair) -> None:
+        link.cancel_timer()
+        self._half_open.discard(link.connection)
+        self._backoff.succeed(pair[1], self._loop.time())
         endpoint = self._endpoints[pair[0]]
         channel = link.channel = SocketChannel(
             pair,
             endpoint,
             link.connection,
-            encode=self._encoded_once,
+            encode=self._encode_cached,
             decode=link.decode,
             forget=self._forget,
         )
         limits = self.limits
         is_client = pair[1].role == CLIENT
-        taken_max = limits.client_bytes_max if is_client else limits.message_bytes_max
-        link.connection.begin_session(taken_max, limits.message_bytes_max, channel.receive)
+        receive_max = limits.client_bytes_max if is_client else limits.message_bytes_max
+        link.connection.establish(receive_max, limits.message_bytes_max, channel.receive)
         self._channels[pair[0]][pair[1]] = channel
-        self._tending.start()
+        self._keepalive.start()
         endpoint.opened(channel)
 
     # Looking up the processes at an address.
 
-    def _on_who(self, link: Link, who: Who) -> None:
+    def _on_who(self, link: SocketLink, who: Who) -> None:
         if who.cluster != self.cluster:
             fault = f"requested cluster {who.cluster!r:.100}, but this is cluster {self.cluster!r}"
-            self._turn_down(link, Refusal(fault, is_permanent=True))
+            self._reject(link, Refuse(fault, is_permanent=True))
             return
         here = Here(PROTOCOL, self.cluster, tuple(sorted(self._endpoints)))
-        link.connection.send(FrameKind.HERE, encode_word(here))
-        link.connection.part(PEER_CLOSED.text)
+        link.connection.send(FrameKind.HERE, encode_handshake(here))
+        link.connection.half_close(PEER_CLOSED.text)
 
-    def _on_here(self, link: Link, here: Here) -> None:
+    def _on_here(self, link: SocketLink, here: Here) -> None:
         faults = [
-            fault_of(process, here.cluster, self.cluster, link.certificate) for process in here.processes
+            identity_mismatch(process, here.cluster, self.cluster, link.certificate)
+            for process in here.processes
         ]
         if any(faults):
             raise RemoteProtocolError(next(filter(None, faults)))
-        if link.question is not None and not link.question.done():
-            link.question.set_result(here.processes)
+        if link.lookup is not None and not link.lookup.done():
+            link.lookup.set_result(here.processes)
 
     # Callbacks for channels.
 
-    def _encoded_once(self, message: Any) -> bytes:
+    def _encode_cached(self, message: Any) -> bytes:
         """Encode a message, only once if it is sent to several peers in a row."""
         if self._encoded[0] is not message:
             self._encoded = message, self._encode(message)

@@ -13,21 +13,21 @@ import random
 import time
 from collections.abc import Callable, Collection
 
-from crescando.transport.connection import Connection
+from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import SocketLimits
-from crescando.transport.link import Link
+from crescando.transport.link import SocketLink
 
 logger = logging.getLogger(__name__)
 
 RENEWAL_S = 60.0
 """After credentials change, every connection is closed within this time, so that it is verified again."""
 
-_LOOKS = 3
+_CHECKS = 3
 """Checks per idle timeout; the first that finds a connection idle sends a ping."""
 
 
-class Tending:
+class Keepalive:
     """Runs the checks for one socket transport on a timer.
 
     `links` returns all connections, `ping` sends a keepalive request, and `on_reload` is called when new
@@ -41,74 +41,74 @@ class Tending:
         rng: random.Random,
         credentials: Credentials | None,
         *,
-        links: Callable[[], Collection[Link]],
-        probe: Callable[[Connection], object],
-        renewed: Callable[[], object],
+        links: Callable[[], Collection[SocketLink]],
+        ping: Callable[[StreamConnection], object],
+        on_reload: Callable[[], object],
     ) -> None:
         self._loop = loop
         self._limits = limits
         self._rng = rng
         self._credentials = credentials
         self._links = links
-        self._probe = probe
-        self._renewed = renewed
+        self._ping = ping
+        self._on_reload = on_reload
         self._timer: asyncio.TimerHandle | None = None
         self.refreshed_s = loop.time()
-        self._warned = ""
+        self._warned_serial = ""
 
     def start(self) -> None:
         """Schedule the next check, unless one is scheduled."""
         if self._timer is None:
-            interval_s = min(self._limits.idle_s / _LOOKS, self._limits.refresh_s)
+            interval_s = min(self._limits.idle_s / _CHECKS, self._limits.refresh_s)
             due_s = self._loop.time() + interval_s
-            self._timer = self._loop.call_at(due_s, self._look_again, due_s)
+            self._timer = self._loop.call_at(due_s, self._on_timer, due_s)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _look_again(self, due_s: float) -> None:
+    def _on_timer(self, due_s: float) -> None:
         self._timer = None
         self.start()
-        self.look(due_s)
+        self.check(due_s)
 
-    def look(self, due_s: float) -> None:
+    def check(self, due_s: float) -> None:
         """Run the checks that were scheduled for `due_s`."""
-        now_s, today_s = self._loop.time(), time.time()
+        now_s, wall_s = self._loop.time(), time.time()
         if self._credentials is not None and now_s - self.refreshed_s >= self._limits.refresh_s:
             self.refreshed_s = now_s
-            self._refresh(self._credentials, today_s)
+            self._refresh(self._credentials, wall_s)
         for link in [link for link in self._links() if link.channel is not None]:
             # A late timer means that this process was paused, which must not count against the peer.
-            link.heard_s += now_s - due_s
-            self._look_at(link, now_s, today_s)
+            link.active_s += now_s - due_s
+            self._check_link(link, now_s, wall_s)
 
-    def _refresh(self, credentials: Credentials, today_s: float) -> None:
+    def _refresh(self, credentials: Credentials, wall_s: float) -> None:
         if credentials.refresh():
-            self._renew(credentials, today_s)
+            self._expire_connections(credentials, wall_s)
         certificate = credentials.tls.certificate
-        if certificate.is_aging(today_s) and self._warned != certificate.serial:
-            self._warned = certificate.serial
-            left = datetime.timedelta(seconds=int(certificate.expires_s - today_s))
+        if certificate.is_aging(wall_s) and self._warned_serial != certificate.serial:
+            self._warned_serial = certificate.serial
+            left = datetime.timedelta(seconds=int(certificate.expires_s - wall_s))
             logger.warning("the certificate %s expires in %s; renew it", certificate.serial, left)
 
-    def _renew(self, credentials: Credentials, today_s: float) -> None:
+    def _expire_connections(self, credentials: Credentials, wall_s: float) -> None:
         """Expire connections at random times, so that peers reconnect gradually; denied ones at once."""
-        self._renewed()
+        self._on_reload()
         for link in self._links():
-            left_s = link.ends_s - today_s
-            link.ends_s = today_s + self._rng.uniform(0.0, max(0.0, min(RENEWAL_S, left_s / 2)))
+            left_s = link.expires_s - wall_s
+            link.expires_s = wall_s + self._rng.uniform(0.0, max(0.0, min(RENEWAL_S, left_s / 2)))
             if link.certificate is not None and credentials.denial_of(link.certificate):
-                link.ends_s = today_s
+                link.expires_s = wall_s
 
-    def _look_at(self, link: Link, now_s: float, today_s: float) -> None:
+    def _check_link(self, link: SocketLink, now_s: float, wall_s: float) -> None:
         connection = link.connection
-        if today_s >= link.ends_s:
+        if wall_s >= link.expires_s:
             connection.close("certificate expired or credentials changed")
-        elif connection.is_heard:
-            connection.is_heard, link.heard_s = False, now_s
-        elif now_s - link.heard_s >= self._limits.idle_s:
+        elif connection.has_received:
+            connection.has_received, link.active_s = False, now_s
+        elif now_s - link.active_s >= self._limits.idle_s:
             connection.abort(f"idle timeout: nothing received for {self._limits.idle_s:g} s")
-        elif now_s - link.heard_s >= self._limits.idle_s / _LOOKS:
-            self._probe(connection)
+        elif now_s - link.active_s >= self._limits.idle_s / _CHECKS:
+            self._ping(connection)

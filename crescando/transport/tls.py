@@ -34,9 +34,9 @@ class TlsStream:
             server_hostname=None if is_server else _ANY_NAME,
         )
         self.is_ready = False
-        self.is_over = False
+        self.is_eof = False
 
-    def shake(self) -> None:
+    def handshake(self) -> None:
         """Advance the handshake. On `ssl.SSLError`, `outgoing` returns the alert for the peer."""
         try:
             self.ssl_object.do_handshake()
@@ -48,38 +48,38 @@ class TlsStream:
         """Decrypt received bytes and return the available plaintext, or raise `ssl.SSLError`."""
         self._incoming.write(data)
         if not self.is_ready:
-            self.shake()
+            self.handshake()
             if not self.is_ready:
                 return b""
         read, incoming = self.ssl_object.read, self._incoming
-        pieces = []
+        records = []
         try:
             while incoming.pending:
-                piece = read(RECORD_BYTES)
-                if not piece:
-                    self.is_over = True
+                record = read(RECORD_BYTES)
+                if not record:
+                    self.is_eof = True
                     break
-                pieces.append(piece)
+                records.append(record)
         except ssl.SSLWantReadError:
             # An incomplete record, or one without application data.
             pass
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return records[0] if len(records) == 1 else b"".join(records)
 
-    def seal(self, data: bytes | memoryview) -> bytes:
+    def encrypt(self, data: bytes | memoryview) -> bytes:
         write = self.ssl_object.write
-        n_sealed = write(data)
-        if n_sealed < len(data):
+        n_written = write(data)
+        if n_written < len(data):
             # OpenSSL may encrypt only one record per call.
             rest = memoryview(data)
-            while n_sealed < len(data):
-                n_sealed += write(rest[n_sealed:])
+            while n_written < len(data):
+                n_written += write(rest[n_written:])
         return self._outgoing.read()
 
     def outgoing(self) -> bytes:
         """Return the pending handshake records and alerts, if any."""
         return self._outgoing.read() if self._outgoing.pending else b""
 
-    def end(self) -> bytes:
+    def close_notify(self) -> bytes:
         """Return the close_notify alert to send."""
         if self.is_ready:
             # Do not wait for the peer's close_notify.

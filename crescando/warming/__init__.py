@@ -70,11 +70,11 @@ def compiling() -> list[str] | None:
     """Return the command that compiles the kernels, or None if they are cached, disabled or unavailable."""
     if os.environ.get(VARIABLE, "") == "numpy" or _why_unavailable():
         return None
-    place = folder()
-    return None if cache.is_ready(place) else _command(place)
+    directory = folder()
+    return None if cache.is_ready(directory) else _command(directory)
 
 
-def load(place: Path) -> None:
+def load(directory: Path) -> None:
     """Load and activate the compiled kernels, compiling them into `place` if necessary."""
     import numba
 
@@ -82,38 +82,38 @@ def load(place: Path) -> None:
 
     if getattr(numba.config, "DISABLE_JIT", False):
         raise OSError("numba's compiler is disabled by DISABLE_JIT")
-    locator.install(place)
+    locator.install(directory)
     for name in cache.compiled_modules():
         importlib.import_module(f"{kernels.__name__}.{name}")
     kernels.use("numba")
 
 
-def main(place: Path, *, waits: bool = True) -> None:
+def main(directory: Path, *, waits: bool = True) -> None:
     """Compile the kernels into `place`. If another process is doing so, wait for it or return."""
     if hasattr(os, "nice"):
         os.nice(10)
-    if cache.is_ready(place):
+    if cache.is_ready(directory):
         return
-    place.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     try:
         # A short wait outlasts a process that only tests the lock.
-        with cache.compiler_lock(place).acquire(timeout=-1 if waits else 0.2):
-            if not cache.is_ready(place):
-                _compile(place)
+        with cache.compiler_lock(directory).acquire(timeout=-1 if waits else 0.2):
+            if not cache.is_ready(directory):
+                _compile(directory)
     except Timeout:
         return
 
 
-def _compile(place: Path) -> None:
-    cache.discard_damaged(place)
+def _compile(directory: Path) -> None:
+    cache.discard_damaged(directory)
     try:
-        load(place)
+        load(directory)
     except ImportError:
         raise
     except Exception:  # noqa: BLE001  # A damaged file without a checksum fails in any way that pickle can.
-        cache.clear(place)
-        load(place)
-    cache.mark_ready(place)
+        cache.clear(directory)
+        load(directory)
+    cache.mark_ready(directory)
 
 
 def _why_unavailable() -> str | None:
@@ -126,8 +126,8 @@ def _why_unavailable() -> str | None:
     return None
 
 
-def _command(place: Path) -> list[str]:
-    return python_command(__name__, str(place), "--no-wait")
+def _command(directory: Path) -> list[str]:
+    return python_command(__name__, str(directory), "--no-wait")
 
 
 def _warm(compiles: bool) -> None:
@@ -135,37 +135,37 @@ def _warm(compiles: bool) -> None:
         if reason := _why_unavailable():
             _log.info("%s: using the NumPy kernels; results are the same", reason)
             return
-        place = folder()
+        directory = folder()
         end_s = time.monotonic() + _COMPILE_LIMIT_S
-        while not cache.is_ready(place):
+        while not cache.is_ready(directory):
             if time.monotonic() > end_s:
                 raise OSError(f"timed out after {_COMPILE_LIMIT_S:.0f} s waiting for the compiler process")
-            if compiles and not _is_being_compiled(place):
-                _run_compiler(place)
+            if compiles and not _is_being_compiled(directory):
+                _run_compiler(directory)
             else:
                 time.sleep(_POLL_S)
         _not_loading.clear()
-        load(place)
+        load(directory)
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
         _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
     finally:
         _not_loading.set()
 
 
-def _is_being_compiled(place: Path) -> bool:
-    place.mkdir(parents=True, exist_ok=True)
+def _is_being_compiled(directory: Path) -> bool:
+    directory.mkdir(parents=True, exist_ok=True)
     try:
-        with cache.compiler_lock(place).acquire(blocking=False):
+        with cache.compiler_lock(directory).acquire(blocking=False):
             return False
     except Timeout:
         return True
 
 
-def _run_compiler(place: Path) -> None:
+def _run_compiler(directory: Path) -> None:
     # The output goes to a file, because the compiler outlives a short script and would lose a pipe.
-    log = place / "compiler.log"
+    log = directory / "compiler.log"
     with log.open("wb") as output:
-        code = subprocess.call(_command(place), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        code = subprocess.call(_command(directory), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     if code:
         last = log.read_text(errors="replace").strip().splitlines()[-1:] or [f"exit code {code}"]
         raise OSError(f"compilation failed: {last[0]}")

@@ -54,38 +54,38 @@ def compiled_modules() -> list[str]:
     return sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
 
 
-def compiler_lock(place: Path) -> BaseFileLock:
+def compiler_lock(directory: Path) -> BaseFileLock:
     """Return the lock that the compiler holds. The operating system releases it if the compiler dies."""
-    return FileLock(place / "lock")
+    return FileLock(directory / "lock")
 
 
-def is_ready(place: Path) -> bool:
+def is_ready(directory: Path) -> bool:
     """Return whether `place` holds every kernel of this installation, undamaged."""
-    key, checksums = _read_manifest(place)
-    return key == _key() and all(_checksum(place / name) == each for name, each in checksums.items())
+    key, checksums = _read_manifest(directory)
+    return key == _key() and all(_checksum(directory / name) == each for name, each in checksums.items())
 
 
-def discard_damaged(place: Path) -> None:
+def discard_damaged(directory: Path) -> None:
     """Remove the files that numba would fail to read, and the ``ready`` file."""
-    _, checksums = _read_manifest(place)
+    _, checksums = _read_manifest(directory)
     for name, checksum in checksums.items():
-        if _checksum(place / name) != checksum:
-            (place / name).unlink(missing_ok=True)
-    (place / _READY).unlink(missing_ok=True)
+        if _checksum(directory / name) != checksum:
+            (directory / name).unlink(missing_ok=True)
+    (directory / _READY).unlink(missing_ok=True)
 
 
-def clear(place: Path) -> None:
+def clear(directory: Path) -> None:
     """Remove all compiled code."""
-    for path in [place / _READY, *_files(place)]:
+    for path in [directory / _READY, *_files(directory)]:
         path.unlink(missing_ok=True)
 
 
-def mark_ready(place: Path) -> None:
+def mark_ready(directory: Path) -> None:
     """Record that `place` is complete."""
-    manifest = {"key": _key(), "files": {path.name: _checksum(path) for path in _files(place)}}
-    draft = place / f"{_READY}.tmp"
+    manifest = {"key": _key(), "files": {path.name: _checksum(path) for path in _files(directory)}}
+    draft = directory / f"{_READY}.tmp"
     draft.write_text(json.dumps(manifest))
-    draft.replace(place / _READY)
+    draft.replace(directory / _READY)
 
 
 def _key() -> str:
@@ -100,13 +100,13 @@ def _key() -> str:
     )
 
 
-def _files(place: Path) -> list[Path]:
-    return list(place.glob("*.nb[ic]"))
+def _files(directory: Path) -> list[Path]:
+    return list(directory.glob("*.nb[ic]"))
 
 
-def _read_manifest(place: Path) -> tuple[str, dict[str, int]]:
+def _read_manifest(directory: Path) -> tuple[str, dict[str, int]]:
     try:
-        manifest = json.loads((place / _READY).read_bytes())
+        manifest = json.loads((directory / _READY).read_bytes())
         return manifest["key"], {Path(name).name: each for name, each in manifest["files"].items()}
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return "", {}

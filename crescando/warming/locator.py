@@ -20,7 +20,7 @@ class KernelLocator:
     It declines every other function, so the application's own numba settings are unaffected.
     """
 
-    place: ClassVar[Path]
+    directory: ClassVar[Path]
 
     def __init__(self, function: Callable[..., Any], source: Path) -> None:
         self._line = function.__code__.co_firstlineno
@@ -34,11 +34,11 @@ class KernelLocator:
 
     def ensure_cache_path(self) -> None:
         """Create the directory."""
-        self.place.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
 
     def get_cache_path(self) -> str:
         """Return the directory."""
-        return str(self.place)
+        return str(self.directory)
 
     def get_source_stamp(self) -> str:
         """Return the value that invalidates the compiled code when it changes."""
@@ -49,9 +49,9 @@ class KernelLocator:
         return str(self._line)
 
 
-def install(place: Path) -> None:
+def install(directory: Path) -> None:
     """Make numba keep the kernels in `place`."""
-    KernelLocator.place = place
+    KernelLocator.directory = directory
     implementation: Any = caching.CacheImpl
     if KernelLocator not in implementation._locator_classes:
         implementation._locator_classes = [KernelLocator, *implementation._locator_classes]

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from crescando.administration.events import KEPT_MAX, Chronicle, EventStream, Missed, told
+from crescando.administration.events import RETAINED_MAX, EventLog, EventStream, Missed, describe_event
 from crescando.errors import ClosedError, CrescandoError
-from crescando.protocol.messages import Watched
-from crescando.roles.supervisor.history import EVENTS_MAX, History
+from crescando.protocol.messages import WatchReply
+from crescando.roles.supervisor.history import EVENTS_MAX, EventHistory
 from crescando.routing.control import MessageId
-from crescando.routing.happenings import Dropped, Ended, Event, Happening, Joined, TableChanged
+from crescando.routing.happenings import Dropped, Ended, Event, EventBody, Joined, TableChanged
 from crescando.types import ProcessId
 from tests.scale import scaled
 
@@ -33,7 +33,7 @@ class Scripted:
         self.core = SimpleNamespace(supers=set(supers))
         self.open: dict[ProcessId, tuple[Any, Future[Any]]] = {}
         self.ticks: deque[Callable[[], None]] = deque()
-        self.chronicle = Chronicle(lambda: self)  # type: ignore[arg-type, return-value]
+        self.chronicle = EventLog(lambda: self)  # type: ignore[arg-type, return-value]
         self.chronicle.start()
         self.tick()
 
@@ -55,7 +55,7 @@ class Scripted:
     def tell(self, process: ProcessId, *events: Event, since: int = -1, upto: int | None = None) -> None:
         question, future = self.open.pop(process)
         last = events[-1].position if events else question.after
-        future.set_result(Watched(1, since, last if upto is None else upto, events))
+        future.set_result(WatchReply(1, since, last if upto is None else upto, events))
 
     def die(self, process: ProcessId) -> None:
         self.core.supers.discard(process)
@@ -122,12 +122,12 @@ def test_what_nobody_knows_any_more_is_told() -> None:
 
 def test_a_reader_that_is_too_slow_is_told_so() -> None:
     world = Scripted(U1)
-    for first in range(0, KEPT_MAX + 100, 50):
+    for first in range(0, RETAINED_MAX + 100, 50):
         world.tell(U1, *map(made, range(first, first + 50)))
 
     found = world.seen(10)
 
-    assert len(found) <= KEPT_MAX + 1
+    assert len(found) <= RETAINED_MAX + 1
     first, missed = found[0]
     assert missed == Missed(10)
     assert found[1:] == pairs(*range(first + 1, first + len(found)))
@@ -153,15 +153,15 @@ def test_who_stops_in_the_middle_of_a_position_goes_on_without_missing_the_rest(
 def test_how_a_change_ended_is_known() -> None:
     world = Scripted(U1)
     first, second = MessageId(CLIENT, 1), MessageId(CLIENT, 2)
-    assert world.chronicle.conclusion(first) is None
+    assert world.chronicle.outcome_of(first) is None
 
     world.tell(U1, Event(3, Ended(first)), Event(5, Dropped(second, "why not")))
 
-    done, dropped = world.chronicle.conclusion(first), world.chronicle.conclusion(second)
+    done, dropped = world.chronicle.outcome_of(first), world.chronicle.outcome_of(second)
     assert done is not None
     assert (done.position, done.what) == (3, Ended(first))
     assert dropped is not None
-    assert told(dropped.what) == "change 2 of client/administration#1 was dropped: why not"
+    assert describe_event(dropped.what) == "change 2 of client/administration#1 was dropped: why not"
 
 
 def test_whoever_waits_is_woken_and_the_end_ends_all() -> None:
@@ -183,9 +183,9 @@ def test_whoever_waits_is_woken_and_the_end_ends_all() -> None:
 def test_with_real_histories_nothing_is_missed_or_told_twice(seed: int) -> None:
     rng = random.Random(seed)
     world = Scripted(U1, U2, U3)
-    histories = {process: History() for process in (U1, U2, U3)}
+    histories = {process: EventHistory() for process in (U1, U2, U3)}
     heard = dict.fromkeys(histories, 0)
-    order: list[tuple[int, tuple[Happening, ...]]] = []
+    order: list[tuple[int, tuple[EventBody, ...]]] = []
     seen: list[tuple[int, object]] = []
     for n in range(400):
         what = tuple(Joined(ProcessId("storage", f"s{n}", m)) for m in range(rng.choice((0, 1, 1, 2))))
@@ -197,7 +197,7 @@ def test_with_real_histories_nothing_is_missed_or_told_twice(seed: int) -> None:
                 heard[process] += 1
             if process in world.open and process in world.core.supers and rng.random() < 0.7:
                 history.watch(CLIENT, world.open[process][0])
-                for _, answer in history.answers():
+                for _, answer in history.replies():
                     _, future = world.open.pop(process)
                     future.set_result(answer)
         if rng.random() < 0.05:
@@ -210,7 +210,7 @@ def test_with_real_histories_nothing_is_missed_or_told_twice(seed: int) -> None:
             heard[process] += 1
         while process in world.open:
             histories[process].watch(CLIENT, world.open[process][0])
-            answers = list(histories[process].answers())
+            answers = list(histories[process].replies())
             if not answers:
                 break
             world.open.pop(process)[1].set_result(answers[0][1])

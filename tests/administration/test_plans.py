@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from crescando.administration.plans import MovePlan, plan_for
-from crescando.administration.requests import Wish, standbys
+from crescando.administration.requests import ChangeRequest, standbys
 from crescando.administration.status import status_of
 from crescando.composition.naming import identify
 from crescando.errors import SpecError
@@ -18,14 +18,14 @@ from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Expand, Rebalance, Replace
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure
-from crescando.routing.rubberband.placement import Weights, cut, loads
+from crescando.routing.rubberband.placement import RangeSizes, cut, rows_per_process
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 from tests.scale import scaled
 
 S1, S2, S3, S4, S5, S6 = (ProcessId("storage", f"s{i}", 1) for i in range(1, 7))
 SUPERS = tuple(ProcessId("super", f"u{i}", 1) for i in range(1, 4))
 ADMIN = ProcessId("client", "administration", 7)
-EVEN = Weights.of(dict.fromkeys(cut(FULL_RING, 64), (100, 6400)))
+EVEN = RangeSizes.of(dict.fromkeys(cut(FULL_RING, 64), (100, 6400)))
 
 
 class World:
@@ -51,7 +51,7 @@ class World:
             self.tell(SUPERS[1], Suspect(process))
 
     def plan(self, *wish: Any, **rest: Any) -> MovePlan:
-        return plan_for(Wish(*wish, **rest), self.config, EVEN)
+        return plan_for(ChangeRequest(*wish, **rest), self.config, EVEN)
 
     def begin(self, plan: MovePlan) -> None:
         assert plan.transformation is not None
@@ -87,15 +87,15 @@ def test_everything_is_expanded_replaced_contracted_and_rebalanced_as_planned() 
 
 def test_a_newcomer_takes_the_place_that_lightens_the_heaviest() -> None:
     world = World()
-    heavy = Weights.of({part: (1000 if part.low >> 62 == 2 else 1, 0) for part in cut(FULL_RING, 64)})
+    heavy = RangeSizes.of({part: (1000 if part.low >> 62 == 2 else 1, 0) for part in cut(FULL_RING, 64)})
 
-    plan = plan_for(Wish("expand"), world.config, heavy)
+    plan = plan_for(ChangeRequest("expand"), world.config, heavy)
 
     assert isinstance(plan.transformation, Expand)
     assert plan.transformation.process == S5
     assert plan.transformation.at >> 62 == 2
     assert plan.after is not None
-    before, after = loads(plan.before, heavy), loads(plan.after, heavy)
+    before, after = rows_per_process(plan.before, heavy), rows_per_process(plan.after, heavy)
     assert max(after.values()) < max(before.values())
 
 
@@ -160,7 +160,7 @@ def test_by_force_it_leaves_and_what_is_missing_then_is_warned_of() -> None:
     assert "leaves the ring, by force" in str(plan)
     assert any("3 of 4 configured replicas" in warning for warning in plan.warnings)
     world.begin(plan)
-    told = status_of(world.config, position=0, lead_router=None, routers=(), is_alive={}, progress={})
+    told = status_of(world.config, position=0, lead_router=None, routers=(), observed={}, progress={})
     assert told.replication == 4
     assert [each.key_range for each in told.ranges] == list(told.degraded)
     assert "under-replicated: 100.0% of the ring" in str(told)
@@ -211,9 +211,9 @@ def test_what_nobody_holds_any_more_cannot_be_copied() -> None:
 
 def test_a_heavy_position_is_warned_of() -> None:
     parts = [KeyRange(0, 6), KeyRange(7, 7), KeyRange(8, RING_MAX)]
-    weights = Weights.of(dict(zip(parts, [(10, 0), (500, 0), (490, 0)], strict=True)))
+    weights = RangeSizes.of(dict(zip(parts, [(10, 0), (500, 0), (490, 0)], strict=True)))
 
-    plan = plan_for(Wish("expand"), World().config, weights)
+    plan = plan_for(ChangeRequest("expand"), World().config, weights)
 
     (warning,) = plan.warnings
     assert "position 0x0000000000000007 alone holds 500 rows, more than 1/10 of the total" in warning
@@ -237,7 +237,7 @@ def test_a_heavy_position_is_warned_of() -> None:
 )
 def test_what_no_cluster_can_do_is_said_at_once(wish: tuple[Any, ...], reason: str) -> None:
     with pytest.raises(SpecError, match=reason):
-        Wish(*wish)
+        ChangeRequest(*wish)
 
 
 @pytest.mark.parametrize("name", [S2, "storage/s2#1", "storage/s2", "s2"])
@@ -256,12 +256,12 @@ def test_a_node_that_came_back_is_meant_as_it_is_now() -> None:
 def test_plans_say_what_they_move_to_the_row(seed: int) -> None:
     rng = random.Random(seed)
     world = World(replication=rng.choice((1, 2, 3)))
-    weights = Weights.of({part: (rng.randrange(50), rng.randrange(5000)) for part in cut(FULL_RING, 64)})
+    weights = RangeSizes.of({part: (rng.randrange(50), rng.randrange(5000)) for part in cut(FULL_RING, 64)})
 
-    plan = plan_for(Wish("expand"), world.config, weights)
+    plan = plan_for(ChangeRequest("expand"), world.config, weights)
 
     assert plan.after is not None
-    before, after = loads(plan.before, weights), loads(plan.after, weights)
+    before, after = rows_per_process(plan.before, weights), rows_per_process(plan.after, weights)
     assert abs(after[S5] - plan.rows) <= len(plan.copies)
     for delete in plan.deletes:
         assert abs(before[delete.process] - after[delete.process] - delete.rows) <= 2

@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-from crescando.administration.progress import Copying, Progress, progress_of
-from crescando.protocol.migration import CopyId, CopyProgress
+from crescando.administration.progress import Progress, TransferReports, progress_of
+from crescando.protocol.migration import CopyProgress, TransferId
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import Change
+from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.keyspace import Copy, Expand
 from crescando.types import KeyRange, ProcessId
 
 S1, S2, S3, S4 = (ProcessId("storage", f"s{n}", 1) for n in range(1, 5))
 ADMIN = ProcessId("client", "administration", 1)
 LOW, HIGH = (KeyRange(0, 9),), (KeyRange(10, 19),)
-CHANGE = Change(MessageId(ADMIN, 3), Expand(S4, 5), (Copy(S1, S4, LOW), Copy(S2, S3, HIGH)))
+CHANGE = RingChange(MessageId(ADMIN, 3), Expand(S4, 5), (Copy(S1, S4, LOW), Copy(S2, S3, HIGH)))
 PLANNED = ((100, 6400), (300, 19200))
 
 
 def copy(number: int, rows: int, n_rows: int, *, rows_s: float = 50.0, blocker: str = "") -> CopyProgress:
-    at = CopyId(CHANGE.id, number)
+    at = TransferId(CHANGE.id, number)
     sender, receiver, scope = CHANGE.copies[number].sender, CHANGE.copies[number].receiver, LOW
     return CopyProgress(
         at, sender, receiver, scope, "copying", blocker, n_rows, 64 * n_rows, rows, 64 * rows, rows_s, 0
     )
 
 
-def told(*copies: CopyProgress, silent: frozenset[ProcessId] = frozenset()) -> Copying:
-    return Copying({each.copy: each for each in copies}, silent)
+def told(*copies: CopyProgress, silent: frozenset[ProcessId] = frozenset()) -> TransferReports:
+    return TransferReports({each.copy: each for each in copies}, silent)
 
 
 def test_before_anybody_has_told_anything_the_plan_tells_how_much_there_is() -> None:
@@ -45,7 +45,7 @@ def test_copies_add_up_and_the_slowest_says_when_it_ends() -> None:
 
 
 def test_a_copy_that_has_arrived_counts_whole_and_is_asked_for_no_more() -> None:
-    progress = progress_of(CHANGE.readied(0), 0, told(copy(1, 30, 300)), PLANNED)
+    progress = progress_of(CHANGE.with_ready(0), 0, told(copy(1, 30, 300)), PLANNED)
 
     assert (progress.ready, progress.rows, progress.rows_total) == (1, 130, 400)
 
@@ -61,12 +61,12 @@ def test_what_one_waits_for_is_told() -> None:
 
 
 def test_a_change_whose_copies_have_all_arrived_waits_for_those_before_it() -> None:
-    progress = progress_of(CHANGE.readied(0).readied(1), 2, told(), PLANNED)
+    progress = progress_of(CHANGE.with_ready(0).with_ready(1), 2, told(), PLANNED)
 
     assert (progress.state, progress.blocker) == ("queued", "the previous change")
     assert progress.percent < 100
 
 
 def test_a_copy_of_nothing_is_done_with_its_last_word() -> None:
-    assert progress_of(CHANGE.readied(0), 0, told()).percent == 50
+    assert progress_of(CHANGE.with_ready(0), 0, told()).percent == 50
     assert Progress("done").percent == 100

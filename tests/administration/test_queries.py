@@ -6,9 +6,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, cast
 
-from crescando.administration.queries import Questions
+from crescando.administration.queries import AdminQueries
 from crescando.backend.loop_backend import LoopBackend
-from crescando.protocol.messages import RANGES_WEIGHED, Weigh, Weighs
+from crescando.protocol.messages import SIZE_RANGES_MAX, SizeReply, SizeRequest
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId
 
@@ -20,16 +20,16 @@ class LopsidedCluster:
     """All rows lie evenly in the first arc; nobody answers a question that is too long."""
 
     def __init__(self, config: Rubberband) -> None:
-        self.arc = config.ring.arcs[0]
+        self.arc = config.ring.key_ranges[0]
         self.longest = 0
 
-    def ask(self, process: ProcessId, question: Callable[[int], Weigh]) -> Future[Any]:
+    def ask(self, process: ProcessId, question: Callable[[int], SizeRequest]) -> Future[Any]:
         asked = question(1)
         self.longest = max(self.longest, len(asked.ranges))
-        is_told = len(asked.ranges) <= RANGES_WEIGHED
+        is_told = len(asked.ranges) <= SIZE_RANGES_MAX
         weights = tuple((self.rows(each), 100 * self.rows(each)) for each in asked.ranges) if is_told else ()
         future: Future[Any] = Future()
-        future.set_result(Weighs(1, weights))
+        future.set_result(SizeReply(1, weights))
         return future
 
     def rows(self, part: KeyRange) -> int:
@@ -47,9 +47,9 @@ def test_a_process_that_holds_nearly_everything_is_weighed_as_finely_as_need_be(
     config = Rubberband.genesis(storages=storages, replication=1)
     cluster = LopsidedCluster(config)
 
-    weights, unknown = Questions(lambda: cast("LoopBackend", cluster)).weights(config)
+    weights, unknown = AdminQueries(lambda: cast("LoopBackend", cluster)).estimate_sizes(config)
 
     assert unknown == ()
     assert weights.n_rows == ROWS
     assert max(weights.rows) <= ROWS / (8 * N_STORAGES)
-    assert cluster.longest == RANGES_WEIGHED
+    assert cluster.longest == SIZE_RANGES_MAX

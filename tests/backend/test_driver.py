@@ -10,8 +10,8 @@ import pytest
 from crescando.backend.driver import PendingOperations
 from crescando.client.futures.pending import Pending
 from crescando.errors import OperationError
-from crescando.protocol.requests import ReadInParts
-from crescando.roles.client.tracking.records import Executed
+from crescando.protocol.requests import MultiPartRead
+from crescando.roles.client.tracking.records import ExecutedBatch
 from crescando.types import Position
 from tests.scale import scaled
 
@@ -49,8 +49,8 @@ def test_each_is_settled_once_however_it_is_told(seed: int) -> None:
             )
         elif how < 0.8:
             tokens = rng.choice((tokens, list(tokens), sorted(rng.sample(tokens, (len(tokens) + 1) // 2))))
-            outcomes = [ReadInParts(Position(100 * token)) for token in tokens]
-            found = operations.settle(Executed(tokens, outcomes))
+            outcomes = [MultiPartRead(Position(100 * token)) for token in tokens]
+            found = operations.settle(ExecutedBatch(tokens, outcomes))
             fresh = [token for token in tokens if token not in expected]
             assert sorted(each.number for each in found) == fresh
             told += fresh
@@ -71,18 +71,18 @@ def test_each_is_settled_once_however_it_is_told(seed: int) -> None:
 
 def test_what_is_left_fails_together() -> None:
     operations, waiting = submitted(random.Random(5))
-    operations.settle(Executed((1, 2), [ReadInParts(Position(7))] * 2))
+    operations.settle(ExecutedBatch((1, 2), [MultiPartRead(Position(7))] * 2))
 
     operations.fail_all(GONE)
 
     assert not operations
-    assert operations.settle(Executed((3,), [ReadInParts(Position(8))])) == []
+    assert operations.settle(ExecutedBatch((3,), [MultiPartRead(Position(8))])) == []
     assert [pending.exception() for pending in waiting.values()] == [None, None] + [GONE] * (len(waiting) - 2)
 
 
 def test_the_first_that_has_no_outcome_is_waited_for() -> None:
     operations, waiting = submitted(random.Random(6))
     assert operations.oldest() is waiting[1]
-    operations.settle(Executed(range(1, 12), [ReadInParts(Position(7))] * 11))
+    operations.settle(ExecutedBatch(range(1, 12), [MultiPartRead(Position(7))] * 11))
     assert operations.oldest() is waiting[12]
     assert PendingOperations().oldest() is None

@@ -12,7 +12,7 @@ import pytest
 
 from crescando.backend.queue import BURST, DEFER_MAX_S, SubmissionQueue
 from crescando.errors import ClosedError
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.tracking.records import TokenBatch
 
 
 class Turns:
@@ -33,7 +33,7 @@ class Turns:
         self.due.append(fire)
         return SimpleNamespace(cancel=lambda: self.due.remove(fire))
 
-    def hand_over(self, callback: Callable[[], object]) -> None:
+    def call_threadsafe(self, callback: Callable[[], object]) -> None:
         self.due.append(callback)
 
     def turn(self) -> None:
@@ -41,9 +41,9 @@ class Turns:
             self.due.popleft()()
 
 
-def batch(tokens: Sequence[int]) -> Asked:
+def batch(tokens: Sequence[int]) -> TokenBatch:
     """Return a batch without requests, which the queue never reads."""
-    return Asked(tokens, ())
+    return TokenBatch(tokens, ())
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def submit(desk: Desk, *entries: int) -> None:
 def test_much_is_taken_in_stretches_and_others_come_between(desk: Desk) -> None:
     turns, _, taken = desk
     submit(desk, *range(7))
-    turns.hand_over(lambda: taken.append([-1]))
+    turns.call_threadsafe(lambda: taken.append([-1]))
     turns.turn()
     submit(desk, 7)
     while turns.due:
@@ -147,7 +147,7 @@ def test_an_entry_counts_as_what_it_stands_for() -> None:
     for entry in (range(4), range(9), range(1), range(10), range(2)):
         submitted.add(batch(entry), None)
     submitted.schedule(None)
-    submitted.make_room()  # Of 30 only 26 wait.
+    submitted.throttle()  # Of 30 only 26 wait.
     told: list[int] = []
     submitted.call_after_queued(lambda: told.append(sum(len(entry) for some in taken for entry in some)))
     while turns.due:
@@ -170,7 +170,7 @@ def test_a_burst_is_taken_as_one_batch(end: str) -> None:
             if n % BURST == 0:
                 turns.turn()
         if end == "wait":
-            submitted.hurry()
+            submitted.flush()
             turns.due.pop()()
         else:
             turns.turn()
@@ -180,7 +180,7 @@ def test_a_burst_is_taken_as_one_batch(end: str) -> None:
 
 
 def make_room_aside(submitted: SubmissionQueue) -> threading.Thread:
-    thread = threading.Thread(target=submitted.make_room, daemon=True)
+    thread = threading.Thread(target=submitted.throttle, daemon=True)
     thread.start()
     thread.join(0.05)
     return thread
@@ -189,7 +189,7 @@ def make_room_aside(submitted: SubmissionQueue) -> threading.Thread:
 def test_whoever_is_far_ahead_waits_until_what_he_submitted_is_taken(desk: Desk) -> None:
     turns, submitted, taken = desk
     submit(desk, *range(5))
-    submitted.make_room()
+    submitted.throttle()
     submit(desk, 5, 6)
     waiting = make_room_aside(submitted)
     for _ in range(3):
@@ -212,5 +212,5 @@ def test_nobody_waits_for_a_loop_that_has_ended(desk: Desk) -> None:
     def ended(_: object) -> None:
         raise ClosedError("the store is closed")
 
-    turns.hand_over = ended  # type: ignore[method-assign]
-    submitted.make_room()
+    turns.call_threadsafe = ended  # type: ignore[method-assign]
+    submitted.throttle()

@@ -43,7 +43,7 @@ def meets(near: Path, far: Path) -> bool:
     """Say whether two nodes accept each other, as client and server."""
     client = TlsStream(FileCredentials(near).tls.client, is_server=False)
     server = TlsStream(FileCredentials(far).tls.server, is_server=True)
-    client.shake()
+    client.handshake()
     try:
         for _ in range(4):
             server.receive(client.outgoing())

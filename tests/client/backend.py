@@ -31,13 +31,13 @@ from crescando.engine.validate import validate_parameters, validate_shape
 from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
 from crescando.protocol.requests import (
     REQUEST_BYTES_MAX,
+    BatchStep,
     Explanation,
-    Groups,
-    Piece,
-    ReadInParts,
+    GroupsPage,
+    MultiPartRead,
     Request,
+    ResultPage,
     SchemaChanged,
-    Step,
     WriteOutcome,
 )
 from crescando.roles.client.tracking.reassembly import contents_of
@@ -64,7 +64,7 @@ class EngineBackend:
         self.arcs = [tuple(arcs[n::n_engines]) for n in range(n_engines)]
         self.engines = [ScanEngine() for _ in range(n_engines)]
         for engine, owned in zip(self.engines, self.arcs, strict=True):
-            engine.set_arcs(owned)
+            engine.set_ranges(owned)
         self.tables: dict[str, TableSchema] = {}
         self.heard: dict[str, TableSchema] = {}
         self.n_batches = 0
@@ -104,7 +104,7 @@ class EngineBackend:
     def request_bytes_max(self) -> int:
         return REQUEST_BYTES_MAX
 
-    def make_room(self) -> None:
+    def throttle(self) -> None:
         """Nothing waits."""
 
     def submit_batch(
@@ -119,7 +119,7 @@ class EngineBackend:
     def call_later(self, seconds, callback):
         """This backend has no clock; unread failures are logged on close."""
 
-    def hurry(self, number=0) -> None:
+    def flush(self, number=0) -> None:
         """Nothing waits."""
 
     def _check(self) -> None:
@@ -219,7 +219,7 @@ class EngineBackend:
         at = position(self._instance, 0)
         pending.stable.set_result(None)
         steps = []
-        writes: list[Request | Step] = [request, *request.then]
+        writes: list[Request | BatchStep] = [request, *request.steps]
         for step in writes:
             shape = Shape.decode(step.shape.encode())
             parameters = decode_parameters(shape, encode_parameters(shape, step.parameters))
@@ -235,7 +235,7 @@ class EngineBackend:
             scope = intersect(request.ranges, arcs)
             if scope:
                 operations = [
-                    Operation(at, CLIENT, pending.number, *step, scope, place if request.then else -1)
+                    Operation(at, CLIENT, pending.number, *step, scope, place if request.steps else -1)
                     for place, step in enumerate(steps)
                 ]
                 results.extend(engine.execute(operations))
@@ -260,22 +260,22 @@ def _outcome(shape: Shape, at: Position, results: Sequence[Results]) -> Any:
         return WriteOutcome(
             at, tuple(c for result in results for w in reports(result.written) for c in w.counts)
         )
-    return ReadInParts(
+    return MultiPartRead(
         at,
         tuple(piece for result in results for piece in _pieces(result)),
         tuple(groups for result in results for groups in _groups(result)),
     )
 
 
-def _groups(result: Results) -> list[Groups]:
+def _groups(result: Results) -> list[GroupsPage]:
     return [groups for partials in result.partials for groups in contents_of(partials)]
 
 
-def _pieces(result: Results) -> list[Piece]:
+def _pieces(result: Results) -> list[ResultPage]:
     pieces = []
     for rows in result.rows:
         for index in range(len(rows.number)):
             start, stop = int(rows.offsets[index]), int(rows.offsets[index + 1])
             columns: tuple[Column, ...] = tuple(column.slice(start, stop) for column in rows.columns)
-            pieces.append(Piece.of(rows.scopes[int(rows.scope[index])], rows.names, columns))
+            pieces.append(ResultPage.of(rows.scopes[int(rows.scope[index])], rows.names, columns))
     return pieces

@@ -51,7 +51,7 @@ def sent(table, call, value):
         call(table, value)
     except StatementError as error:
         return type(error), str(error)
-    request = table._desk.backend.last
+    request = table._dispatcher.backend.last
     if request.shape.columns:
         return request.shape, request.ranges, repr([each.to_list() for each in request.parameters])
     assert request.ranges == key_ranges(table.schema, request.shape.where, request.parameters)
@@ -72,7 +72,7 @@ def test_a_cached_call_sends_what_a_first_call_would(kind, key):
     for call in calls:
         expected = []
         for value in VALUES:
-            cold._desk.statements.clear()
+            cold._dispatcher.statements.clear()
             expected.append((value, sent(cold, call, value)))
         for value, request in random.Random(1).sample(expected * 2, 2 * len(expected)):
             assert sent(warm, call, value) == request, value
@@ -110,7 +110,7 @@ def test_equal_values_of_other_types_are_other_statements(flights):
 def test_the_cache_is_bounded(flights, monkeypatch):
     monkeypatch.setattr(dispatcher, "STATEMENTS_MAX", 4)
     assert [flights.count(f"id < {n}") for n in range(9)] == [0, 1, 2, 3, 4, 4, 4, 4, 4]
-    assert len(flights._desk.statements) == 4
+    assert len(flights._dispatcher.statements) == 4
 
 
 def test_a_resent_call_keeps_its_own_values(flights, backend):
@@ -120,7 +120,7 @@ def test_a_resent_call_keeps_its_own_values(flights, backend):
     for n in range(2):
         change["delay"] = 10 + n
         handles += flights.update(col("id") == n, change), flights.insert({"id": 5 + n})
-    assert type(handles[-1]._flights[0].inputs) is Row
+    assert type(handles[-1]._operations[0].inputs) is Row
     backend.fail_next.extend([SchemaChanged("changed"), None] * 4)
     backend.release()
     assert [handle.result().affected for handle in handles] == [1] * 4
@@ -130,7 +130,7 @@ def test_a_resent_call_keeps_its_own_values(flights, backend):
 def test_a_completed_write_releases_its_rows(monkeypatch):
     with crescando.open() as store:
         table = store.create_table("t", like={"id": [1]}, primary_key="id")
-        backend, arrays = table._desk.backend, []
+        backend, arrays = table._dispatcher.backend, []
         submit = backend.submit_batch
 
         def record(requests, pendings, **options):
@@ -151,7 +151,7 @@ def test_a_completed_write_releases_its_rows(monkeypatch):
 def test_a_failed_or_resent_write_releases_its_rows(flights, backend, error):
     backend.hold()
     handle = flights.insert({"id": np.arange(10, 20)})
-    array = weakref.ref(handle._flights[0].inputs[0].values)
+    array = weakref.ref(handle._operations[0].inputs[0].values)
     backend.fail_next.append(error)
     backend.release()
     assert handle.done()
@@ -186,9 +186,9 @@ def test_few_rows_sort_as_many_do(seed, monkeypatch):
         for kind in rng.choices(list(choices), k=3)
     ]
     numbers = [column_from_list(range(seed), ColumnDef("n", DataType.INT64))]
-    few = clauses.ordered(numbers, keys, 12, seed % 2)[0].to_list()
+    few = clauses.sort_and_slice(numbers, keys, 12, seed % 2)[0].to_list()
     monkeypatch.setattr(clauses, "FEW_ROWS", -1)
-    assert few == clauses.ordered(numbers, keys, 12, seed % 2)[0].to_list()
+    assert few == clauses.sort_and_slice(numbers, keys, 12, seed % 2)[0].to_list()
 
 
 def test_explain_prints_every_plan(flights):

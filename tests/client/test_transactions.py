@@ -15,7 +15,7 @@ from crescando.client import transaction as module
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.store import Session
 from crescando.client.table import Table
-from crescando.client.transaction import ROWS_TOGETHER
+from crescando.client.transaction import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import STEPS_MAX
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
@@ -180,7 +180,7 @@ def test_there_are_bounds(session: Session, monkeypatch: pytest.MonkeyPatch) -> 
         with pytest.raises(errors.StatementError, match=f"at most {STEPS_MAX} writes"):
             flights.delete(None)
     assert len(writing.handle.result()) == STEPS_MAX
-    monkeypatch.setattr(module, "ROWS_TOGETHER", 2 * ROWS_MAX)
+    monkeypatch.setattr(module, "BATCH_ROWS_MAX", 2 * ROWS_MAX)
     with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.insert({"id": list(range(100, 100 + ROWS_MAX + 1))})
@@ -188,7 +188,7 @@ def test_there_are_bounds(session: Session, monkeypatch: pytest.MonkeyPatch) -> 
             flights.insert({"id": list(range(20_000, 20_000 + ROWS_MAX))})
     (result,) = writing.handle.result()
     assert result.affected == ROWS_MAX + 1
-    assert ROWS_TOGETHER >= ROWS_MAX
+    assert BATCH_ROWS_MAX >= ROWS_MAX
 
 
 @pytest.fixture(scope="module")

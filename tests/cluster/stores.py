@@ -51,7 +51,7 @@ def standstill(store: crescando.Store) -> Iterator[None]:
         stands.set()
         go_on.wait(300)
 
-    store.cluster._loop.hand_over(stand)
+    store.cluster._loop.call_threadsafe(stand)
     assert stands.wait(120)
     try:
         yield

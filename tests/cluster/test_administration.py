@@ -203,7 +203,7 @@ def test_a_move_that_is_cancelled_leaves_the_layout(
     patient: crescando.Store[Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The supers tell what became of it, however long it takes them.
-    monkeypatch.setattr(moves, "LOOKS", SECONDS / moves.POLL_S)
+    monkeypatch.setattr(moves, "OUTCOME_POLLS", SECONDS / moves.POLL_S)
     ring = patient.cluster.config().ring
     move = stuck(patient)
     behind = patient.cluster.rebalance("s2", at=99)
@@ -260,7 +260,7 @@ def test_an_administrator_that_was_cut_off_comes_back_under_a_new_name(
     stream = patient.cluster.events(timeout_s=SECONDS)
     assert next(stream).what == TableChanged("counters", "created")
     # As after its expulsion: nothing more is taken.
-    patient.cluster._present().abandon("expelled")
+    patient.cluster._current_client().abandon("expelled")
 
     # The dead receiver does not confirm it, so that nobody waits for it here.
     patient.create_table_nowait("later", like={"a": [1]}, primary_key="a")

@@ -15,7 +15,7 @@ import pytest
 
 import crescando
 from crescando import agg
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.demo.flights import DATA_FILE, DISTRIBUTION, KEY
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import TypeMismatchError
@@ -169,7 +169,7 @@ def test_random_frame_round_trips(store, container, way):
     # Every output is a valid input, including plain tuples and streams.
     stream = answer.to_arrow().to_reader()
     for output in (answer, answer.rows(), answer.to_numpy(), answer.to_pandas(), answer.to_polars(), stream):
-        columns = take_in(table.schema, output).columns
+        columns = convert_rows(table.schema, output).columns
         assert list(map(python_values, columns)) == list(map(answer.column, answer.names))
 
 
@@ -180,7 +180,7 @@ def test_unsupported_column_is_rejected_by_name(container):
         name = f"{rng.choice(NAMES)}bad"
         rows = CONTAINERS[container](random_table(rng, 2).append_column(name, pa.array([None, value], kind)))
         with pytest.raises(TypeMismatchError, match=re.escape(repr(name))):
-            take_in(crescando.schema_from("t", rows, primary_key="k"), rows)
+            convert_rows(crescando.schema_from("t", rows, primary_key="k"), rows)
 
 
 def comparable(value):
@@ -196,7 +196,7 @@ def test_any_type_into_any_column_is_exact_or_rejected_by_name(container):
         for target in (*DataType, DataType.decimal(5, 1), DataType.decimal(18, 4)):
             schema = TableSchema("t", (ColumnDef("k", DataType.INT8, False), ColumnDef("v", target)), "k")
             try:
-                outcome = python_values(take_in(schema, rows).columns[1])
+                outcome = python_values(convert_rows(schema, rows).columns[1])
             except TypeMismatchError as error:
                 outcome = str(error)
             if isinstance(outcome, str):

@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando.engine.scan.generations import LONG_ROWS
-from crescando.engine.scan.task import Part
+from crescando.engine.scan.task import ScanTask
 from tests.scale import scaled
 
 TOTAL = "SELECT sum(v) FROM t WHERE s >= ?"
@@ -25,7 +25,7 @@ def store():
 
 def test_key_operations_complete_while_a_long_read_is_inside_a_block(store, monkeypatch):
     before = store.sql(TOTAL, ("",)).rows()
-    entered, released, scan_block = threading.Event(), threading.Event(), Part._scan_block
+    entered, released, scan_block = threading.Event(), threading.Event(), ScanTask._scan_block
 
     def held(*arguments):
         if not entered.is_set():
@@ -33,7 +33,7 @@ def test_key_operations_complete_while_a_long_read_is_inside_a_block(store, monk
             released.wait(30)
         scan_block(*arguments)
 
-    monkeypatch.setattr(Part, "_scan_block", held)
+    monkeypatch.setattr(ScanTask, "_scan_block", held)
     long = store.sql_nowait(TOTAL, ("",))
     try:
         assert entered.wait(30)

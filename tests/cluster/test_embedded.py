@@ -19,7 +19,7 @@ import pytest
 import crescando
 from crescando import agg, col, errors
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.tracking.records import TokenBatch
 from tests.cluster.stores import COUNTERS, N_COUNTERS, standstill, with_counters
 from tests.scale import full_only
 
@@ -195,7 +195,7 @@ def test_what_tasks_submit_in_one_turn_makes_one_batch(
     sizes: list[int] = []
     take = Client.request_batch
 
-    def counted(self: Client, asked: Asked) -> None:
+    def counted(self: Client, asked: TokenBatch) -> None:
         sizes.append(len(asked))
         take(self, asked)
 

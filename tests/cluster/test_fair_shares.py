@@ -23,7 +23,7 @@ def test_a_read_is_answered_long_before_the_thousands_that_were_asked_first() ->
             late = probe((0,))
 
             n_answered: list[int] = []
-            late._flight.add_done_callback(
+            late._operation.add_done_callback(
                 lambda _: n_answered.append(sum(handle.done() for handle in flood))
             )
 

@@ -13,10 +13,10 @@ import pytest
 import crescando
 from crescando import Store
 from crescando.backend.queue import BACKLOG_MAX
-from crescando.client.futures.slices import STRETCH
+from crescando.client.futures.slices import SLICE_SIZE
 from tests.cluster.test_failures import wait_for
 
-MANY = BACKLOG_MAX + 3 * STRETCH
+MANY = BACKLOG_MAX + 3 * SLICE_SIZE
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def stuck(store: Store[Any]) -> Iterator[threading.Event]:
         if not goes_on.wait(60):
             gave_up.set()
 
-    store.cluster._loop.hand_over(wait)
+    store.cluster._loop.call_threadsafe(wait)
     assert is_stuck.wait(60)
     yield goes_on
     goes_on.set()
@@ -104,7 +104,7 @@ def test_a_store_is_closed_while_operations_end(store: Store[Any], stuck: thread
     """Whoever looks for one to wait for may be interrupted, by the collector too."""
     read = store.table("numbers").prepare_select(["n"], "n = ?")
     read.many([(1,)] * BACKLOG_MAX)
-    operations = store._desk.backend._operations  # type: ignore[attr-defined]
+    operations = store._dispatcher.backend._operations  # type: ignore[attr-defined]
     ending = list(operations)[BACKLOG_MAX // 2 :]
     thresholds = gc.get_threshold()
 

@@ -118,7 +118,7 @@ def test_a_stopped_reader_of_hot_keys_holds_bounded_memory():
             table.update(None, "n = n + 1").result()
             active.rows.clear()
             active.catch_up()
-            assert sum(len(x.upserts) + len(x.removed) for x in stopped.feed._own._deltas) <= 1700
+            assert sum(len(x.upserts) + len(x.removed) for x in stopped.feed._subscription._deltas) <= 1700
         assert len(table.subscribe(after=token).poll(WAIT_S).upserts) == 100
         assert table.subscribe(after=token, keep="all").poll(WAIT_S).is_snapshot
         stopped.catch_up()

@@ -17,7 +17,7 @@ from crescando import errors
 from crescando.certificates import Authority
 from crescando.client.futures import eventloop
 from crescando.client.serializable import retry
-from crescando.client.sql.running import Run
+from crescando.client.sql.running import StatementRun
 
 ENDLESS = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r) SELECT count(*) FROM r"
 JOIN = "SELECT a.n - b.n FROM a JOIN b USING (id) WHERE a.id = 1 AND b.id = 1"
@@ -52,7 +52,7 @@ def increment(session):
 @pytest.fixture
 def busy(shared, store, monkeypatch):
     """Increment before each submission of the session, and split the first one of several reads."""
-    backend, splits = store._desk.backend, [True]
+    backend, splits = store._dispatcher.backend, [True]
     submit_batch = backend.submit_batch
 
     def several(requests, pendings, **options):
@@ -175,7 +175,7 @@ def test_composite_keys_are_addressed_exactly(shared, store, kind):
 @pytest.fixture
 def stalled(store, monkeypatch):
     """Hold back the session's submissions until the returned function is called."""
-    backend, held = store._desk.backend, []
+    backend, held = store._dispatcher.backend, []
     monkeypatch.setattr(backend, "submit_batch", lambda *batch, **_: held.append(batch))
 
     def resume():
@@ -218,7 +218,7 @@ def test_a_cancelled_write_is_left_out_of_its_transaction(store, stalled, how, w
 
 def test_a_write_that_completes_while_it_is_abandoned_prevents_the_commit(store):
     tx = store.begin()
-    run = Run(tx._desk, 60)
+    run = StatementRun(tx._dispatcher, 60)
     run.track(tx.sql_nowait("UPDATE a SET n = 9")).result()
     run.abandon()
     with pytest.raises(errors.RefusedError):
@@ -276,23 +276,25 @@ def test_polls_leave_nothing_behind(store):
         for n in range(40):
             await feed.poll_async()
             await store.table("a").count_nowait().wait(100 + n)
-        return len(eventloop.waits_here()._timers)
+        return len(eventloop.current_waits()._timers)
 
     with store.table("a").subscribe() as feed:
         next(feed)
         for timeout_s in (0, 0.001):
             assert feed.poll(timeout_s) is None
         assert asyncio.run(poll(feed)) <= eventloop.IDLE_TIMERS_MAX
-        assert not feed._own._waiters
+        assert not feed._subscription._waiters
 
 
 def test_closed_sessions_and_finished_transactions_are_released(shared, monkeypatch):
     with shared.session("short") as session:
         session.sql_nowait("SELECT 1 UNION SELECT 2").result()
-        released = [weakref.ref(each) for each in (session, session._desk, session._desk.backend.core)]
-    begin = retry.Attempts.begin
+        released = [
+            weakref.ref(each) for each in (session, session._dispatcher, session._dispatcher.backend.core)
+        ]
+    begin = retry.RetryPolicy.begin
     monkeypatch.setattr(
-        retry.Attempts, "begin", lambda self: released.append(weakref.ref(self)) or begin(self)
+        retry.RetryPolicy, "begin", lambda self: released.append(weakref.ref(self)) or begin(self)
     )
     shared.run_transaction(lambda tx: None, timeout_s=100)
     del session

@@ -27,7 +27,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.protocol.loads import ChunkOrder, encode_chunk
+from crescando.protocol.loads import ChunkEntry, encode_chunk
 from crescando.protocol.requests import Request
 from crescando.routing.control import CloseLoad, CommitLoad, Winner
 from crescando.types import FULL_RING
@@ -394,12 +394,12 @@ def test_a_client_that_ends_a_load_whose_bytes_nobody_has_holds_up_nobody(
     store: crescando.Store[Cluster],
 ) -> None:
     liar = store.session("liar")
-    backend: Any = liar._desk.backend
+    backend: Any = liar._dispatcher.backend
     load = liar.begin_load("seats", job="lies", rule="keep")
-    chunk = ChunkOrder(load.ticket.load, 0, 7, 0, 5, bytes(16), (FULL_RING,), ())
+    chunk = ChunkEntry(load.ticket.load, 0, 7, 0, 5, bytes(16), (FULL_RING,), ())
     schema = store.table("seats").schema
     request = Request(
-        Shape(Kind.UPDATE, schema.id, schema.version), (), (FULL_RING,), order=encode_chunk(chunk)
+        Shape(Kind.UPDATE, schema.id, schema.version), (), (FULL_RING,), entry=encode_chunk(chunk)
     )
     backend.submit_batch([request], [Pending()])
     commit = CommitLoad(load.ticket.load, schema.id, "lies", -1, (Winner(0, 7, 1, 5),))

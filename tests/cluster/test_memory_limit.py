@@ -146,7 +146,7 @@ def test_healing_waits_until_the_survivors_have_room():
         n = fill(table)
         supervisor = store.cluster._processes[store.cluster.status().supers[0].process].core
         victim = store.cluster.status().storages[0].process
-        wait_for(lambda: supervisor.has_heard(victim), "its failure can be detected")
+        wait_for(lambda: supervisor.has_responded(victim), "its failure can be detected")
         store.cluster.kill(victim)
         dropped = next(x.what for x in store.cluster.events(timeout_s=120) if isinstance(x.what, Dropped))
         assert "memory watermark" in dropped.reason

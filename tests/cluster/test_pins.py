@@ -25,11 +25,11 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.nodes.clusterfile import Seat
+from crescando.nodes.clusterfile import NodeEntry
 from crescando.nodes.health import Health, NodeHealth
 from crescando.protocol import pins as pinned_values
-from crescando.protocol.discovery import Hosts
-from crescando.protocol.pins import Hold
+from crescando.protocol.discovery import ProcessState
+from crescando.protocol.pins import HoldingRequest
 from crescando.roles.storage.bulk import pin_worker as pinning
 from crescando.types import ProcessId
 from tests.cluster.stores import N_COUNTERS, with_counters
@@ -100,7 +100,7 @@ def test_columns_and_predicates_are_pushed_down() -> None:
 
 def test_a_stand_in_goes_on_where_a_holder_died(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pinned_values, "STRIP_BYTES", 20_000)
-    monkeypatch.setattr(pinning, "PIECE_BYTES", 40_000)
+    monkeypatch.setattr(pinning, "PAGE_BYTES", 40_000)
     with crescando.open(routers=3, storages=3, replication=2, seed=2) as store:
         filled(store)
         with store.pin("rows") as pinned:
@@ -197,14 +197,18 @@ def eventually(holds: Callable[[], bool]) -> bool:
 
 
 def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pin, "STANDINS_S", 0.0)
+    monkeypatch.setattr(pin, "EXTRA_REPLICAS_S", 0.0)
     with with_counters(storages=2, replication=2) as store:
-        backend = store._desk.backend
+        backend = store._dispatcher.backend
         ask = backend.ask_pinned
         silent = backend.holders().result(60.0)[1]
 
         def say_nothing(process: ProcessId, question: Any) -> Any:
-            return Future() if process == silent and isinstance(question, Hold) else ask(process, question)
+            return (
+                Future()
+                if process == silent and isinstance(question, HoldingRequest)
+                else ask(process, question)
+            )
 
         monkeypatch.setattr(backend, "ask_pinned", say_nothing)
         with store.pin("counters") as pinned:
@@ -215,7 +219,7 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
 
 def test_what_is_pinned_when_nobody_waits_any_more_is_let_go_of(monkeypatch: pytest.MonkeyPatch) -> None:
     with with_counters(storages=2, replication=2) as store:
-        backend = store._desk.backend
+        backend = store._dispatcher.backend
         order, told = backend.pin, []
 
         def tell_late(tables: tuple[int, ...], lease_s: float) -> Any:
@@ -241,14 +245,14 @@ def test_what_pins_keep_is_told() -> None:
             )
         )
         counted = store.cluster.statistics()
-        table, *_ = elastic._table({}, counted, 1.0).split("\n\n")
+        table, *_ = elastic._format_counters({}, counted, 1.0).split("\n\n")
         heads, *lines = map(str.split, table.splitlines())
         assert heads[3:6] == ["pins", "pin", "MiB"]
         assert [(line[0][:7], line[3]) for line in lines] == [("storage", "1")] * 2
     process, counters = next((name, each) for name, each in counted.items() if "pins" in each)
     role, node = process.split("#")[0].split("/")
-    host = Hosts(ProcessId(role, node), True, True, "", None, 5, counters)
-    described = NodeHealth(Seat(role, node, "127.0.0.1", 1), host, "")
+    host = ProcessState(ProcessId(role, node), True, True, "", None, 5, counters)
+    described = NodeHealth(NodeEntry(role, node, "127.0.0.1", 1), host, "")
     health = Health("flights", (described,), None, None)
     assert "1 pins retaining 0.0 MiB" in str(health)
     assert health.to_json()["nodes"][0]["counters"]["pins"] == 1

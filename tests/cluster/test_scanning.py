@@ -14,10 +14,10 @@ import pytest
 import crescando
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.task import Part
+from crescando.engine.scan.task import ScanTask
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Executed
-from crescando.runtime.scan_threads import ScanThreads, Team, worked_s
+from crescando.roles.storage.cycles import CycleResult
+from crescando.runtime.scan_threads import HelperPool, ScanThreads, worked_s
 from crescando.spec import ClusterSpec
 from tests.cluster.test_failures import wait_for
 
@@ -69,7 +69,7 @@ def test_closing_waits_for_what_runs_and_drops_what_waits() -> None:
 
 
 def test_a_team_gives_results_in_the_order_of_the_tasks() -> None:
-    team = Team(3)
+    team = HelperPool(3)
     meeting = threading.Barrier(3)
 
     def task(n: int) -> tuple[int, str]:
@@ -86,7 +86,7 @@ def test_a_team_gives_results_in_the_order_of_the_tasks() -> None:
 
 
 def test_helpers_that_are_busy_delay_nobody() -> None:
-    team, go_on = Team(2), threading.Event()
+    team, go_on = HelperPool(2), threading.Event()
     other = threading.Thread(target=team.run, args=([lambda: go_on.wait(10)] * 2,))
     other.start()
 
@@ -99,7 +99,7 @@ def test_helpers_that_are_busy_delay_nobody() -> None:
 
 
 def test_of_tasks_that_fail_the_first_is_told_when_all_have_ended() -> None:
-    team = Team(2)
+    team = HelperPool(2)
     ended: list[str] = []
 
     def fail(text: str, delay_s: float) -> None:
@@ -117,7 +117,7 @@ def test_of_tasks_that_fail_the_first_is_told_when_all_have_ended() -> None:
 
 def test_a_closed_team_leaves_no_thread_and_works_on_alone() -> None:
     before = set(threading.enumerate())
-    team = Team(4)
+    team = HelperPool(4)
     assert len(set(threading.enumerate()) - before) == 3
 
     team.close(10)
@@ -128,7 +128,7 @@ def test_a_closed_team_leaves_no_thread_and_works_on_alone() -> None:
 
 def test_a_team_that_nobody_has_any_more_ends() -> None:
     before = set(threading.enumerate())
-    team = Team(3)
+    team = HelperPool(3)
     helpers = set(threading.enumerate()) - before
     assert len(helpers) == 2
 
@@ -140,17 +140,17 @@ def test_a_team_that_nobody_has_any_more_ends() -> None:
 
 
 def test_a_store_scans_in_as_many_threads_as_its_spec_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 1)
+    monkeypatch.setattr(cycle, "TASK_COST_MIN", 1)
     before = set(threading.enumerate())
     seen: set[str] = set()
-    scan: Callable[..., None] = Part.scan
+    scan: Callable[..., None] = ScanTask.scan
 
     def watched(*args: Any) -> None:
         seen.add(threading.current_thread().name)
         time.sleep(0.01)  # So that no thread does all parts before another has come.
         scan(*args)
 
-    monkeypatch.setattr(Part, "scan", watched)
+    monkeypatch.setattr(ScanTask, "scan", watched)
     with crescando.open(spec=ClusterSpec(storages=3, replication=2, scan_threads=3)) as store:
         table = store.create_table("t", like={"k": [1], "v": [1]}, primary_key="k")
         table.insert({"k": list(range(300)), "v": [k % 7 for k in range(300)]}).result()
@@ -170,14 +170,14 @@ def test_a_cycle_costs_what_it_computes_and_takes_as_long_as_it_lasts(
 ) -> None:
     """A scanning thread that waits for a core, or for anything, has not worked meanwhile."""
     asleep_s = 0.2
-    told: list[Executed] = []
+    told: list[CycleResult] = []
     execute, on_executed = ScanEngine.execute, Storage.on_executed
 
     def slowly(self: ScanEngine, *arguments: Any) -> Any:
         time.sleep(asleep_s)
         return execute(self, *arguments)
 
-    def note(self: Storage, result: Executed, now_s: float) -> None:
+    def note(self: Storage, result: CycleResult, now_s: float) -> None:
         told.append(result)
         on_executed(self, result, now_s)
 
@@ -191,7 +191,7 @@ def test_a_cycle_costs_what_it_computes_and_takes_as_long_as_it_lasts(
     assert cycles
     for result in cycles:
         assert result.took_s >= asleep_s
-        assert 0.0 < result.worked_s <= result.took_s - 0.9 * asleep_s
+        assert 0.0 < result.cpu_s <= result.took_s - 0.9 * asleep_s
 
 
 def test_work_that_helpers_do_counts_as_much_as_it_takes() -> None:
@@ -202,7 +202,7 @@ def test_work_that_helpers_do_counts_as_much_as_it_takes() -> None:
         while time.thread_time() < end_s:
             sum(range(1_000))
 
-    team = Team(2)
+    team = HelperPool(2)
     begin_s, own_s = worked_s(), time.thread_time()
     team.run([lambda: compute(0.01), lambda: compute(0.2)])
     worked, own_s = worked_s() - begin_s, time.thread_time() - own_s

@@ -232,7 +232,7 @@ def test_an_unread_error_fails_the_commit(store):
     handles = []
     with pytest.raises(errors.RowsRejectedError) as caught:
         store.run_transaction(function)
-    assert id(handles[0]) not in store._desk.unread.held, "the error would be logged as well"
+    assert id(handles[0]) not in store._dispatcher.unread.held, "the error would be logged as well"
     assert (caught.value.applied, held(store)) == ("no", {1: 50, 2: 0})
 
 
@@ -285,7 +285,7 @@ def test_a_sealed_load_cannot_make_a_commit_partial(store):
         with store.stage(load.ticket, 0, 0) as part:
             part.write([(3, 3)])
             receipt = part.finish()
-        wait(load._order("seal", *load._winners([receipt])), 60, what="the seal")
+        wait(load._run_step("seal", *load._winners([receipt])), 60, what="the seal")
         with pytest.raises(errors.ConflictError, match="bulk load"), store.begin() as tx:
             tx.sql("INSERT INTO t VALUES (3, 0), (4, 0)")
     assert held(store) == {1: 50, 2: 0}

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando.errors import RefusedError, SpecError
-from crescando.roles.membership import configure
-from crescando.roles.supervisor.core import Super
+from crescando.roles.membership import submit_config
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.rubberband import Suspect
 from crescando.types import ProcessId
 from tests.cluster.stores import COUNTERS, with_counters
@@ -71,8 +71,8 @@ def test_a_super_that_starts_later_votes_with_the_others() -> None:
 def hears_clients(store: crescando.Store, me: ProcessId) -> bool:
     """Say whether a super has heard every client there is."""
     core = store.cluster._processes[me].core
-    assert isinstance(core, Super)
-    return all(core.has_heard(client) for client in store.cluster.config().clients)
+    assert isinstance(core, Supervisor)
+    return all(core.has_responded(client) for client in store.cluster.config().clients)
 
 
 def accuse(store: crescando.Store, accused: ProcessId, voter: ProcessId | None = None) -> None:
@@ -81,10 +81,10 @@ def accuse(store: crescando.Store, accused: ProcessId, voter: ProcessId | None =
 
     def vote() -> None:
         hosted = store.cluster._processes[me]
-        assert isinstance(hosted.core, Super)
+        assert isinstance(hosted.core, Supervisor)
         assert hosted.pump is not None
-        configure(hosted.core.multicast, me, Suspect(accused))
-        hosted.pump.need_turn()
+        submit_config(hosted.core.multicast, me, Suspect(accused))
+        hosted.pump.schedule_turn()
 
     store.cluster._loop.call(vote)
 

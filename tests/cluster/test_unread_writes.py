@@ -106,6 +106,6 @@ def test_finished_transaction_is_freed(store):
     with store.transaction() as block:
         block.table("t").upsert(ROW)
     block.handle.result()
-    draft = weakref.ref(block._draft)
+    draft = weakref.ref(block._batch)
     del block
     assert draft() is None

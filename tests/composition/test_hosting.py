@@ -25,7 +25,7 @@ def inline(monkeypatch):
     """Whether each batch ran in the event loop, independently of the machine's speed."""
     seen = []
     monkeypatch.setattr(core, "LIGHT_S", 1e9)
-    monkeypatch.setattr(backpressure.Memory, "is_limited", False)
+    monkeypatch.setattr(backpressure.MemoryGauge, "is_limited", False)
     for engine in (ScanEngine, KvEngine):
 
         def execute(self, *arguments, execute=engine.execute):

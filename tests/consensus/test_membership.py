@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.consensus.membership import LEAVERS_MAX, MEMBERS_MAX, Change, Memberships
+from crescando.consensus.membership import LEAVERS_MAX, MEMBERS_MAX, Change, MembershipHistory
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 from tests.consensus.group import R1, R2, R3, router
@@ -13,8 +13,8 @@ R4, R5 = router(4), router(5)
 ALPHA = 8
 
 
-def genesis(*members: ProcessId) -> Memberships:
-    return Memberships.begin(ALPHA, Membership(0, members or (R1, R2, R3)))
+def genesis(*members: ProcessId) -> MembershipHistory:
+    return MembershipHistory.initial(ALPHA, Membership(0, members or (R1, R2, R3)))
 
 
 def again(process: ProcessId) -> ProcessId:
@@ -28,8 +28,8 @@ def test_a_change_governs_from_alpha_instances_later() -> None:
 
     assert known.of(17).members == (R1, R2, R3)
     assert known.of(18).members == (R1, R2, R3, R4)
-    assert not known.is_settled(16)
-    assert known.is_settled(17)
+    assert not known.is_in_effect(16)
+    assert known.is_in_effect(17)
 
 
 def test_a_quorum_of_each_membership_from_an_instance_on_is_needed() -> None:
@@ -55,7 +55,7 @@ def test_a_quorum_of_each_membership_from_an_instance_on_is_needed() -> None:
 def test_what_cannot_be_is_void(change: Change, reason: str) -> None:
     known = genesis()
 
-    assert reason in known.fault_of(change)
+    assert reason in known.change_error(change)
     assert not known.learn(1, change)
     assert known.newest.number == 0
 
@@ -78,20 +78,20 @@ def test_the_same_change_learned_twice_takes_place_once() -> None:
 
 
 def test_the_last_member_cannot_be_removed() -> None:
-    assert "last member" in genesis(R1).fault_of(Change(0, remove=R1))
+    assert "last member" in genesis(R1).change_error(Change(0, remove=R1))
 
 
 def test_a_group_has_a_greatest_size() -> None:
     known = genesis(*(router(i) for i in range(1, MEMBERS_MAX + 1)))
 
-    assert str(MEMBERS_MAX) in known.fault_of(Change(0, add=router(MEMBERS_MAX + 1)))
+    assert str(MEMBERS_MAX) in known.change_error(Change(0, add=router(MEMBERS_MAX + 1)))
 
 
 def test_a_former_member_returns_only_as_a_new_incarnation() -> None:
     known = genesis()
     known.learn(1, Change(0, remove=R3))
 
-    assert "new incarnation" in known.fault_of(Change(1, add=R3))
+    assert "new incarnation" in known.change_error(Change(1, add=R3))
     assert known.learn(9, Change(1, add=again(R3)))
     assert known.newest.members == (R1, R2, again(R3))
 
@@ -102,7 +102,7 @@ def test_an_older_incarnation_of_a_node_never_follows_a_newer_one() -> None:
     known.learn(9, Change(1, add=again(again(R3))))
     known.learn(17, Change(2, remove=again(again(R3))))
 
-    assert "new incarnation" in known.fault_of(Change(3, add=again(R3)))
+    assert "new incarnation" in known.change_error(Change(3, add=again(R3)))
 
 
 def test_a_leaver_is_a_former_member_only_when_it_is_let_go() -> None:
@@ -110,7 +110,7 @@ def test_a_leaver_is_a_former_member_only_when_it_is_let_go() -> None:
     known.learn(1, Change(0, remove=R3))
     known.forget_before(20)
 
-    assert R3 in known.everyone()
+    assert R3 in known.all_routers()
     assert not known.was_member(R3)
 
     del known.leavers[R3]
@@ -143,7 +143,7 @@ def test_it_travels_as_a_value() -> None:
     known.learn(1, Change(0, remove=R3))
     known.learn(9, Change(1, add=R4, resizes=True))
 
-    assert Memberships.decode(known.encode()) == known
+    assert MembershipHistory.decode(known.encode()) == known
 
 
 def test_the_former_are_the_last_of_each_node_that_has_no_member_and_no_leaver() -> None:

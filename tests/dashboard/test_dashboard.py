@@ -14,7 +14,7 @@ from crescando.dashboard import server
 from crescando.dashboard.view import view_of
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.nodes.health import embedded_health
-from crescando.protocol.discovery import Described, Hosts
+from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId
 from tests.dashboard.browser import CHROMIUM, browse
@@ -38,11 +38,13 @@ def view_when(url, condition=bool):
 
 
 def storage(node, incarnation=1, reason="", **counters):
-    return Hosts(ProcessId("storage", node, incarnation), not reason, not reason, reason, None, 0, counters)
+    return ProcessState(
+        ProcessId("storage", node, incarnation), not reason, not reason, reason, None, 0, counters
+    )
 
 
 def sample(now_s, *hosts):
-    return embedded_health(Described("1", 1, now_s, hosts, (), b"", ()), is_durable=False)
+    return embedded_health(NodeStatus("1", 1, now_s, hosts, (), b"", ()), is_durable=False)
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")

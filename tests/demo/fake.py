@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership
-from crescando.demo.workload import INSTANT
+from crescando.demo.workload import TIME_FORMAT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, ProcessId
@@ -104,7 +104,7 @@ def plain(value: Any) -> Any:
     """Give instants as text, as the stand-in keeps them."""
     if isinstance(value, np.datetime64):
         return f"{np.datetime_as_string(value, unit='s')}Z"
-    return value.strftime(INSTANT) if isinstance(value, datetime) else value
+    return value.strftime(TIME_FORMAT) if isinstance(value, datetime) else value
 
 
 def where_of(where: Any, params: Any) -> tuple[str, list[Any]]:
@@ -124,7 +124,7 @@ def where_of(where: Any, params: Any) -> tuple[str, list[Any]]:
 @cache
 def moment(text: str) -> datetime:
     """Give the instant of a text."""
-    return datetime.strptime(text, INSTANT).replace(tzinfo=UTC)
+    return datetime.strptime(text, TIME_FORMAT).replace(tzinfo=UTC)
 
 
 class FakeAnswer:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.demo.checker import Verdict, check_order, check_ring
+from crescando.demo.checker import CheckSummary, check_order, check_ring
 from crescando.demo.operations import Operation, Purge, ReadTail
-from crescando.demo.record import Answered, Record, Written
+from crescando.demo.record import OperationRecord, ReadResult, WriteCounts
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 READ: Operation = ReadTail("N1")
@@ -16,16 +16,16 @@ WRITE: Operation = Purge("JFK", "2013-01-01T00:00:00Z", "2013-01-01T01:00:00Z")
 def faults_of(*told: tuple[str, int], agent: int = 0, moved_max: int = 0) -> int:
     """Check one session that was told these positions, in the order of submission."""
     records = [
-        Record(
+        OperationRecord(
             agent,
             sequence,
             READ if kind == "read" else WRITE,
-            Answered(position, None) if kind == "read" else Written(position, 0, 0),
+            ReadResult(position, None) if kind == "read" else WriteCounts(position, 0, 0),
             0.001,
         )
         for sequence, (kind, position) in enumerate(told)
     ]
-    verdict = Verdict()
+    verdict = CheckSummary()
     check_order(records, verdict, moved_max=moved_max)
     return verdict.order_faults
 
@@ -50,10 +50,10 @@ def test_positions_against_the_order_of_submission_are_faults(told: tuple[tuple[
 
 
 def test_positions_of_loading_are_unique_and_below_all() -> None:
-    record = Record(0, 0, READ, Answered(10, None), 0.001)
+    record = OperationRecord(0, 0, READ, ReadResult(10, None), 0.001)
     faults = []
     for loaded in ((), (3, 4), (3, 3), (3, 10), (3, 11)):
-        verdict = Verdict()
+        verdict = CheckSummary()
         check_order([record], verdict, moved_max=0, loaded=loaded)
         faults.append(verdict.order_faults)
 
@@ -77,7 +77,7 @@ HALVES = (KeyRange(0, RING_MAX // 2), KeyRange(RING_MAX // 2 + 1, RING_MAX))
 
 def ring_faults(*owned: tuple[ProcessId, KeyRange], n_replicas_min: int = 2) -> int:
     """Check a ring."""
-    verdict = Verdict()
+    verdict = CheckSummary()
     check_ring(owned, n_replicas_min, verdict)
     return verdict.ring_faults
 

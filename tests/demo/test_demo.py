@@ -11,12 +11,12 @@ import pytest
 
 from crescando.demo import story
 from crescando.demo.flights import load_flights
-from crescando.demo.progress import Silence
-from crescando.demo.report import Report
-from crescando.demo.story import Plan, run
+from crescando.demo.progress import NoProgress
+from crescando.demo.report import DemoReport
+from crescando.demo.story import DemoPlan, run
 from tests.demo.fake import FakeStore, Faults
 
-PLAN = Plan(seed=7, operations=1_500, agents=4, rows=4_000)
+PLAN = DemoPlan(seed=7, operations=1_500, agents=4, rows=4_000)
 
 
 _flights = cache(load_flights)
@@ -27,17 +27,17 @@ def _read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(story, "load_flights", _flights)
 
 
-def run_against(faults: Faults, plan: Plan = PLAN) -> Report:
+def run_against(faults: Faults, plan: DemoPlan = PLAN) -> DemoReport:
     """Run the demo against the stand-in."""
 
     def opener(**_: Any) -> FakeStore:
         return FakeStore(faults, plan.operations)
 
-    return run(plan, Silence(), opener)
+    return run(plan, NoProgress(), opener)
 
 
 @cache
-def clean_run() -> Report:
+def clean_run() -> DemoReport:
     return run_against(Faults())
 
 
@@ -45,9 +45,9 @@ def test_right_store_passes() -> None:
     report = clean_run()
 
     assert report.failures() == ()
-    assert report.verdict.told == []
-    assert report.verdict.n_checked == 1_500
-    assert report.verdict.n_replicas == 9
+    assert report.summary.messages == []
+    assert report.summary.n_checked == 1_500
+    assert report.summary.n_replicas == 9
     assert len(report.kills) == 2
 
 
@@ -103,8 +103,8 @@ def test_planted_fault_is_found(faults: Faults, told: str) -> None:
 def test_lost_write_is_counted_and_named() -> None:
     report = run_against(Faults(lost_inserts=2))
 
-    assert 1 <= report.verdict.writes_lost <= 2
-    assert any(told.startswith("replica: all replicas together") for told in report.verdict.told)
+    assert 1 <= report.summary.writes_lost <= 2
+    assert any(told.startswith("replica: all replicas together") for told in report.summary.messages)
 
 
 def test_json_has_the_promised_keys() -> None:

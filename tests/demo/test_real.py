@@ -6,23 +6,23 @@ from collections.abc import Sequence
 
 import pytest
 
-from crescando.demo.progress import Silence
-from crescando.demo.story import Plan, run
+from crescando.demo.progress import NoProgress
+from crescando.demo.story import DemoPlan, run
 from crescando.engine.base import Cancelled, Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation
 
-PLAN = Plan(seed=11, operations=3_000, agents=4, rows=6_000)
+PLAN = DemoPlan(seed=11, operations=3_000, agents=4, rows=6_000)
 
 
 @pytest.mark.slow
 def test_real_store_passes() -> None:
-    report = run(PLAN, Silence())
+    report = run(PLAN, NoProgress())
 
-    assert report.failures() == (), report.verdict.told
-    assert report.verdict.n_checked == PLAN.operations
-    assert report.verdict.n_replicas == 9
+    assert report.failures() == (), report.summary.messages
+    assert report.summary.n_checked == PLAN.operations
+    assert report.summary.n_replicas == 9
 
 
 @pytest.mark.slow
@@ -54,8 +54,8 @@ def test_one_write_forgotten_by_one_replica_is_found(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(ScanEngine, "execute", execute)
 
-    report = run(PLAN, Silence())
+    report = run(PLAN, NoProgress())
 
     assert forgotten
     assert report.failures() != ()
-    assert report.verdict.answers_differ or report.verdict.replicas_differ
+    assert report.summary.answers_differ or report.summary.replicas_differ

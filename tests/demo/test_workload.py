@@ -18,8 +18,8 @@ from crescando.demo.operations import (
     Upsert,
     is_read,
 )
-from crescando.demo.replay import Counts, Replay, Rows
-from crescando.demo.workload import WEIGHTS, Workload
+from crescando.demo.replay import ExpectedCounts, ExpectedRows, SqliteReplay
+from crescando.demo.workload import WEIGHTS, FlightWorkload
 
 
 @pytest.fixture(scope="module")
@@ -28,15 +28,15 @@ def flights() -> Flights:
 
 
 def test_same_seed_gives_the_same_stream_and_another_another(flights: Flights) -> None:
-    one = list(Workload(flights, 3).stream(0, 400))
+    one = list(FlightWorkload(flights, 3).stream(0, 400))
 
-    assert list(Workload(flights, 3).stream(0, 400)) == one
-    assert list(Workload(flights, 4).stream(0, 400)) != one
-    assert list(Workload(flights, 3).stream(1, 400)) != one
+    assert list(FlightWorkload(flights, 3).stream(0, 400)) == one
+    assert list(FlightWorkload(flights, 4).stream(0, 400)) != one
+    assert list(FlightWorkload(flights, 3).stream(1, 400)) != one
 
 
 def test_every_kind_occurs_about_as_often_as_stated(flights: Flights) -> None:
-    kinds = Counter(type(operation) for operation in Workload(flights, 1).stream(0, 10_000))
+    kinds = Counter(type(operation) for operation in FlightWorkload(flights, 1).stream(0, 10_000))
 
     assert sum(WEIGHTS.values()) == 100
     for kind, weight in WEIGHTS.items():
@@ -45,14 +45,14 @@ def test_every_kind_occurs_about_as_often_as_stated(flights: Flights) -> None:
 
 
 def test_operations_meet_on_rows(flights: Flights) -> None:
-    replay = Replay(flights)
+    replay = SqliteReplay(flights)
     hits = Counter[str]()
 
-    for position, operation in enumerate(Workload(flights, 1).stream(0, 3_000), start=1):
+    for position, operation in enumerate(FlightWorkload(flights, 1).stream(0, 3_000), start=1):
         found = replay.execute(operation, position)
         kind = "read" if is_read(operation) else "write"
-        hits[f"{kind} that hit"] += bool(found.rows if isinstance(found, Rows) else found.affected)
-        hits["rejected"] += isinstance(found, Counts) and found.rejected > 0
+        hits[f"{kind} that hit"] += bool(found.rows if isinstance(found, ExpectedRows) else found.affected)
+        hits["rejected"] += isinstance(found, ExpectedCounts) and found.rejected > 0
 
     assert hits["read that hit"] > 1_000
     assert hits["write that hit"] > 300
@@ -80,23 +80,23 @@ def row(flight: int, **changes: object) -> tuple[object, ...]:
 
 
 @pytest.fixture
-def replay() -> Replay:
+def replay() -> SqliteReplay:
     empty = Flights({name: [] for name in NAMES})
-    replay = Replay(empty)
+    replay = SqliteReplay(empty)
     rows = (row(1), row(2, arr_delay=0), row(3, arr_delay=None, dep_delay=None), row(4, arr_delay=-400))
-    assert replay.execute(Insert(rows), 1) == Counts(4, 0)
+    assert replay.execute(Insert(rows), 1) == ExpectedCounts(4, 0)
     return replay
 
 
 DAY = ("2013-07-04T00:00:00Z", "2013-07-05T00:00:00Z")
 
 
-def test_insert_rejects_the_keys_that_exist(replay: Replay) -> None:
-    assert replay.execute(Insert((row(4), row(5))), 2) == Counts(1, 1)
+def test_insert_rejects_the_keys_that_exist(replay: SqliteReplay) -> None:
+    assert replay.execute(Insert((row(4), row(5))), 2) == ExpectedCounts(1, 1)
 
 
-def test_upsert_replaces(replay: Replay) -> None:
-    assert replay.execute(Upsert((row(4, status="new"), row(5))), 2) == Counts(2, 0)
+def test_upsert_replaces(replay: SqliteReplay) -> None:
+    assert replay.execute(Upsert((row(4, status="new"), row(5))), 2) == ExpectedCounts(2, 0)
 
     table = replay.table()
 
@@ -105,35 +105,35 @@ def test_upsert_replaces(replay: Replay) -> None:
     assert replay.writer_of(("2013-07-04T18:00:00Z", "XX", 1)) == 1
 
 
-def test_division_by_zero_rejects_its_row_only(replay: Replay) -> None:
-    assert replay.execute(Divide("XX", *DAY), 2) == Counts(3, 1)
+def test_division_by_zero_rejects_its_row_only(replay: SqliteReplay) -> None:
+    assert replay.execute(Divide("XX", *DAY), 2) == ExpectedCounts(3, 1)
 
     air_times = {key[2]: found[NAMES.index("air_time")] for key, found in replay.table().items()}
 
     assert air_times == {1: 495, 2: 300, 3: None, 4: -6}
 
 
-def test_product_that_does_not_fit_rejects_its_row_only(replay: Replay) -> None:
-    assert replay.execute(Magnify("JFK", *DAY, factor=900), 2) == Counts(3, 1)
+def test_product_that_does_not_fit_rejects_its_row_only(replay: SqliteReplay) -> None:
+    assert replay.execute(Magnify("JFK", *DAY, factor=900), 2) == ExpectedCounts(3, 1)
 
 
-def test_unknown_delay_counts_as_none_when_one_flight_is_delayed(replay: Replay) -> None:
+def test_unknown_delay_counts_as_none_when_one_flight_is_delayed(replay: SqliteReplay) -> None:
     key = ("2013-07-04T18:00:00Z", "XX", 3)
 
-    assert replay.execute(DelayKey(key, 25), 2) == Counts(1, 0)
+    assert replay.execute(DelayKey(key, 25), 2) == ExpectedCounts(1, 0)
     found = replay.execute(ReadKey(key), 3)
 
-    assert isinstance(found, Rows)
+    assert isinstance(found, ExpectedRows)
     assert found.rows[0][NAMES.index("dep_delay")] == 25
 
 
-def test_aggregates_leave_unknown_delays_out(replay: Replay) -> None:
-    assert replay.execute(ReadDelays("XX", *DAY), 2) == Rows([(4, 3, 30, 10, 10, 10.0)])
+def test_aggregates_leave_unknown_delays_out(replay: SqliteReplay) -> None:
+    assert replay.execute(ReadDelays("XX", *DAY), 2) == ExpectedRows([(4, 3, 30, 10, 10, 10.0)])
 
 
-def test_delete_remembers_who_deleted(replay: Replay) -> None:
+def test_delete_remembers_who_deleted(replay: SqliteReplay) -> None:
     replay.execute(Upsert((row(9, cancelled=True),)), 2)
 
-    assert replay.execute(Purge("JFK", *DAY), 3) == Counts(1, 0)
+    assert replay.execute(Purge("JFK", *DAY), 3) == ExpectedCounts(1, 0)
     assert replay.writer_of(("2013-07-04T18:00:00Z", "XX", 9)) == 3
     assert replay.writer_of(("2013-07-04T18:00:00Z", "XX", 10)) == -1

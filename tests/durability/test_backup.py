@@ -193,7 +193,7 @@ main(sys.argv[1:])
 
 def test_killed_backup_is_not_restored_and_can_be_repeated(tmp_path):
     sample.write_crashed(tmp_path / "db")
-    killed("backup._pinned_pieces", 2, "backup", tmp_path / "saved", tmp_path / "db")
+    killed("backup._pinned_chunks", 2, "backup", tmp_path / "saved", tmp_path / "db")
     assert list(tmp_path.glob("saved/**/*.parquet"))
     with crescando.open() as store:
         with pytest.raises(DiskError, match="incomplete backup"):
@@ -256,7 +256,7 @@ def test_backup_of_a_full_store_restores_under_its_limit(tmp_path, tables, size)
 
 
 def test_restore_that_does_not_fit_leaves_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(backups, "ROOM_S", 0.2)
+    monkeypatch.setattr(backups, "MEMORY_RETRY_S", 0.2)
     with crescando.open() as store:
         for name in "abcd":
             rows = {"k": np.arange(300_000)}

@@ -57,7 +57,7 @@ def test_merged_logs_have_each_entry_once():
     chunk, other = (LoadStep(at, REPLAYER, -1, (), Stage("load", 0, 0, at, ())) for at in (2, 3))
     first = [write(1), None, other, write(4, 0), None, write(5), None, chunk, None, write(7), None]
     second = [write(1), write(4, 1), None, write(6), None, chunk, other, None, write(7), None]
-    merged = [x for x in replay.interleaved([first, second]) if x is not None]
+    merged = [x for x in replay.merge_logs([first, second]) if x is not None]
     assert merged == [write(1), other, write(4, 0), write(4, 1), write(5), chunk, write(6), write(7)]
 
 
@@ -66,7 +66,7 @@ def test_deleted_rows_of_idle_tables_are_freed(tmp_path):
     (schema,) = schemas_of(change.state).values()
     engine, keys = ScanEngine(), np.random.default_rng(0).permutation(1 << 16) << 40
     rows = (Column(DataType.INT64, keys), Column(DataType.INT64, keys))
-    engine.set_arcs((FULL_RING,))
+    engine.set_ranges((FULL_RING,))
     for table in replay.reclaiming(engine, range(16)):
         engine.create_table(type(schema)(schema.name, schema.columns, "k", ("k",), id=table))
         engine.execute([Operation(1, REPLAYER, 1, Shape(Kind.INSERT, table, 0, columns=(0, 1)), rows, ())])

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.doctor import examine
+from crescando.nodes.doctor import run_checks
 from tests.durability.torture_volumes import BATCH, ROOT, Hosts
 from tests.scale import full_only
 
@@ -28,13 +28,13 @@ def test_cluster_starts_without_a_host_and_keeps_its_files_when_it_returns(tmp_p
         assert "recovering without the files of s2" in hosts.output("s1")
         health = hosts.health()
         assert [problem.kind for problem in health.problems] == ["under_replicated"]
-        assert [node.seat.node for node in health.nodes if node.is_removed] == ["s2"]
+        assert [node.entry.node for node in health.nodes if node.is_removed] == ["s2"]
 
         assert hosts.start("s2") is None
         assert hosts.verify() == set(range(BATCH, 2 * BATCH))
         kept = hosts.data / "s2" / "set-aside"
         assert str(kept) in str(hosts.health())
-        assert any(str(kept) in finding.text for finding in examine(hosts.file, client="admin"))
+        assert any(str(kept) in finding.text for finding in run_checks(hosts.file, client="admin"))
 
         shutil.rmtree(kept)
         with pytest.raises(AssertionError, match="writes are lost"):
@@ -76,7 +76,7 @@ def test_host_with_a_node_of_each_role_is_lost_and_returns(tmp_path):
         hosts.kill()
         assert hosts.start(without=["r1", "s1", "u1"]) is None
         hosts.write()
-        assert hosts.health().is_well
+        assert hosts.health().is_healthy
         assert hosts.start("r1", "s1", "u1") is None
         hosts.write()
         assert hosts.verify() == set()

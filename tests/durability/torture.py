@@ -24,7 +24,7 @@ import crescando
 from crescando import agg
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.run_directory import FOLDER, find_running, is_alive
+from crescando.nodes.run_directory import RUN_ROOT, find_running, is_alive
 from crescando.spec import ClusterSpec, Durability
 from tests.durability import torture_backups, torture_volumes
 from tests.durability.sample import stage
@@ -146,7 +146,7 @@ class Site:
 
     @property
     def running(self):
-        return find_running(folder=self.folder / FOLDER)
+        return find_running(folder=self.folder / RUN_ROOT)
 
     @contextlib.contextmanager
     def up(self, wait=True):

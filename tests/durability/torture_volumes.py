@@ -19,7 +19,7 @@ from pathlib import Path
 import crescando
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.files import client_credentials
-from crescando.nodes.health import look
+from crescando.nodes.health import fetch_health
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 
 ROOT = Path(__file__).parents[2]
@@ -84,7 +84,7 @@ class Hosts:
         )
 
     def health(self):
-        return look(self.file, client_credentials(self.file.certificates, "admin"))
+        return fetch_health(self.file, client_credentials(self.file.certificates, "admin"))
 
     def write(self):
         first = len(self.acknowledged)
@@ -104,7 +104,7 @@ class Hosts:
         missing, kept = self.acknowledged - self.served(), set()
         for node in self.health().nodes:
             for path in filter(Path.is_dir, map(Path, node.set_aside)):
-                assert str(path) in self.output(node.seat.node), "the log does not report the files"
+                assert str(path) in self.output(node.entry.node), "the log does not report the files"
                 with (
                     tempfile.TemporaryDirectory() as copy,
                     crescando.open(shutil.copytree(path, Path(copy, "db")), timeout_s=PATIENCE_S) as store,

@@ -73,7 +73,7 @@ class Churn:
             ("t", DataType.STRING),
         )
         self.engine = ScanEngine(BLOCK_ROWS)
-        self.engine.set_arcs([FULL_RING])
+        self.engine.set_ranges([FULL_RING])
         self.engine.create_table(self.schema)
         self._columns = [ColumnRef(column.id, column.type) for column in self.schema.columns]
         self._position = 0

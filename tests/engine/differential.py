@@ -16,13 +16,13 @@ from crescando.engine.base import Failed, Rows
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.expressions.aggregate import States, finish
 from crescando.engine.expressions.grouping import merge_groups
-from crescando.engine.parallel import IN_TURN, Workers
+from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
-from crescando.engine.transactions import units
-from crescando.engine.write_results import Count, Report
+from crescando.engine.transactions import atomic_units
+from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
@@ -113,7 +113,7 @@ class Layout:
     """
 
     engines: list[ScanEngine]
-    arcs: list[KeyRange]
+    key_ranges: list[KeyRange]
     owners: list[list[int]]
     alone: bool = False
     name: str = ""
@@ -126,7 +126,7 @@ class Layout:
         loading = {operation.position for operation in operations if isinstance(operation, LoadStep)}
         for number, engine in enumerate(self.engines):
             scope = tuple(
-                arc for arc, owners in zip(self.arcs, self.owners, strict=True) if owners[0] == number
+                arc for arc, owners in zip(self.key_ranges, self.owners, strict=True) if owners[0] == number
             )
             routed = [
                 o if isinstance(o, LoadStep) else msgspec.structs.replace(o, scope=scope)
@@ -175,10 +175,10 @@ def alone(operations: Sequence[Operation | LoadStep]) -> Iterator[Sequence[Opera
         if is_load:
             yield from ([step] for step in some)
         else:
-            yield from units([each for each in some if isinstance(each, Operation)])
+            yield from atomic_units([each for each in some if isinstance(each, Operation)])
 
 
-def steps_of(written: Report) -> list[tuple[int, list[Count]]]:
+def steps_of(written: WriteReport) -> list[tuple[int, list[Count]]]:
     """Give what each write of a transaction did; a write alone is one step."""
     steps: dict[int, list[Count]] = {}
     for count in written.counts:
@@ -205,7 +205,7 @@ def bag(rows: Sequence[tuple[Any, ...]]) -> Counter[Any]:
 
 
 def one_engine(
-    schema: TableSchema, block_rows: int, alone: bool = False, workers: Workers = IN_TURN
+    schema: TableSchema, block_rows: int, alone: bool = False, workers: Workers = SERIAL
 ) -> Layout:
     layout = split(schema, Random(0), 1, 1, block_rows, workers)
     layout.alone = alone
@@ -219,7 +219,7 @@ def split(
     n_engines: int,
     n_copies: int,
     block_rows: int,
-    workers: Workers = IN_TURN,
+    workers: Workers = SERIAL,
 ) -> Layout:
     """Spread the ring over engines, in more arcs than engines, each arc on `n_copies`."""
     n_arcs = 1 if n_engines == 1 else n_engines + 1
@@ -229,7 +229,7 @@ def split(
     engines = [ScanEngine(block_rows, workers) for _ in range(n_engines)]
     arcs_of = [[arc for arc, o in zip(arcs, owners, strict=True) if e in o] for e in range(n_engines)]
     for engine, own in zip(engines, arcs_of, strict=True):
-        engine.set_arcs(own)
+        engine.set_ranges(own)
         engine.create_table(schema)
     name = f"{n_engines} engines, {n_copies} copies, blocks of {block_rows}"
     return Layout(engines, arcs, owners, False, name, arcs_of)
@@ -252,7 +252,7 @@ def check_read(operation: Operation, effect: Effect, answer: Answer) -> None:
         assert all(failed.kind == "read" for failed in answer.failed), answer.failed
         told = min((rank(failed.key), failed.key, failed.text) for failed in answer.failed)
         assert told[0] == rank(effect.failure[0]), (told, effect.failure)
-        assert told[2] == effect.failure[1].text, (told, effect.failure)
+        assert told[2] == effect.failure[1].message, (told, effect.failure)
         return
     assert not answer.failed, answer.failed
     if operation.shape.is_grouped:
@@ -323,7 +323,7 @@ def check_write(layout: Layout, effect: Effect, answer: Answer, has_returned: bo
             _, cause, key = min(rejected, key=lambda item: item[:2])
             assert count.rejection is not None
             assert rank(count.rejection.key) == rank(key), (count, len(events), events[:3])
-            assert count.rejection.cause == cause.text, (count, len(events), events[:3])
+            assert count.rejection.cause == cause.message, (count, len(events), events[:3])
 
 
 def check_rows(layout: Layout, oracle: Oracle) -> bytes:
@@ -339,7 +339,7 @@ def check_rows(layout: Layout, oracle: Oracle) -> bytes:
 def check_copies(layout: Layout, oracle: Oracle, whole: bytes) -> None:
     """Compare all copies of every arc with one another, and all arcs with the whole."""
     digests = []
-    for arc, owners in zip(layout.arcs, layout.owners, strict=True):
+    for arc, owners in zip(layout.key_ranges, layout.owners, strict=True):
         copies = {layout.engines[owner].digest(oracle.schema.id, arc) for owner in owners}
         assert len(copies) == 1, f"the copies of {arc} differ"
         digests.append(copies.pop())

@@ -94,7 +94,7 @@ class Evolving:
         self.seed = seed
         self.random = Random(seed)
         self.still = scan() if kind == "kv" else KvEngine()
-        self.still.set_arcs([FULL_RING])
+        self.still.set_ranges([FULL_RING])
         self.whole = Layout([self.still], [FULL_RING], [[0]], arcs_of=[[FULL_RING]])
         self.moving = Moving([], Random(seed + 1), fleet(kind))
         self.watched: list[Watched] = []
@@ -191,14 +191,14 @@ class Evolving:
         return KeyRange(low, self.random.randint(low, arc.high))
 
     def _look(self, watched: Watched) -> None:
-        places = list(range(watched.image.n_pieces))
+        places = list(range(watched.image.n_chunks))
         self.random.shuffle(places)
         for place in places:
-            piece = travelled(watched.image.piece(place))
+            piece = travelled(watched.image.chunk(place))
             if piece.records is None:
                 watched.told.add(piece, watched.schemas[piece.table])
             if self.random.random() < 0.2:
-                again = travelled(watched.image.piece(place))
+                again = travelled(watched.image.chunk(place))
                 assert msgspec.msgpack.encode(repr(again)) == msgspec.msgpack.encode(repr(piece))
         watched.told.check()
         watched.image.close()
@@ -294,7 +294,7 @@ class Evolving:
                 told = count.affected, count.rejected, smallest_key(count)
                 assert of_arc.setdefault(count.key_range, told) == told, "owners differ"
         ((_, (whole,)),) = mine.written
-        assert sorted(of_arc) == self.moving.arcs
+        assert sorted(of_arc) == self.moving.key_ranges
         affected, rejected, keys = zip(*of_arc.values(), strict=True)
         assert (sum(affected), sum(rejected)) == (whole.affected, whole.rejected)
         assert min((key for key in keys if key is not None), default=None) == smallest_key(whole)
@@ -303,7 +303,7 @@ class Evolving:
         moving = self.moving
         for table in moving.schemas:
             digests = []
-            for arc, owners in zip(moving.arcs, moving.owners, strict=True):
+            for arc, owners in zip(moving.key_ranges, moving.owners, strict=True):
                 told = {moving.engines[owner].digest(table, arc) for owner in owners}
                 assert len(told) == 1, f"the owners of {arc} differ in table {table}"
                 digests.append(told.pop())

@@ -265,7 +265,7 @@ class Loading(Evolving):
                 assert of_arc.setdefault((count.key_range, count.step), told_here) == told_here, (
                     "owners differ"
                 )
-        assert sorted({arc for arc, _ in of_arc}) == self.moving.arcs
+        assert sorted({arc for arc, _ in of_arc}) == self.moving.key_ranges
         ((_, whole),) = mine.written
         assert {each.step for each in whole} == {number for _, number in of_arc}
         for each in whole:
@@ -308,7 +308,7 @@ class Loading(Evolving):
         for table in self.moving.schemas:
             assert self.model.engine.digest(table, FULL_RING) == self.still.digest(table, FULL_RING), table
         moving = self.moving
-        for arc, owners in zip(moving.arcs, moving.owners, strict=True):
+        for arc, owners in zip(moving.key_ranges, moving.owners, strict=True):
             told = {moving.engines[owner].digest_loads(arc) for owner in owners}
             assert told == {self.still.digest_loads(arc)}, f"what loads have staged in {arc} differs"
         assert self.still.statistics()["staged_rows"] == self.model.n_staged

@@ -79,7 +79,7 @@ class Model:
 
     def __init__(self) -> None:
         self.engine = KvEngine()
-        self.engine.set_arcs([FULL_RING])
+        self.engine.set_ranges([FULL_RING])
         self.schemas: dict[int, TableSchema] = {}
         self.loads: dict[str, Staged] = {}
         self.jobs: dict[str, int] = {}

@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.base import Image, Piece
+from crescando.engine.base import Image, TransferChunk
 from crescando.engine.digest import combine, digest_columns
-from crescando.engine.statement.arcs import lie_in
+from crescando.engine.statement.arcs import in_scope
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation
@@ -29,10 +29,10 @@ from tests.engine.runs import as_entries
 Action = Callable[[Any], Any]
 """What is done to an engine."""
 
-_DECODER = msgspec.msgpack.Decoder(Piece, ext_hook=wire._decode_array)
+_DECODER = msgspec.msgpack.Decoder(TransferChunk, ext_hook=wire._decode_array)
 
 
-def travelled(piece: Piece) -> Piece:
+def travelled(piece: TransferChunk) -> TransferChunk:
     """Give a piece as it arrives elsewhere."""
     return _DECODER.decode(wire.encode_any(piece))
 
@@ -65,17 +65,17 @@ class Told:
     n_staged: int = 0
     found: dict[int, list[bytes]] = field(default_factory=dict)
 
-    def add(self, piece: Piece, schema: TableSchema) -> None:
+    def add(self, piece: TransferChunk, schema: TableSchema) -> None:
         """Note a piece."""
         assert piece.version == schema.version
         n_hidden = 0 if schema.primary_key else 2
         assert len(piece.position)
         if piece.load:
             self.n_staged += len(piece.position)
-            assert lie_in(piece.position, self.scope).all()
+            assert in_scope(piece.position, self.scope).all()
             return
         assert len(piece.columns) == len(schema.columns) + n_hidden
-        assert lie_in(piece.position, self.scope).all()
+        assert in_scope(piece.position, self.scope).all()
         digest = digest_columns(piece.columns[: len(schema.columns)])
         self.found.setdefault(piece.table, []).append(digest)
 
@@ -148,15 +148,15 @@ class Moving(Layout):
     def _state_arcs(self) -> None:
         """Tell every engine its arcs, sometimes by way of others."""
         held = [
-            [arc for arc, owners in zip(self.arcs, self.owners, strict=True) if number in owners]
+            [arc for arc, owners in zip(self.key_ranges, self.owners, strict=True) if number in owners]
             for number in range(len(self.engines))
         ]
         for number, (engine, arcs) in enumerate(zip(self.engines, held, strict=True)):
             if self.arcs_of and self.arcs_of[number] == arcs:
                 continue
             if self.random.random() < 0.3:
-                engine.set_arcs(joined(arcs))
-            engine.set_arcs(arcs)
+                engine.set_ranges(joined(arcs))
+            engine.set_ranges(arcs)
         self.arcs_of = held
 
     def execute(self, operations: Sequence[Operation | LoadStep]) -> list[Answer]:
@@ -188,15 +188,15 @@ class Moving(Layout):
         return image, Told(scope, wanted, n_staged)
 
     def _begin(self) -> None:
-        place = self.random.randrange(len(self.arcs))
-        arc, owners = self.arcs[place], self.owners[place]
+        place = self.random.randrange(len(self.key_ranges))
+        arc, owners = self.key_ranges[place], self.owners[place]
         busy = {copying.receiver for copying in self.copies if meet(copying.key_range, arc)}
         free = [number for number in range(len(self.engines)) if number not in busy and number not in owners]
         if not free or len(self.copies) >= 3:
             return
         sender, receiver = self.random.choice(owners), self.random.choice(free)
         image, told = self.image(sender, (arc,))
-        beside = self.engines[receiver].beside(self._pieces_of(arc))
+        beside = self.engines[receiver].shadow(self._pieces_of(arc))
         keeps = len(owners) == 1 and self.random.random() < 0.4
         self.copies.append(Copying(sender, receiver, arc, keeps, image, beside, told, dict(self.schemas)))
         self.counted.copies += 1
@@ -209,9 +209,9 @@ class Moving(Layout):
         return [KeyRange(arc.low, middle), KeyRange(middle + 1, arc.high)]
 
     def _advance(self, copying: Copying) -> None:
-        if copying.n_taken < copying.image.n_pieces:
-            for _ in range(self.random.choice((0, 1, 2, copying.image.n_pieces))):
-                if copying.n_taken < copying.image.n_pieces:
+        if copying.n_taken < copying.image.n_chunks:
+            for _ in range(self.random.choice((0, 1, 2, copying.image.n_chunks))):
+                if copying.n_taken < copying.image.n_chunks:
                     self._take_in(copying)
             return
         copying.told.check()
@@ -227,10 +227,10 @@ class Moving(Layout):
             self._adopt(copying)
 
     def _take_in(self, copying: Copying) -> None:
-        piece = travelled(copying.image.piece(copying.n_taken))
+        piece = travelled(copying.image.chunk(copying.n_taken))
         if piece.records is None:
             copying.told.add(piece, copying.schemas[piece.table])
-        copying.beside.take_in(piece)
+        copying.beside.import_chunk(piece)
         copying.n_taken += 1
         self.counted.pieces += 1
 
@@ -241,7 +241,7 @@ class Moving(Layout):
         copying.image.close()
         self.copies.remove(copying)
         self.counted.adopted += 1
-        for arc, owners in zip(self.arcs, self.owners, strict=True):
+        for arc, owners in zip(self.key_ranges, self.owners, strict=True):
             if meet(arc, copying.key_range):
                 owners.append(copying.receiver)
                 if not copying.keeps and copying.sender in owners:
@@ -249,23 +249,23 @@ class Moving(Layout):
                 self.random.shuffle(owners)
 
     def _cut(self) -> None:
-        place = self.random.randrange(len(self.arcs))
-        low, high = self.arcs[place]
-        if low < high and len(self.arcs) < 12:
+        place = self.random.randrange(len(self.key_ranges))
+        low, high = self.key_ranges[place]
+        if low < high and len(self.key_ranges) < 12:
             middle = self.random.choice((low, high - 1, self.random.randrange(low, high)))
             if self.random.random() < 0.5:
                 middle = self._position_in(place, middle)
-            self.arcs[place : place + 1] = [KeyRange(low, middle), KeyRange(middle + 1, high)]
+            self.key_ranges[place : place + 1] = [KeyRange(low, middle), KeyRange(middle + 1, high)]
             self.owners.insert(place, list(self.owners[place]))
             self.counted.cuts += 1
 
     def _position_in(self, place: int, otherwise: int) -> int:
         """Give where a row lies, or the position below, so that it lies at a border."""
-        arc = self.arcs[place]
+        arc = self.key_ranges[place]
         image = self.engines[self.owners[place][0]].image((arc,))
         at = otherwise
-        if image.n_pieces:
-            positions = image.piece(self.random.randrange(image.n_pieces)).position.tolist()
+        if image.n_chunks:
+            positions = image.chunk(self.random.randrange(image.n_chunks)).position.tolist()
             at = self.random.choice(positions or [otherwise]) - self.random.randrange(2)
         image.close()
         return at if arc.low <= at < arc.high else otherwise
@@ -274,13 +274,15 @@ class Moving(Layout):
         fixed = {border for each in self.copies for border in (each.key_range.low, each.key_range.high + 1)}
         alike = [
             place
-            for place in range(len(self.arcs) - 1)
+            for place in range(len(self.key_ranges) - 1)
             if sorted(self.owners[place]) == sorted(self.owners[place + 1])
-            and self.arcs[place + 1].low not in fixed
+            and self.key_ranges[place + 1].low not in fixed
         ]
         if alike:
             place = self.random.choice(alike)
-            self.arcs[place : place + 2] = [KeyRange(self.arcs[place].low, self.arcs[place + 1].high)]
+            self.key_ranges[place : place + 2] = [
+                KeyRange(self.key_ranges[place].low, self.key_ranges[place + 1].high)
+            ]
             del self.owners[place + 1]
             self.counted.joins += 1
 

@@ -19,7 +19,7 @@ from fractions import Fraction
 from functools import cmp_to_key
 from typing import Any
 
-from crescando.engine.statement.functions import TEXT_MAX, Cause
+from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.engine.statement.partition import position_of
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape, Term
 from crescando.engine.transactions import STEP_ROWS
@@ -267,7 +267,7 @@ def scalar_rule(term: Apply) -> Callable[..., Any]:
             if a is not None and b is not None and order(number(a, kinds[0]), number(b, kinds[1])) == 0
             else a
         ),
-        "concat": lambda a, b: a + b if len(a) + len(b) <= TEXT_MAX else ERR[Cause.OVERFLOW],
+        "concat": lambda a, b: a + b if len(a) + len(b) <= STRING_LENGTH_MAX else ERR[Cause.OVERFLOW],
         "lower": lambda a: a.lower(),
         "upper": lambda a: a.upper(),
         "length": len,

@@ -29,7 +29,7 @@ class Minimal:
 
     def __init__(self, workers):
         self._engine = KvEngine()
-        for name in ("set_arcs", "create_table", "drop_table", "alter_table", "execute"):
+        for name in ("set_ranges", "create_table", "drop_table", "alter_table", "execute"):
             setattr(self, name, getattr(self._engine, name))
 
     def statistics(self):

@@ -12,7 +12,7 @@ from crescando.engine.decoding import read_calls, read_columns
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters
-from crescando.roles.storage.scheduler.decoding import Shapes
+from crescando.roles.storage.scheduler.decoding import ShapeCache
 from crescando.routing.batch import offsets_of
 from crescando.types import FULL_RING, KeyRange
 
@@ -26,7 +26,7 @@ def as_entries(operations: Sequence[Operation | LoadStep], random: Random) -> li
         Those of one scope.
     """
     entries: list[Entry] = []
-    shapes = Shapes(1 << 12, 1 << 24)
+    shapes = ShapeCache(1 << 12, 1 << 24)
 
     def key(operation: Operation | LoadStep) -> tuple[str, bool, int]:
         if isinstance(operation, LoadStep):
@@ -44,7 +44,7 @@ def as_entries(operations: Sequence[Operation | LoadStep], random: Random) -> li
     return entries
 
 
-def _interleaved(some: Sequence[Operation], shapes: Shapes, random: Random) -> Entry:
+def _interleaved(some: Sequence[Operation], shapes: ShapeCache, random: Random) -> Entry:
     by_shape: dict[bytes, list[int]] = {}
     for place, operation in enumerate(some):
         by_shape.setdefault(operation.shape.encode(), []).append(place)
@@ -57,7 +57,7 @@ def _interleaved(some: Sequence[Operation], shapes: Shapes, random: Random) -> E
     return Interleaved(tuple(parts), tuple(places))
 
 
-def _part(own: Sequence[Operation], body: bytes, shapes: Shapes) -> Operations | tuple[Operation, ...]:
+def _part(own: Sequence[Operation], body: bytes, shapes: ShapeCache) -> Operations | tuple[Operation, ...]:
     known, first = shapes.of(body), own[0]
     assert known is not None
     payloads = [encode_call(3, encode_parameters(each.shape, each.parameters)) for each in own]

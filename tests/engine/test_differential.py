@@ -17,7 +17,7 @@ import pytest
 
 from crescando.engine import returning
 from crescando.engine.columns import sort_keys as keys
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions import aggregate, decimals, grouping
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions.frame import Frame
@@ -96,14 +96,16 @@ def null_equals_null(patch: pytest.MonkeyPatch) -> None:
 
 
 def trailing_nul_ignored(patch: pytest.MonkeyPatch) -> None:
-    intern = Pool.intern
+    intern = Dictionary.intern
     zeros: dict[type, Any] = {str: "\0", bytes: b"\0"}
-    patch.setattr(Pool, "intern", lambda self, texts: intern(self, (t.rstrip(zeros[type(t)]) for t in texts)))
+    patch.setattr(
+        Dictionary, "intern", lambda self, texts: intern(self, (t.rstrip(zeros[type(t)]) for t in texts))
+    )
 
 
 def duplicate_keys_born_twice(patch: pytest.MonkeyPatch) -> None:
     def planted(self: Any) -> Any:
-        return np.arange(len(self.arc)), np.arange(len(self.arc))
+        return np.arange(len(self.range_index)), np.arange(len(self.range_index))
 
     patch.setattr(incoming.KeySlots, "_number", planted)
 
@@ -132,13 +134,13 @@ def integers_compared_as_floats(patch: pytest.MonkeyPatch) -> None:
 
 
 def matches_never_looked_up_again(patch: pytest.MonkeyPatch) -> None:
-    nothing = events.NOTHING
-    patch.setattr(order.Replay, "_look_up_again", lambda self, *arguments: (nothing, nothing))
+    nothing = events.NO_EVENTS
+    patch.setattr(order.WriteReplay, "_match_dynamic", lambda self, *arguments: (nothing, nothing))
 
 
 def text_ranks_stale(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(join.Join, "_count_texts", lambda self: [])
-    patch.setattr(comparisons.Comparisons, "is_stale", False)
+    patch.setattr(join.ColumnJoin, "_count_strings", lambda self: [])
+    patch.setattr(comparisons.ComparisonTable, "is_stale", False)
 
 
 def tombstones_seen(patch: pytest.MonkeyPatch) -> None:
@@ -177,25 +179,25 @@ def scales_ignored(patch: pytest.MonkeyPatch) -> None:
     def compared(left: Any, right: Any, left_scale: int, right_scale: int) -> Any:
         return np.sign(left.astype(np.int64) - right).astype(np.int8)
 
-    patch.setattr(keys, "grow_to", located)
+    patch.setattr(keys, "scale_up", located)
     patch.setattr(keys, "compare_units", compared)
 
 
 def decimals_overflow_unnoticed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(decimals, "beyond", lambda units, target: np.zeros(units.shape, np.bool_))
+    patch.setattr(decimals, "exceeds_precision", lambda units, target: np.zeros(units.shape, np.bool_))
 
 
 def null_group_lost(patch: pytest.MonkeyPatch) -> None:
-    words = grouping.words
+    words = grouping.equality_keys
 
     def planted(value: Value) -> Any:
-        return words(Value(value.type, value.data, None, value.error, value.pool))
+        return words(Value(value.type, value.data, None, value.error, value.dictionary))
 
-    patch.setattr(grouping, "words", planted)
+    patch.setattr(grouping, "equality_keys", planted)
 
 
 def ties_cut_anyhow(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(rowset.TopRows, "_roughly", lambda self, operations, key: np.arange(len(operations))[::2])
+    patch.setattr(rowset.TopRows, "_prefilter", lambda self, operations, key: np.arange(len(operations))[::2])
 
 
 def nulls_last_ascending(patch: pytest.MonkeyPatch) -> None:
@@ -215,7 +217,7 @@ def first_rows_pruned_too_early(patch: pytest.MonkeyPatch) -> None:
 
 
 def after_image_told_as_before(patch: pytest.MonkeyPatch) -> None:
-    look = returning.ReturnedRows.look
+    look = returning.ReturnedRows.outputs_from
 
     def planted(self: Any, source: Any, rows: Any, exists: Any, *, is_before: bool) -> Any:
         if is_before:
@@ -225,7 +227,7 @@ def after_image_told_as_before(patch: pytest.MonkeyPatch) -> None:
             self, source, rows, exists, is_before=False
         )
 
-    patch.setattr(returning.ReturnedRows, "look", planted)
+    patch.setattr(returning.ReturnedRows, "outputs_from", planted)
 
 
 def distinct_values_counted_per_piece(patch: pytest.MonkeyPatch) -> None:
@@ -233,18 +235,18 @@ def distinct_values_counted_per_piece(patch: pytest.MonkeyPatch) -> None:
 
 
 def pruned_by_a_column_updated_earlier(patch: pytest.MonkeyPatch) -> None:
-    begin = order.Replay.__init__
+    begin = order.WriteReplay.__init__
 
     def planted(self: Any, *arguments: Any) -> None:
         begin(self, *arguments)
         groups = self._groups
-        updated = {c for group in groups if not group.plan.gives_rows for c in group.plan.assigned}
+        updated = {c for group in groups if not group.plan.is_insert for c in group.plan.assigned}
         for place, group in enumerate(groups):
             # What the stored value of an indexed column excludes is never looked at again.
-            if any(access.column in updated for access in group.plan.accesses):
+            if any(access.column in updated for access in group.plan.column_paths):
                 self._is_dynamic[place] = False
 
-    patch.setattr(order.Replay, "__init__", planted)
+    patch.setattr(order.WriteReplay, "__init__", planted)
 
 
 def tombstone_reused_under_an_older_read(patch: pytest.MonkeyPatch) -> None:
@@ -254,10 +256,10 @@ def tombstone_reused_under_an_older_read(patch: pytest.MonkeyPatch) -> None:
         self.n_rows += n_rows
         return int(first)
 
-    patch.setattr(images.Snapshots, "add", add)
+    patch.setattr(images.RowVersions, "add", add)
     # Read when the batch is over: whatever has taken the row's place by then.
     patch.setattr(
-        images.Snapshots, "column", lambda self, column_id: self._join([c(column_id) for c in self._late])
+        images.RowVersions, "column", lambda self, column_id: self._join([c(column_id) for c in self._late])
     )
 
 

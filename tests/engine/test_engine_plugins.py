@@ -7,12 +7,12 @@ import pytest
 
 import crescando
 from crescando.engine import KvEngine
-from crescando.engine.parallel import IN_TURN
+from crescando.engine.parallel import SERIAL
 from crescando.engine.plugin import create_engine
 from crescando.errors import CrescandoError, PluginError, RefusedError
 from crescando.registry import select
 from crescando.spec import ClusterSpec, SuperTiming
-from crescando.testing.conformance.engine_workload import Workload, select_all
+from crescando.testing.conformance.engine_workload import EngineWorkload, select_all
 from crescando.types import FULL_RING
 from tests.engine.plugged import DictStore, Minimal, Stored
 
@@ -102,9 +102,9 @@ def test_an_engine_that_raises_is_named_and_closed_while_its_replica_serves(capl
 
 
 def loaded_engine():
-    rows, workload = DictStore(), Workload(0)
-    engine = create_engine(select("engine", lambda workers: KvEngine(rows)), IN_TURN, "s1")
-    engine.set_arcs([FULL_RING])
+    rows, workload = DictStore(), EngineWorkload(0)
+    engine = create_engine(select("engine", lambda workers: KvEngine(rows)), SERIAL, "s1")
+    engine.set_ranges([FULL_RING])
     for schema in workload.schemas.values():
         engine.create_table(schema)
     for _ in range(3):
@@ -117,7 +117,7 @@ def test_a_row_store_holds_only_live_and_pinned_rows():
     n_rows = engine.statistics()["rows"]
     pin = engine.pin([1, 2])
     engine.drop_table(1)
-    engine.set_arcs([])
+    engine.set_ranges([])
     assert len(rows) == n_rows > 0
     pin.close()
     engine.reclaim()

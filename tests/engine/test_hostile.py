@@ -64,7 +64,7 @@ class Target:
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
         self.engine = ScanEngine(64)
-        self.engine.set_arcs([FULL_RING])
+        self.engine.set_ranges([FULL_RING])
         self.engine.create_table(schema)
         self.oracle = Oracle(schema)
         self.position = 0

@@ -17,7 +17,7 @@ from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import (
     STEPS_MAX,
-    Call,
+    CallPayload,
     Column,
     ColumnRef,
     Kind,
@@ -41,7 +41,7 @@ MAKERS: list[Callable[[], Engine]] = [ScanEngine, KvEngine]
 def bench(request: pytest.FixtureRequest) -> Bench:
     made = Bench(table(("v", INT64)))
     made.engine = request.param()
-    made.engine.set_arcs([FULL_RING])
+    made.engine.set_ranges([FULL_RING])
     made.engine.create_table(made.schema)
     return made
 
@@ -158,7 +158,7 @@ def test_rows_without_a_key_that_steps_bring_are_told_apart() -> None:
     for make in MAKERS:
         bench = Bench(keyless)
         engine: Any = make()
-        engine.set_arcs([FULL_RING])
+        engine.set_ranges([FULL_RING])
         engine.create_table(keyless)
         bench.engine = engine
         steps = together(bench, bench.insert((1, 1), (1, 1)), bench.insert((1, 1)))
@@ -182,11 +182,11 @@ def test_returned_rows_are_those_of_their_step(bench: Bench) -> None:
 
 
 def test_payloads_hold_steps_in_order_and_no_transactions_in_transactions() -> None:
-    steps = tuple(Call(place, bytes([place])) for place in range(3))
+    steps = tuple(CallPayload(place, bytes([place])) for place in range(3))
     call = decode_call(encode_call(7, b"first", steps))
     assert (call.shape, call.parameters, call.then) == (7, b"first", steps)
     assert [step.shape for step in call.steps] == [7, 0, 1, 2]
-    assert len(decode_call(encode_call(0, b"", (Call(0, b""),) * (STEPS_MAX - 1))).steps) == STEPS_MAX
-    for bad in ((Call(0, b"", (Call(0, b""),)),), (Call(0, b""),) * STEPS_MAX):
+    assert len(decode_call(encode_call(0, b"", (CallPayload(0, b""),) * (STEPS_MAX - 1))).steps) == STEPS_MAX
+    for bad in ((CallPayload(0, b"", (CallPayload(0, b""),)),), (CallPayload(0, b""),) * STEPS_MAX):
         with pytest.raises(msgspec.DecodeError):
             decode_call(encode_call(0, b"", bad))

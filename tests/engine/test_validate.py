@@ -190,5 +190,5 @@ def test_every_operator_refuses_types_it_does_not_take() -> None:
 
 
 def test_every_cause_has_a_text() -> None:
-    assert len({cause.text for cause in Cause}) == len(Cause)
+    assert len({cause.message for cause in Cause}) == len(Cause)
     assert aggregate_type("sum", DataType.FLOAT32) is DataType.FLOAT64

@@ -12,7 +12,7 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.engine.statement.shape import Column
-from crescando.engine.write_results import Count, Rejection, Report, Written, cut_written, join_written
+from crescando.engine.write_results import Count, Rejection, WriteReport, Written, join_written, split_written
 from crescando.protocol import codec as wire
 from crescando.schema import DataType
 from crescando.types import RING_MAX, KeyRange, ProcessId
@@ -30,7 +30,7 @@ def count(random: Random, arc: KeyRange) -> Count:
     return Count(arc, affected, rejected, rejection if rejected else None, returned)
 
 
-def make(seed: int) -> tuple[list[Report], list[Written]]:
+def make(seed: int) -> tuple[list[WriteReport], list[Written]]:
     """Give random writes and transactions, told one by one and as columns, in no order."""
     random = Random(seed)
     told, pieces = [], []
@@ -39,12 +39,12 @@ def make(seed: int) -> tuple[list[Report], list[Written]]:
         steps = [tuple(count(random, arc) for arc in ARCS) for _ in range(n_steps)]
         pieces += [Written.of(number, 7 * number, counts, step) for step, counts in enumerate(steps)]
         counts = tuple(msgspec.structs.replace(c, step=s) for s, some in enumerate(steps) for c in some)
-        told.append(Report(number, 7 * number, counts))
+        told.append(WriteReport(number, 7 * number, counts))
     random.shuffle(pieces)
     return told, pieces
 
 
-def plain(reports: Iterable[Report]) -> list[Any]:
+def plain(reports: Iterable[WriteReport]) -> list[Any]:
     """Give reports without arrays."""
 
     def told(count: Count) -> tuple[Any, ...]:
@@ -60,7 +60,7 @@ def test_columns_tell_what_single_writes_do(seed: int) -> None:
     whole = join_written(pieces)
     assert plain(whole.reports()) == plain(told)
 
-    cut = cut_written(whole, 8)
+    cut = split_written(whole, 8)
     assert plain(each for piece in cut for each in piece.reports()) == plain(told)
 
     left = [each for each in told if each.number > 5]
@@ -68,7 +68,7 @@ def test_columns_tell_what_single_writes_do(seed: int) -> None:
 
     scope = (ARCS[0], ARCS[2])
     seen = [
-        Report(each.number, each.position, tuple(c for c in each.counts if c.key_range in scope))
+        WriteReport(each.number, each.position, tuple(c for c in each.counts if c.key_range in scope))
         for each in told
     ]
     assert plain(whole.within(scope).reports()) == plain(seen)

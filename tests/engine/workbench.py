@@ -21,7 +21,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
-from crescando.engine.write_results import Report
+from crescando.engine.write_results import WriteReport
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.generator import as_column
@@ -51,7 +51,7 @@ class Bench:
     def __init__(self, schema: TableSchema, block_rows: int = 64) -> None:
         self.schema = schema
         self.engine = ScanEngine(block_rows)
-        self.engine.set_arcs([FULL_RING])
+        self.engine.set_ranges([FULL_RING])
         self.engine.create_table(schema)
         self.position = 0
 
@@ -114,7 +114,7 @@ class Bench:
         (failed,) = results.failed
         return failed
 
-    def write(self, operation: Operation) -> Report:
+    def write(self, operation: Operation) -> WriteReport:
         (written,) = reports(self.run(operation).written)
         return written
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 import sys
 
 from crescando.nodes.__main__ import main
-from crescando.roles.membership import Following
+from crescando.roles.membership import ConfigFollower
 from crescando.roles.storage.leased_reads import ServingLease
 
 CARELESS = "s2"
 
 if __name__ == "__main__":
     if sys.argv[2] == CARELESS:
-        ServingLease.holds = lambda self, now_s: True  # type: ignore[method-assign]
-        Following.expel = lambda self, event: ""  # type: ignore[method-assign]
+        ServingLease.is_valid = lambda self, now_s: True  # type: ignore[method-assign]
+        ConfigFollower.on_expelled = lambda self, event: ""  # type: ignore[method-assign]
     sys.exit(main())

@@ -12,18 +12,18 @@ import pytest
 from crescando.certificates import Authority
 from crescando.nodes import doctor, health
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
-from crescando.nodes.discovery import Heard
-from crescando.nodes.doctor import Finding, examine
+from crescando.nodes.discovery import NodeReply
+from crescando.nodes.doctor import CheckResult, run_checks
 from crescando.nodes.inspection import VERSION
-from crescando.protocol.discovery import Described, Hosts
+from crescando.protocol.discovery import NodeStatus, ProcessState
 from tests.nodes.clusters import write_cluster
 
 
-def found(file: ClusterFile, what: str) -> list[Finding]:
-    return [finding for finding in examine(file, client="admin") if finding.what == what]
+def found(file: ClusterFile, what: str) -> list[CheckResult]:
+    return [finding for finding in run_checks(file, client="admin") if finding.what == what]
 
 
-def texts(findings: list[Finding]) -> str:
+def texts(findings: list[CheckResult]) -> str:
     return "\n".join(map(str, findings))
 
 
@@ -33,7 +33,7 @@ def file(tmp_path_factory: pytest.TempPathFactory) -> ClusterFile:
 
 
 def test_a_good_cluster_has_no_fault(file: ClusterFile) -> None:
-    assert [finding for finding in examine(file, client="admin") if finding.grade == "fault"] == []
+    assert [finding for finding in run_checks(file, client="admin") if finding.grade == "fault"] == []
     assert "9 of 9 ports are free" in texts(found(file, "ports"))
 
 
@@ -46,7 +46,7 @@ def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
         (fault, rest) = found(file, "ports")
     assert fault.grade == "fault"
     assert f"s2 cannot listen at {file.seat('s2').address}" in fault.text
-    assert "choose another address" in fault.mend
+    assert "choose another address" in fault.fix
     assert "8 of 9" in rest.text
 
 
@@ -62,7 +62,7 @@ def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
     assert "supers.count = 1 tolerates no failure" in told
     assert "rows are not replicated" in told
     (fault,) = found(file, "certificates")
-    assert (fault.grade, fault.mend) == ("fault", "run: crescando certs init --dir nowhere")
+    assert (fault.grade, fault.fix) == ("fault", "run: crescando certs init --dir nowhere")
 
 
 def test_certificates_that_are_of_no_use_are_told_with_the_command_that_mends_them(tmp_path: Path) -> None:
@@ -93,7 +93,7 @@ def test_few_files_and_an_old_java_are_warned_of(
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 512))
     (finding,) = found(file, "file limit")
     assert finding.grade == "warning"
-    assert "the hard limit is 512" in finding.mend
+    assert "the hard limit is 512" in finding.fix
 
     java = tmp_path / "bin" / "java"
     java.parent.mkdir()
@@ -110,17 +110,17 @@ def test_few_files_and_an_old_java_are_warned_of(
 def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def described(version: str, ahead_s: float) -> Described:
+    def described(version: str, ahead_s: float) -> NodeStatus:
         process = file.seat("s1").process
-        host = Hosts(process, True, True, "", process, 1, {})
-        return Described(version, 1, now_s + ahead_s, (host,), (), b"", ())
+        host = ProcessState(process, True, True, "", process, 1, {})
+        return NodeStatus(version, 1, now_s + ahead_s, (host,), (), b"", ())
 
     now_s = datetime.datetime.now().timestamp()
 
-    def heard(version: str, ahead_s: float, ago_s: float = 0.0) -> Heard:
-        return Heard(described(version, ahead_s - ago_s), now_s - ago_s, now_s - ago_s + 0.1)
+    def heard(version: str, ahead_s: float, ago_s: float = 0.0) -> NodeReply:
+        return NodeReply(described(version, ahead_s - ago_s), now_s - ago_s, now_s - ago_s + 0.1)
 
-    told: dict[str, Heard | str] = {seat.node: heard(VERSION, 0.0) for seat in file.seats}
+    told: dict[str, NodeReply | str] = {seat.node: heard(VERSION, 0.0) for seat in file.seats}
     told |= {"s1": heard("0.0.1", 0.0), "s2": heard(VERSION, -60.0), "s3": "nobody there"}
     # While another one was waited for, some seconds have passed.
     told["r1"] = heard(VERSION, 4.0, ago_s=6.0)
@@ -131,7 +131,7 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     assert "the clock of r1 is 3.9 s ahead" in texts(found(file, "clocks"))
     assert "behind" in texts(found(file, "clocks"))
     assert "s3 at " in texts(found(file, "nodes"))
-    assert doctor.CLOCK_S < 60.0
+    assert doctor.SKEW_MAX_S < 60.0
 
 
 def test_every_node_that_is_not_well_is_told_with_what_mends_it(
@@ -139,13 +139,13 @@ def test_every_node_that_is_not_well_is_told_with_what_mends_it(
 ) -> None:
     now_s = datetime.datetime.now().timestamp()
 
-    def heard(*hosts: Hosts) -> Heard:
-        return Heard(Described(VERSION, 1, now_s, hosts, (), b"", ()), now_s, now_s)
+    def heard(*hosts: ProcessState) -> NodeReply:
+        return NodeReply(NodeStatus(VERSION, 1, now_s, hosts, (), b"", ()), now_s, now_s)
 
-    def host(node: str, *, runs: bool, ready: bool) -> Hosts:
-        return Hosts(file.seat(node).process, runs, ready, "expelled", None, 1, {})
+    def host(node: str, *, runs: bool, ready: bool) -> ProcessState:
+        return ProcessState(file.seat(node).process, runs, ready, "expelled", None, 1, {})
 
-    told: dict[str, Heard | str] = {
+    told: dict[str, NodeReply | str] = {
         seat.node: heard(host(seat.node, runs=True, ready=True)) for seat in file.seats
     }
     told |= {
@@ -156,7 +156,7 @@ def test_every_node_that_is_not_well_is_told_with_what_mends_it(
     }
     monkeypatch.setattr(health, "describe_all", lambda *_: told)
 
-    faults = {finding.text.split()[0]: finding.mend for finding in found(file, "nodes")}
+    faults = {finding.text.split()[0]: finding.fix for finding in found(file, "nodes")}
     assert sorted(faults) == ["r1", "s1", "s2", "s3"]
     assert f"crescando up -f {file.path} --node s1" in faults["s1"]
     assert "start them" in faults["s2"]
@@ -175,7 +175,7 @@ def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path) -> Non
     for kept in file.certificates.glob("authority*"):
         kept.unlink()
 
-    findings = examine(file, client="admin")
+    findings = run_checks(file, client="admin")
 
     assert [finding for finding in findings if finding.grade == "fault"] == []
     assert "nodes on other hosts: s1" in texts(list(findings))

@@ -7,8 +7,8 @@ import pytest
 
 from crescando.nodes import health
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.discovery import Heard
-from crescando.protocol.discovery import Described, Hosts
+from crescando.nodes.discovery import NodeReply
+from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
@@ -40,15 +40,17 @@ def look(tmp_path, monkeypatch):
         counters = (
             {"is_full": 1, "memory_bytes": 9 << 20, "memory_limit": 10 << 20} if state == "full" else {}
         )
-        host = Hosts(process, True, True, "", ROUTERS[0], 7, counters)
+        host = ProcessState(process, True, True, "", ROUTERS[0], 7, counters)
         hosts = () if state in ("founding", "restarted") else (host,)
         encoded = config.encode() if hosts and seat.role == "router" else b""
-        return Heard(Described("", 1, 0.0, hosts, () if state == "restarted" else ROUTERS, encoded, ()), 0, 0)
+        return NodeReply(
+            NodeStatus("", 1, 0.0, hosts, () if state == "restarted" else ROUTERS, encoded, ()), 0, 0
+        )
 
     def look(config=CONFIG, data_dir=None, others="", **states):
         replies = {seat.node: reply(seat, states.get(seat.node, others), config) for seat in file.seats}
         monkeypatch.setattr(health, "describe_all", lambda *_: replies)
-        return health.look(replace(file, data_dir=data_dir), None)
+        return health.fetch_health(replace(file, data_dir=data_dir), None)
 
     return look
 
@@ -113,6 +115,6 @@ def test_a_removed_node_is_not_a_fault_but_a_crashed_one_is(look):
     removed = after(CONFIG, STANDBY, Leave(STANDBY))
     returned = STANDBY._replace(incarnation=2)
 
-    assert look(removed, s5="silent").is_well
-    assert not look(after(CONFIG, SUPER, Suspect(STANDBY)), s5="silent").is_well
-    assert not look(after(removed, returned, Join(returned)), s5="silent").is_well
+    assert look(removed, s5="silent").is_healthy
+    assert not look(after(CONFIG, SUPER, Suspect(STANDBY)), s5="silent").is_healthy
+    assert not look(after(removed, returned, Join(returned)), s5="silent").is_healthy

@@ -18,7 +18,7 @@ import pytest
 
 from crescando.certificates import Authority
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
-from crescando.nodes.lifecycle import STOPPED
+from crescando.nodes.lifecycle import EXIT_STOPPED
 from tests.nodes.clusters import PATIENCE_S
 from tests.nodes.hosts import Host, hosts, why_not
 from tests.scale import scaled
@@ -153,7 +153,7 @@ def test_a_host_that_is_cut_off_is_done_without_and_comes_back(
     network[2].join()
     # Each learns that it is out, and is started again, as systemd would, as a later life.
     for node in ("r3", "s3", "u3"):
-        assert nodes[node].wait(PATIENCE_S) == STOPPED, node
+        assert nodes[node].wait(PATIENCE_S) == EXIT_STOPPED, node
         nodes[node] = up(network[2], node)
     for node in ("r3", "s3", "u3"):
         assert "takes part" in line(nodes[node]), node

@@ -17,9 +17,9 @@ from crescando.cli import clusters
 from crescando.cli.main import main
 from crescando.nodes import lifecycle as running
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.launcher import Launcher, _Again, _Child
-from crescando.nodes.lifecycle import ENDED, FAILED, run_node
-from crescando.nodes.run_directory import Running, find_running, is_alive
+from crescando.nodes.launcher import Launcher, _Child, _Restart
+from crescando.nodes.lifecycle import EXIT_FAILED, EXIT_OK, run_node
+from crescando.nodes.run_directory import RunRecord, find_running, is_alive
 from crescando.roles.membership import LEFT
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 
@@ -36,7 +36,7 @@ def file(tmp_path: Path) -> Iterator[ClusterFile]:
     os.chdir(before)
 
 
-def begin() -> tuple[subprocess.Popen[str], Running]:
+def begin() -> tuple[subprocess.Popen[str], RunRecord]:
     """Start a cluster in the foreground of another process, and wait until it is ready."""
     command = [sys.executable, "-m", "crescando", "up", "--timeout", str(PATIENCE_S)]
     launcher = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -51,7 +51,7 @@ def begin() -> tuple[subprocess.Popen[str], Running]:
     return launcher, running
 
 
-def left_of(running: Running, file: ClusterFile) -> list[object]:
+def left_of(running: RunRecord, file: ClusterFile) -> list[object]:
     alive = [pid for pid in running.nodes.values() if is_alive(pid)]
     return alive + [seat for seat in file.seats if listens(seat.port)]
 
@@ -61,9 +61,9 @@ def test_what_a_node_prints_beside_its_own_words_is_told_and_does_no_harm(file: 
     launcher = Launcher(file, told.append)
     with subprocess.Popen([sys.executable, "-c", ""]) as process:
         child = _Child(file.seat("s1"), 1, process, 0.0)
-        launcher._take(child, b"a library greets \xff")
-        launcher._take(child, b'["ready"]')
-        launcher._take(child, b'{"ready": "storage/s1#1"}')
+        launcher._on_line(child, b"a library greets \xff")
+        launcher._on_line(child, b'["ready"]')
+        launcher._on_line(child, b'{"ready": "storage/s1#1"}')
 
     assert [line.partition(" ")[0] for line in told] == ["s1", "s1", "storage/s1#1"]
     assert "a library greets" in told[0]
@@ -73,14 +73,14 @@ def test_what_a_node_prints_beside_its_own_words_is_told_and_does_no_harm(file: 
 def test_a_node_whose_certificate_is_gone_is_tried_again_later(file: ClusterFile, tmp_path: Path) -> None:
     told: list[str] = []
     launcher = Launcher(file, told.append)
-    launcher._again["s1"] = _Again(0.0)
+    launcher._restarts["s1"] = _Restart(0.0)
     (tmp_path / "certs" / "authority.key.pem").unlink()
 
     now_s = time.monotonic()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(time, "monotonic", lambda: now_s)
-        launcher._start_again()
-        launcher._start_again()
+        launcher._restart_due()
+        launcher._restart_due()
 
     assert len(told) == 1
     assert "s1 cannot be restarted yet" in told[0]
@@ -184,7 +184,7 @@ def test_the_end_of_its_terminal_ends_a_cluster(file: ClusterFile, idle: str, tm
 def test_an_interrupt_while_it_is_waited_for_leaves_nothing(
     file: ClusterFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seen: list[Running] = []
+    seen: list[RunRecord] = []
     sleep = time.sleep
 
     def interrupted(seconds: float) -> None:
@@ -212,7 +212,7 @@ def test_a_node_that_hangs_does_not_outlive_its_launcher() -> None:
         assert node.stdin is not None
         node.stdin.close()
 
-        assert node.wait(PATIENCE_S) == FAILED
+        assert node.wait(PATIENCE_S) == EXIT_FAILED
 
 
 class _Left:
@@ -236,7 +236,7 @@ def test_who_was_asked_to_leave_has_ended_well(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     told: list[str] = []
 
-    assert run_node(_Left(), ready=list, failed=told.append) == ENDED  # type: ignore[arg-type]
+    assert run_node(_Left(), ready=list, failed=told.append) == EXIT_OK  # type: ignore[arg-type]
     # Its launcher hears why, and does not start it again.
     assert told == [_Left.reason]
 

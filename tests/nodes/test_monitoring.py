@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.monitoring import Monitor
+from crescando.nodes.monitoring import MonitoringServer
 from crescando.spec import ClusterSpec, HealingPolicy
 from tests.nodes.clusters import PATIENCE_S, until
 from tests.nodes.scraping import get, scrape
@@ -65,7 +65,7 @@ def test_a_stalled_event_loop_fails_every_endpoint():
         raise DeadlineError("stalled")
 
     for path in ("/metrics", "/healthz", "/readyz"):
-        assert Monitor(stalled, lambda: "").respond(path, "")[::2] == (503, b"stalled\n")
+        assert MonitoringServer(stalled, lambda: "").respond(path, "")[::2] == (503, b"stalled\n")
 
 
 def test_failed_attempts_to_serve_can_be_retried(monkeypatch):

@@ -14,7 +14,7 @@ from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.run_directory import FOLDER, find_running
+from crescando.nodes.run_directory import RUN_ROOT, find_running
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.scraping import get, scrape
 
@@ -48,7 +48,7 @@ def cluster(routers, storages, settings=""):
     with ExitStack() as stack:
         try:
             # Opened now, because `down` deletes them.
-            logs = [stack.enter_context((FOLDER / "crescando" / f"{x}.log").open()) for x in nodes]
+            logs = [stack.enter_context((RUN_ROOT / "crescando" / f"{x}.log").open()) for x in nodes]
             yield read_cluster_file("cluster.toml"), logged
         finally:
             assert main(["down"]) == 0

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from crescando.cluster.remote import SILENT_S, STATUS_S, RemoteCluster
+from crescando.cluster.remote import STATUS_S, UNRESPONSIVE_S, RemoteCluster
 from crescando.nodes.address_book import AddressBook
-from crescando.nodes.discovery import ANSWER_S
-from crescando.protocol.discovery import NODE, Place
+from crescando.nodes.discovery import REPLY_S
+from crescando.protocol.discovery import NODE, ProcessAddress
 from crescando.types import ProcessId
 
 
@@ -37,21 +37,21 @@ class _Done:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> RemoteCluster:
     found = object.__new__(RemoteCluster)
-    found._book = AddressBook([Place(NODE, name, "127.0.0.1", 1) for name in ("r1", "s1")])
-    found._silent = set()
+    found._addresses = AddressBook([ProcessAddress(NODE, name, "127.0.0.1", 1) for name in ("r1", "s1")])
+    found._unresponsive = set()
     monkeypatch.setattr(found, "_run", lambda coroutine: _Done(asyncio.run(coroutine)))
     return found
 
 
 def test_who_was_silent_is_not_waited_for_again_until_it_answers(cluster: RemoteCluster) -> None:
     asking = _Asking({"s1"})
-    cluster._asking = asking  # type: ignore[assignment]
+    cluster._node_client = asking  # type: ignore[assignment]
 
     told = cluster.described(patience_s=STATUS_S)
     assert (told["r1"] is None, told["s1"]) == (False, None)
     assert asking.given_s == {"r1": STATUS_S, "s1": STATUS_S}
     asking.silent = set()
     assert None not in cluster.described(patience_s=STATUS_S).values()
-    assert asking.given_s == {"r1": STATUS_S, "s1": SILENT_S}
+    assert asking.given_s == {"r1": STATUS_S, "s1": UNRESPONSIVE_S}
     cluster.described()
-    assert asking.given_s == {"r1": ANSWER_S, "s1": ANSWER_S}
+    assert asking.given_s == {"r1": REPLY_S, "s1": REPLY_S}

@@ -18,11 +18,11 @@ from crescando.nodes.health import Health, NodeHealth
 from crescando.nodes.readiness import member_readiness, router_readiness
 from crescando.nodes.rolling import RollingRestart
 from crescando.nodes.systemd import notify
-from crescando.protocol.discovery import Hosts
+from crescando.protocol.discovery import ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.healing import planned
+from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.keyspace import Contract, Replace
 from crescando.types import MessageKind, ProcessId
 
@@ -51,7 +51,7 @@ def test_storage_is_ready_only_after_its_refill():
     config = after(config, U1, Suspect(S1))
     assert "crescando replace" in member_readiness(NEW, config)
     assert "only one replica" in member_readiness(S2, config)
-    config = after(config, U1, planned(config, Replace(S1, NEW)))
+    config = after(config, U1, plan_change(config, Replace(S1, NEW)))
     (change,) = config.changes
     for index in range(len(change.copies)):
         assert "being copied" in member_readiness(NEW, config)
@@ -101,8 +101,8 @@ def test_handover_prefers_a_standby_and_skips_stopping_nodes():
 def test_storage_may_give_up_only_its_own_position():
     config = after(genesis(1), NEW, Join(NEW))
     for change in (Replace(S2, NEW), Contract(S2)):
-        assert after(config, S2, planned(config, change)).changes
-        assert not after(config, S3, planned(config, change)).changes
+        assert after(config, S2, plan_change(config, change)).changes
+        assert not after(config, S3, plan_change(config, change)).changes
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,9 @@ def test_rolling_restart_stops_before_it_does_harm(replication, absent, error, m
     assert main(["init"]) == 0
     file = read_cluster_file("cluster.toml")
     file = replace(file, seats=tuple(seat for seat in file.seats if seat.node != absent))
-    nodes = tuple(NodeHealth(seat, Hosts(seat.process, True, True, "", R1, 0, {}), "") for seat in file.seats)
+    nodes = tuple(
+        NodeHealth(seat, ProcessState(seat.process, True, True, "", R1, 0, {}), "") for seat in file.seats
+    )
     health, calls = Health(file.name, nodes, R1, genesis(replication)), []
     with pytest.raises(error, match=message):
         RollingRestart(file, lambda: health, calls.append, calls.append, calls.append, 0).run()

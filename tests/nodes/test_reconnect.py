@@ -53,7 +53,7 @@ def check(outcomes, rows):
 
 
 def await_disconnection(session):
-    until(lambda: session._desk.backend.core.multicast.lead is None, "the session has lost the leader")
+    until(lambda: session._dispatcher.backend.core.multicast.lead is None, "the session has lost the leader")
 
 
 def write_until_stopped(store):
@@ -141,7 +141,7 @@ def test_sessions_continue_after_the_cluster_is_killed_and_recovers(tmp_path, mo
         await_disconnection(impatient)
         with monkeypatch.context() as patch:
             patch.setattr(reconnecting, "HOLD_S_MIN", 0.1)
-            patch.setattr(impatient._desk.backend, "timeout_s", 0.1)
+            patch.setattr(impatient._dispatcher.backend, "timeout_s", 0.1)
             handles.append(same.insert([(202, 0)]))
             with pytest.raises(NoQuorumError, match="could not reach the cluster"):
                 handles[-1].result()

@@ -18,7 +18,7 @@ from crescando.errors import CrescandoError
 from crescando.nodes import recover
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.files import client_credentials
-from crescando.nodes.rescue import RESTORE, START, Holding
+from crescando.nodes.rescue import RESTORE, START, StorageHolding
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.durability.torture import Site
@@ -133,7 +133,7 @@ def test_newest_replica_wins_over_the_local_one():
     state, disks = State((table_of(schema, 1),), 2, members=("s1.1", "s2.1")), []
     for node, n in (("s1", 10), ("s2", 12)):
         engine, rows = ScanEngine(), Column(DataType.INT64, np.arange(n))
-        engine.set_arcs([FULL_RING])
+        engine.set_ranges([FULL_RING])
         engine.create_table(schema)
         insert = Shape(Kind.INSERT, 1, 1, columns=(0,))
         engine.execute([Operation(n, ProcessId("client", "c"), 1, insert, (rows,), (FULL_RING,))])
@@ -147,8 +147,8 @@ def test_newest_replica_wins_over_the_local_one():
 
 def test_report_names_differing_replicas_missed_loads_and_lost_ranges():
     arc = KeyRange(0, 15)
-    behind = Holding("s1.1", 5, State(), (arc,), ((arc, 10, b"a"),))
-    ahead = Holding("s2.1", 9, State(jobs=((1, "nightly", 0),)), (arc,), ((arc, 12, b"b"),))
+    behind = StorageHolding("s1.1", 5, State(), (arc,), ((arc, 10, b"a"),))
+    ahead = StorageHolding("s2.1", 9, State(jobs=((1, "nightly", 0),)), (arc,), ((arc, 12, b"b"),))
 
     report = recover.assess({"s1": behind, "s2": ahead})
 

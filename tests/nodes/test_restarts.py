@@ -16,8 +16,8 @@ from crescando.cli.clusters import url_of
 from crescando.cli.main import main
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.files import certificate_for, client_credentials
-from crescando.nodes.health import look
-from crescando.nodes.lifecycle import LOST
+from crescando.nodes.health import fetch_health
+from crescando.nodes.lifecycle import EXIT_DATA_LOST
 from crescando.nodes.run_directory import find_running
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.scale import full_only
@@ -61,8 +61,8 @@ def keys(file):
 
 
 def health_of(file, node):
-    health = look(file, client_credentials("certs", "admin"))
-    return next(each for each in health.nodes if each.seat.node == node)
+    health = fetch_health(file, client_credentials("certs", "admin"))
+    return next(each for each in health.nodes if each.entry.node == node)
 
 
 class Nodes(dict):
@@ -150,7 +150,7 @@ def test_readiness_and_handover_without_automatic_repair(capsys):
         nodes.stop("s1")
         nodes["s2"].terminate()
         nodes.expect("s2", "no other storage node can take its rows")
-        nodes.stop("s2", LOST)
+        nodes.stop("s2", EXIT_DATA_LOST)
         assert "DATA LOST" in nodes.log("s2")
 
 

@@ -25,7 +25,7 @@ from crescando.client.store import Store
 from crescando.cluster.remote import RemoteCluster
 from crescando.engine.base import Results
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.run_directory import end_running, find_running
+from crescando.nodes.run_directory import find_running, stop_cluster
 from crescando.protocol.messages import ReadBasic
 from crescando.transport.link import SocketChannel
 from crescando.types import ProcessId
@@ -112,7 +112,7 @@ def file(tmp_path: Path) -> Iterator[ClusterFile]:
             for pid in found.nodes.values():
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGCONT)
-            end_running(found, folder=folder)
+            stop_cluster(found, folder=folder)
         launcher.wait(PATIENCE_S)
         log.close()
 

@@ -25,7 +25,7 @@ from crescando.errors import (
 from crescando.routing.control import DropChange, MessageId
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.spec import ClusterSpec
-from crescando.transport.handshake import CLIENT_ROOM_BYTES, SocketLimits
+from crescando.transport.handshake import CLIENT_OVERHEAD_BYTES, SocketLimits
 from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, listens, until
 
@@ -73,11 +73,11 @@ def test_one_store_too_many_hears_why_it_is_refused(store: Store[Cluster], certs
     url = store.serve(tls=certs)
     server = store.cluster._server
     assert server is not None
-    assert server._far is not None
-    places = server._far._places
+    assert server._remote is not None
+    places = server._remote._admitted
     with crescando.connect(url, tls=certs) as first:
         first.table("seats").insert([{"flight": 1, "seat": "1A"}]).result()
-        places._n_of_holder_max = len(places)
+        places._n_per_holder_max = len(places)
 
         with pytest.raises(DeadlineError, match="connections for the certificate of client/app"):
             crescando.connect(url, tls=certs, connect_s=3.0)
@@ -94,8 +94,8 @@ def test_clients_learn_how_long_a_request_may_be(store: Store[Cluster], certs: P
     url = store.serve(tls=certs)
     server = store.cluster._server
     assert server is not None
-    assert server._far is not None
-    server._far.limits = SocketLimits(client_bytes_max=CLIENT_ROOM_BYTES + (1 << 20))
+    assert server._remote is not None
+    server._remote.limits = SocketLimits(client_bytes_max=CLIENT_OVERHEAD_BYTES + (1 << 20))
     with crescando.connect(url, tls=certs) as outside:
         seats = outside.table("seats")
         reached = len(outside.cluster.default.core.reachable)

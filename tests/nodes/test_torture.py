@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from crescando.errors import RefusedError
-from crescando.protocol.requests import ReadInParts, ReadOutcome, WriteOutcome
+from crescando.protocol.requests import MultiPartRead, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import SCHEMA
 from crescando.types import Position, instance_of
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
@@ -109,11 +109,11 @@ def test_an_answer_that_is_not_right_is_found(evidence: Evidence, isolation: str
     read = next(
         each
         for each in reversed(evidence.asked)
-        if each.isolation == isolation and isinstance(each.outcome, ReadOutcome) and each.outcome.pieces
-        if sum(map(len, each.outcome.pieces))
+        if each.isolation == isolation and isinstance(each.outcome, ReadOutcome) and each.outcome.pages
+        if sum(map(len, each.outcome.pages))
     )
     assert isinstance(read.outcome, ReadOutcome)
-    nothing = ReadInParts(read.outcome.position)
+    nothing = MultiPartRead(read.outcome.position)
     assert judge(with_asked(evidence, replace(read, outcome=nothing))).wrong
     assert judge(with_asked(evidence, replace(read, outcome=None))).other
 

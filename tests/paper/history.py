@@ -14,8 +14,8 @@ from functools import cache, partial
 
 from crescando.engine.statement.shape import Operation
 from crescando.routing.batch import Message
-from crescando.testing.checks.judge import Appended, Judgement, judge_order
-from crescando.testing.checks.trace import Delivered
+from crescando.testing.checks.judge import LogEntry, ReferenceLog, build_log
+from crescando.testing.checks.trace import DeliveryRecord
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import KeyRange, ProcessId
@@ -57,13 +57,13 @@ class History:
     seed: int
     world: SimulatedCluster
     submitted: Mapping[Id, Submitted]
-    delivered: Mapping[ProcessId, list[Delivered]]
-    q: Judgement
+    delivered: Mapping[ProcessId, list[DeliveryRecord]]
+    q: ReferenceLog
     correct: set[ProcessId]
 
     @property
-    def m_q(self) -> dict[Id, Appended]:
-        return {id_of(appended.message): appended for appended in self.q.appended}
+    def m_q(self) -> dict[Id, LogEntry]:
+        return {id_of(appended.message): appended for appended in self.q.entries}
 
     def positions(self, process: ProcessId) -> list[int]:
         return [record.position for record in self.delivered.get(process, ())]
@@ -113,7 +113,7 @@ def history(seed: int) -> History:
 def _recorded(world: SimulatedCluster) -> History:
     trace = world.trace
     complete = [known for router, known in trace.learned.items() if not trace.installed.get(router)]
-    q = judge_order(max(complete, key=len), world_of(world.assembly.config), TwinJudge())
+    q = build_log(max(complete, key=len), world_of(world.assembly.config), TwinJudge())
     submitted = {
         id_of(message): Submitted(message, record.delivered)
         for record in trace.submitted

@@ -48,7 +48,7 @@ def submit(world: Clocked, script: ClientScript, name: str) -> tuple[int, float]
     script.next_token += 1
     request = world.workload._where(name, (5, 1) if name == "add_by_key" else ())
     script.core.request(token, request)
-    world.nodes[script.core.me].pump.need_turn()
+    world.nodes[script.core.me].pump.schedule_turn()
     return token, world.time.now_s()
 
 

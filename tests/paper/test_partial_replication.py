@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.testing.checks.checkers import interpret
-from crescando.testing.checks.judge import Appended
-from crescando.testing.checks.workload import Model, Step
+from crescando.testing.checks.checkers import step_of as interpret
+from crescando.testing.checks.judge import LogEntry
+from crescando.testing.checks.workload import ModelStep, TableModel
 from crescando.types import MessageKind, ProcessId
 from tests.paper.history import SEEDS, History, history
 
@@ -16,15 +16,15 @@ def run(request: pytest.FixtureRequest) -> History:
     return history(request.param)
 
 
-def step_of(run: History, appended: Appended) -> Step | None:
+def step_of(run: History, appended: LogEntry) -> ModelStep | None:
     """Give the write that a message carries; None for reads, refused and configuration messages."""
     if appended.destinations is None or appended.message.kind is not MessageKind.WRITE:
         return None
     return interpret(run.world.workload, appended)
 
 
-def writes(run: History) -> list[tuple[Appended, Step]]:
-    steps = ((appended, step_of(run, appended)) for appended in run.q.appended)
+def writes(run: History) -> list[tuple[LogEntry, ModelStep]]:
+    steps = ((appended, step_of(run, appended)) for appended in run.q.entries)
     return [(appended, step) for appended, step in steps if step is not None]
 
 
@@ -32,7 +32,7 @@ def owners_of(run: History, key: int) -> set[ProcessId]:
     """Give the processes that hold a key, by the ring as it is laid out."""
     at = run.world.workload.ring_position(key)
     ring = run.world.assembly.config.ring
-    (arc,) = [arc for arc in ring.arcs if arc.low <= at <= arc.high]
+    (arc,) = [arc for arc in ring.key_ranges if arc.low <= at <= arc.high]
     return {p for p in ring.processes if arc in run.world.assembly.config.owned_arcs(p)}
 
 
@@ -40,8 +40,8 @@ def live_owners(run: History) -> list[ProcessId]:
     return sorted(p for p in run.correct if p.role == "storage")
 
 
-def final_model(run: History) -> Model:
-    model = Model()
+def final_model(run: History) -> TableModel:
+    model = TableModel()
     for _, step in writes(run):
         model.write(step)
     return model
@@ -94,7 +94,7 @@ def test_strong_consistency(run: History) -> None:
 
 def test_corollary_1_complete_delivery(run: History) -> None:
     """If a write changes the table of s, then s is in its destination set, unless declared faulty before."""
-    model = Model()
+    model = TableModel()
     for appended, step in writes(run):
         before = dict(model.rows)
         model.write(step)

@@ -28,11 +28,11 @@ def ballots(run: History) -> list[Ballot]:
 def test_the_histories_are_worth_looking_at() -> None:
     runs = [history(seed) for seed in SEEDS]
 
-    assert all(len(run.q.appended) > 30 for run in runs)
+    assert all(len(run.q.entries) > 30 for run in runs)
     # One (907) may append fewer: its senders have credit for two or three messages, one of the two owners of
     # every range is cut off from 0.4 s on, so that nothing becomes stable, and of its clients one is cut off
     # with it and the others crash: what waits for credit then is never sent.
-    assert sum(len(run.q.appended) > 60 for run in runs) >= len(runs) - 1
+    assert sum(len(run.q.entries) > 60 for run in runs) >= len(runs) - 1
     assert all(any(run.delivered.values()) for run in runs)
     assert sum(len(run.q.suspected) for run in runs) >= len(runs)
     counted = {kind for run in runs for kind in run.world.counted}
@@ -101,7 +101,7 @@ def test_lemma_5_q_is_gap_free(run: History) -> None:
 
 def test_lemma_6_q_is_complete(run: History) -> None:
     """Every correct process in the destination set of m delivers m."""
-    for appended in run.q.appended:
+    for appended in run.q.entries:
         for process in set(appended.destinations or ()) & run.correct:
             assert appended.position in run.positions(process)
 
@@ -109,7 +109,7 @@ def test_lemma_6_q_is_complete(run: History) -> None:
 def test_lemma_6_generalised_faulty_processes_see_a_prefix(run: History) -> None:
     """Even a faulty process delivers a prefix of what Q has for it (RB13 §10, after Lemma 6)."""
     for process in set(run.delivered) - run.correct:
-        expected = [a.position for a in run.q.appended if process in (a.destinations or {})]
+        expected = [a.position for a in run.q.entries if process in (a.destinations or {})]
         seen = run.positions(process)
         assert seen == expected[: len(seen)]
 
@@ -194,4 +194,4 @@ def test_nothing_of_q_was_lost_with_the_crashed_leader(run: History) -> None:
     """A message that was ever delivered or called stable is in Q (RB13 §5.5)."""
     stable = {(sender, number) for sender, told in run.world.trace.stable.items() for number in told}
 
-    assert stable <= {id_of(appended.message) for appended in run.q.appended}
+    assert stable <= {id_of(appended.message) for appended in run.q.entries}

@@ -20,7 +20,7 @@ from crescando.protocol.discovery import ChangeRouters
 from crescando.protocol.messages import Retire
 from crescando.routing.base import Refusal
 from crescando.routing.control import Command, Denied, DropChange, DropTable, Join, MessageId
-from crescando.routing.ecast.messages import Route
+from crescando.routing.ecast.messages import RouteRequest
 from crescando.routing.rubberband.keyspace import Expand
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.transport.credentials import FileCredentials
@@ -56,7 +56,7 @@ def arrived(message: Any, denial: str = DENIAL, receiver: ProcessId = ROUTED) ->
     return decode(wire.encode(message))
 
 
-def bodies(message: Route) -> list[ConfigMessage]:
+def bodies(message: RouteRequest) -> list[ConfigMessage]:
     batch = message.submission
     return [
         decode_message(batch.payload_of(index))
@@ -71,8 +71,8 @@ def bodies(message: Route) -> list[ConfigMessage]:
 def test_whoever_adds_a_configuration_message_says_whether_it_takes_the_right() -> None:
     known = set(get_args(ConfigMessage)) - {Denied}
 
-    assert known - set(rights.FREE) == {Command, Reconfigure, DropChange}
-    assert set(rights.FREE) <= known
+    assert known - set(rights.UNPRIVILEGED) == {Command, Reconfigure, DropChange}
+    assert set(rights.UNPRIVILEGED) <= known
 
 
 def test_what_is_asked_without_the_right_comes_with_the_denial() -> None:
@@ -88,7 +88,7 @@ def test_everything_that_carries_a_denial_takes_the_right() -> None:
     """And nothing else does: a field that nobody fills would promise what is not so."""
     kinds = {kind for (sender, _), kinds in PERMITS.items() if sender == "client" for kind in kinds}
 
-    assert {kind for kind in kinds if "denial" in kind.__struct_fields__} == set(rights.ASKED)
+    assert {kind for kind in kinds if "denial" in kind.__struct_fields__} == set(rights.ADMIN_REQUESTS)
 
 
 @pytest.mark.parametrize("order", ORDERS, ids=lambda order: type(order).__name__)
@@ -98,27 +98,27 @@ def test_an_order_without_the_right_is_replaced_in_its_place(order: ConfigMessag
         configure(1, join), write(2), configure(3, order), configure(4, drop), write(5), configure(6, order)
     )
 
-    found = arrived(Route(batch))
+    found = arrived(RouteRequest(batch))
 
     assert bodies(found) == [join, Denied(DENIAL), drop, Denied(DENIAL)]
     assert [found.submission.payload_of(n) for n in (1, 4)] == [batch.payload_of(n) for n in (1, 4)]
     assert (found.submission.first, len(found.submission)) == (1, 6)
     assert found.submission.kind.tolist() == batch.kind.tolist()
-    assert bodies(arrived(Route(batch), denial="")) == [join, order, drop, order]
+    assert bodies(arrived(RouteRequest(batch), denial="")) == [join, order, drop, order]
 
 
 def test_an_unknown_configuration_message_needs_the_right() -> None:
     for payload in (msgspec.msgpack.encode(["custom.assign", 1]), b"\xc1"):
         batch = of(msgspec.structs.replace(configure(1, Join(CLIENT)), payload=payload))
 
-        assert bodies(arrived(Route(batch))) == [Denied(DENIAL)]
-        assert arrived(Route(batch), denial="").submission.payload_of(0) == payload
+        assert bodies(arrived(RouteRequest(batch))) == [Denied(DENIAL)]
+        assert arrived(RouteRequest(batch), denial="").submission.payload_of(0) == payload
 
 
 def test_what_takes_no_right_stays_as_it_is() -> None:
     batch = of(configure(1, Join(CLIENT)), write(2), configure(3, DropTable("t")))
 
-    assert wire.encode(arrived(Route(batch))) == wire.encode(Route(batch))
+    assert wire.encode(arrived(RouteRequest(batch))) == wire.encode(RouteRequest(batch))
 
 
 def test_a_denied_order_is_refused_with_the_denial_and_changes_nothing() -> None:
@@ -130,7 +130,7 @@ def test_a_denied_order_is_refused_with_the_denial_and_changes_nothing() -> None
 
 
 def test_a_denial_of_ones_own_is_of_no_use() -> None:
-    assert bodies(arrived(Route(of(configure(1, Denied("I may")))))) == [Denied(DENIAL)]
+    assert bodies(arrived(RouteRequest(of(configure(1, Denied("I may")))))) == [Denied(DENIAL)]
 
 
 # Who has it.
@@ -184,7 +184,7 @@ def test_a_session_has_the_right_of_the_certificate_that_began_it(
     far.address = near.listen()
     far.dial(ROUTER)
 
-    far.witness.channel.send(Route(of(configure(1, EXPAND, sender=A))))
+    far.witness.channel.send(RouteRequest(of(configure(1, EXPAND, sender=A))))
     far.transport.flush()
     until(loop, lambda: bool(near.witness.messages()))
 

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crescando.consensus.base import NO_BALLOT, Ballot
-from crescando.consensus.membership import Change, Memberships
+from crescando.consensus.membership import Change, MembershipHistory
 from crescando.consensus.multipaxos import messages as paxos
 from crescando.consensus.quorum import Membership
 from crescando.engine.base import (
@@ -22,9 +22,9 @@ from crescando.engine.base import (
     Explained,
     Failed,
     Partials,
-    Piece,
     Results,
     Rows,
+    TransferChunk,
 )
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.statement.shape import Column
@@ -50,7 +50,7 @@ from tests.routing.ecast.test_stability import Learner
 from tests.scale import scaled
 
 BALLOT = Ballot(7, ProcessId("router", "r1", 3))
-MEMBERSHIPS = Memberships.begin(8, Membership(0, (BALLOT.node,)))
+MEMBERSHIPS = MembershipHistory.initial(8, Membership(0, (BALLOT.node,)))
 MEMBERSHIPS.learn(4, Change(0, add=ProcessId("router", "r2", 1)))
 SUBMISSION = of(write(1, point(S0, S1)), read(2), write(3), acknowledged=2)
 BATCH = batch(SUBMISSION, of(write(1, sender=OTHER)))
@@ -71,27 +71,27 @@ PATH = AccessPath("k = ?", "point", 1.0)
 CHANGE = MessageId(CLIENT, 3)
 PIN = pinned.PinId(CLIENT, 4)
 EVENTS = tuple(
-    happenings.Event(1 << 30, what)
+    happenings.VirtualTimer(1 << 30, what)
     for what in (
         happenings.Joined(S0),
-        happenings.Left(S0),
+        happenings.ActionBudget(S0),
         happenings.Failed(S0),
         happenings.Unavailable(S0, SCOPE),
         happenings.Available(S0),
         happenings.Began(CHANGE, Expand(S0, 7), (Copy(S1, S0, SCOPE),)),
         happenings.Readied(CHANGE, 0),
-        happenings.Ended(CHANGE),
+        happenings.HasShutdownHook(CHANGE),
         happenings.Dropped(CHANGE, "é"),
         happenings.TableChanged("t", "altered"),
     )
 )
 LOAD = LoadId(CLIENT, 7)
 DIGEST = bytes(range(16))
-CHUNK = loading.ChunkOrder(LOAD, 1, 2, 3, 4, DIGEST, (FULL_RING,), (CLIENT,))
-HOLDING = pinned.Holding(
+CHUNK = loading.ChunkEntry(LOAD, 1, 2, 3, 4, DIGEST, (FULL_RING,), (CLIENT,))
+HOLDING = pinned.PinHolding(
     9, (KeyRange(0, 9),), (TableSchema("t", (ColumnDef("k", DataType.INT64),), "k"),), ((4,),), ((99,),)
 )
-COPY = copying.CopyId(MessageId(CLIENT, 3), 1)
+COPY = copying.TransferId(MessageId(CLIENT, 3), 1)
 PROGRESS = copying.CopyProgress(COPY, S0, S1, SCOPE, "copying", "é", 100, 6400, 50, 3200, 12.5, 0)
 FAILED = Failed(6, 9, SCOPE, "read", ("k", None), "division by zero")
 
@@ -112,8 +112,8 @@ MESSAGES: list[Any] = [
     paxos.Accept(BALLOT, 3, None, 2),
     paxos.Accept(BALLOT, 3, Change(4, remove=BALLOT.node), 2),
     paxos.Accepted(BALLOT, 1),
-    paxos.Canvass(4, 3),
-    paxos.CanvassReply(4, True, NO_BALLOT, 3),
+    paxos.PreVote(4, 3),
+    paxos.PreVoteReply(4, True, NO_BALLOT, 3),
     paxos.Decided(4, (BATCH, None, BATCH), 9),
     paxos.Fetch(1),
     paxos.Heartbeat(BALLOT, 8, 4, 123.456, paxos.Attestation(7, b"digest")),
@@ -121,7 +121,7 @@ MESSAGES: list[Any] = [
     paxos.Nack(BALLOT),
     paxos.Prepare(BALLOT, 1),
     paxos.Promise(BALLOT, (paxos.Vote(3, BALLOT, BATCH), paxos.Vote(4, BALLOT, None, True)), 2, 1),
-    paxos.Petition(2),
+    paxos.JoinRequest(2),
     paxos.Removed(2, 7),
     paxos.Snapshot(4, snapshot(), MEMBERSHIPS.encode()),
     ecast.ConfigRequest(),
@@ -131,76 +131,80 @@ MESSAGES: list[Any] = [
     ecast.DeliverRead(BALLOT, 99, -1, deliveries()),
     ecast.Expelled(5, 0),
     ecast.Fenced(BALLOT),
-    ecast.Hello(),
-    ecast.Inject(of(read(1)), -1, 4),
+    ecast.RouterHello(),
+    ecast.SnapshotReadRequest(of(read(1)), -1, 4),
     ecast.Lease(1.5, 9),
     ecast.LeaseRequest(1.5),
     ecast.Pulse(BALLOT, 1 << 40),
-    ecast.Quorum(False),
+    ecast.QuorumStatus(False),
     ecast.ReadRefused((3, 4), "é"),
     ecast.Resume(BALLOT, -1, -1),
     ecast.Outdated(7),
-    ecast.Route(SUBMISSION),
+    ecast.RouteRequest(SUBMISSION),
     ecast.Routers(1, 4, (BALLOT.node,)),
     ecast.Stable(7, (NotStable(3, "lost", "é"), NotStable(4, "refused", ""))),
     ecast.StableUpTo(7, ((CLIENT, 3),)),
-    ecast.Welcome(BALLOT, False, None, 0),
-    ecast.Welcome(BALLOT, True, BALLOT.node, 9),
+    ecast.RouterWelcome(BALLOT, False, None, 0),
+    ecast.RouterWelcome(BALLOT, True, BALLOT.node, 9),
     Results(S0, CLIENT, 9, (ROWS,), (PARTIALS,), (WRITTEN,), (FAILED,)),
-    direct.Answered(3),
+    direct.OutcomesAck(3),
     direct.Attach(),
     direct.Inquire(1, (1, 2, 3)),
-    direct.Inquired(1, (direct.Queued(3, SCOPE, True),), (WRITTEN,)),
+    direct.InquiryReply(1, (direct.Queued(3, SCOPE, True),), (WRITTEN,)),
     direct.Retire(3),
-    direct.Retires(3, "é"),
+    direct.RetireRefused(3, "é"),
     direct.Watch(3, -1),
-    direct.Watched(3, -1, 1 << 40, EVENTS),
+    direct.WatchReply(3, -1, 1 << 40, EVENTS),
     direct.Ping(1.5),
     description.Describe(),
     description.Recover("attempt", 2, b"plan"),
     description.Recovering("attempt", 1, b"holding", "fault"),
-    description.AskStartup("a reason"),
+    description.StartupRequest("a reason"),
     description.Startup("token", 2, "view", "store", 3, b"genesis"),
     description.ReadFile("view", "generation-000003", -1),
     description.FileContent(b"data", ("log-000001",)),
     description.ChangeRouters(remove=ProcessId("router", "r1", 1)),
     description.RoutersChanged("no router leads"),
     Changed(3),
-    description.Described("1", 4, 0.5, (), (), b"config", (description.Place("node", "r1", "127.0.0.1", 7),)),
+    description.NodeStatus(
+        "1", 4, 0.5, (), (), b"config", (description.ProcessAddress("node", "r1", "127.0.0.1", 7),)
+    ),
     direct.Pong(1.5),
-    direct.Forget((3, -4)),
+    direct.CancelReads((3, -4)),
     direct.Explain(5, b"shape", b"parameters"),
-    direct.Explains(
+    direct.ExplainReply(
         5,
         Explanation(S1, Explained("read", "t", 9, 1, (PATH,), "numpy"), 0.1, 2.5, 3, 0.0, 1.0, 2.0),
     ),
     direct.ReadBasic(deliveries()[0], 7, 5),
     direct.BasicRefused((3, 4), "é", False, 9, b"layout"),
     direct.ReadReplica(1, 0, FULL_RING, (0, 1)),
-    direct.Taken(2),
-    direct.Weigh(6, SCOPE),
-    direct.AskPinned(7, pinned.Hold(PIN)),
-    direct.AskPinned(7, pinned.Fetch(PIN, b"shape", b"parameters", KeyRange(0, 9), 5, 2, 1)),
-    direct.AskPinned(7, pinned.Renew(PIN, 2.5)),
-    direct.AskPinned(7, pinned.Release(PIN)),
-    direct.PinAnswered(7, pinned.Kept(HOLDING)),
-    direct.PinAnswered(7, pinned.Fetched(ROWS.names, ROWS.columns, 3, 0)),
-    direct.PinAnswered(7, pinned.PinFault("read", "overflow", (3, "x", None))),
-    direct.Weighs(6, ((10, 640), (0, 0))),
-    copying.FetchParcels(COPY, 4, 1 << 20),
-    copying.CopyHead(COPY, 5, 100, 6400),
-    copying.Parcel(COPY, 3, copying.Outcomes(CLIENT, (WRITTEN,), (FAILED,))),
-    copying.Parcel(COPY, 4, Piece(0, 1, np.array([0, RING_MAX, 5, 7], np.uint64), (NUMBERS, NUMBERS))),
-    copying.CopyUnknown(COPY),
-    copying.Parcel(COPY, 2, loading.LateChunk(CHUNK, CLIENT, 9, 3 << 20, b"rows")),
-    loading.Bring(DIGEST, b"rows"),
-    loading.Brought(DIGEST, "no room"),
-    loading.Lack(DIGEST),
-    loading.Unknown(DIGEST),
-    loading.AskStaged(4, LOAD, 1 << 40),
-    loading.StagedTold(4, -1, "lost"),
-    copying.AskCopies(7),
-    copying.CopiesTold(7, (PROGRESS,), ()),
+    direct.PageCredit(2),
+    direct.SizeRequest(6, SCOPE),
+    direct.PinRequest(7, pinned.HoldingRequest(PIN)),
+    direct.PinRequest(7, pinned.FetchPinned(PIN, b"shape", b"parameters", KeyRange(0, 9), 5, 2, 1)),
+    direct.PinRequest(7, pinned.RenewPin(PIN, 2.5)),
+    direct.PinRequest(7, pinned.ReleasePin(PIN)),
+    direct.PinReply(7, pinned.PinHeld(HOLDING)),
+    direct.PinReply(7, pinned.PinnedRows(ROWS.names, ROWS.columns, 3, 0)),
+    direct.PinReply(7, pinned.PinFault("read", "overflow", (3, "x", None))),
+    direct.SizeReply(6, ((10, 640), (0, 0))),
+    copying.FetchParts(COPY, 4, 1 << 20),
+    copying.TransferHeader(COPY, 5, 100, 6400),
+    copying.TransferPart(COPY, 3, copying.RetainedOutcomes(CLIENT, (WRITTEN,), (FAILED,))),
+    copying.TransferPart(
+        COPY, 4, TransferChunk(0, 1, np.array([0, RING_MAX, 5, 7], np.uint64), (NUMBERS, NUMBERS))
+    ),
+    copying.TransferUnknown(COPY),
+    copying.TransferPart(COPY, 2, loading.LateChunk(CHUNK, CLIENT, 9, 3 << 20, b"rows")),
+    loading.ChunkData(DIGEST, b"rows"),
+    loading.ChunkAck(DIGEST, "no room"),
+    loading.FetchChunk(DIGEST),
+    loading.ChunkUnknown(DIGEST),
+    loading.StagingRequest(4, LOAD, 1 << 40),
+    loading.StagingReply(4, -1, "lost"),
+    copying.ProgressRequest(7),
+    copying.ProgressReply(7, (PROGRESS,), ()),
 ]
 
 ENCODED = [wire.encode(message) for message in MESSAGES]
@@ -245,7 +249,7 @@ def test_no_kind_of_message_is_left_out() -> None:
 
 
 def test_decoded_arrays_cannot_be_written_to() -> None:
-    submission = wire.decode(wire.encode(ecast.Route(SUBMISSION))).submission
+    submission = wire.decode(wire.encode(ecast.RouteRequest(SUBMISSION))).submission
 
     with pytest.raises(ValueError, match="read-only"):
         submission.kind[0] = 3
@@ -326,7 +330,7 @@ def test_whoever_names_another_as_the_sender_is_refused(message: Any) -> None:
 SPEAKING_OF_OTHERS = {
     description.ChangeRouters,
     paxos.Accepted,
-    paxos.CanvassReply,
+    paxos.PreVoteReply,
     paxos.HeartbeatReply,
     paxos.Nack,
     paxos.Promise,
@@ -336,8 +340,8 @@ SPEAKING_OF_OTHERS = {
     ecast.Resume,
     ecast.Routers,
     ecast.StableUpTo,
-    ecast.Welcome,
-    description.Described,
+    ecast.RouterWelcome,
+    description.NodeStatus,
 }
 """Those that name processes, and not the one that sends them."""
 

@@ -6,13 +6,13 @@ import msgspec
 
 from crescando.protocol.codec import decoder_for, encode
 from crescando.protocol.discovery import (
-    Asker,
     ChangeRouters,
     Describe,
-    Described,
-    Describer,
-    Hosts,
-    Place,
+    DiscoveryClient,
+    DiscoveryServer,
+    NodeStatus,
+    ProcessAddress,
+    ProcessState,
     RoutersChanged,
     node_of,
 )
@@ -20,17 +20,17 @@ from crescando.types import ProcessId
 
 ME, NODE, OTHER = ProcessId("client", "app", 7), node_of("r1"), node_of("r2")
 ROUTER = ProcessId("router", "r1", 2)
-SAID = Described(
+SAID = NodeStatus(
     version="1",
     pid=4711,
     now_s=1.5,
     hosts=(
-        Hosts(ROUTER, True, True, "", ROUTER, 17, {"rows": 3}),
-        Hosts(ROUTER, False, False, "why", None, -1, {}),
+        ProcessState(ROUTER, True, True, "", ROUTER, 17, {"rows": 3}),
+        ProcessState(ROUTER, False, False, "why", None, -1, {}),
     ),
     routers=(ROUTER,),
     config=b"config",
-    places=(Place("router", "r1", "127.0.0.1", 7401),),
+    places=(ProcessAddress("router", "r1", "127.0.0.1", 7401),),
 )
 
 
@@ -38,7 +38,7 @@ OTHER_SAID = msgspec.structs.replace(SAID, pid=4712)
 
 
 def test_a_question_waits_for_its_session_and_is_answered_once() -> None:
-    asker, told = Asker(ME), list[Described | None]()
+    asker, told = DiscoveryClient(ME), list[NodeStatus | None]()
     asker.ask(NODE, told.append)
     asker.ask(NODE, told.append)
     assert asker.flush(0.0).connect == [NODE, NODE]
@@ -58,7 +58,7 @@ def test_a_question_waits_for_its_session_and_is_answered_once() -> None:
 
 
 def test_who_cannot_be_asked_or_goes_away_is_told_as_none() -> None:
-    asker, told = Asker(ME), list[Described | None]()
+    asker, told = DiscoveryClient(ME), list[NodeStatus | None]()
     asker.ask(NODE, told.append)
     asker.on_refused(NODE, 0.0)
     assert told == [None]
@@ -72,13 +72,13 @@ def test_who_cannot_be_asked_or_goes_away_is_told_as_none() -> None:
 
 
 def test_a_node_answers_and_asks() -> None:
-    wishes, told = list[ChangeRouters](), list[Described | None]()
+    wishes, told = list[ChangeRouters](), list[NodeStatus | None]()
 
     def change(wish: ChangeRouters) -> str:
         wishes.append(wish)
         return "no"
 
-    node = Describer(NODE, lambda: SAID, change)
+    node = DiscoveryServer(NODE, lambda: SAID, change)
 
     node.on_message(ME, ChangeRouters(add=ROUTER), 0.0)
     assert node.flush(0.0).send == [(ME, RoutersChanged("no"))]

@@ -9,16 +9,16 @@ import pytest
 
 from crescando.client.data.columns import column_from_list
 from crescando.engine.statement.shape import Column
-from crescando.protocol.result_block import FEW_ROWS, ROWS_TOGETHER, STRETCHES_KEPT, Block
+from crescando.protocol.result_block import FEW_ROWS, SLICE_ROWS, SLICES_MAX, ResultBlock
 from crescando.schema import ColumnDef, DataType
 
-N_ROWS = 9 * ROWS_TOGETHER + 5
+N_ROWS = 9 * SLICE_ROWS + 5
 """More than are ever made at once."""
 
 
-def block_of(listed: dict[DataType, list[object]]) -> Block:
+def block_of(listed: dict[DataType, list[object]]) -> ResultBlock:
     columns = [column_from_list(values, ColumnDef(kind.value, kind)) for kind, values in listed.items()]
-    return Block(tuple(kind.value for kind in listed), tuple(columns))
+    return ResultBlock(tuple(kind.value for kind in listed), tuple(columns))
 
 
 @pytest.fixture(scope="module")
@@ -35,10 +35,10 @@ def listed() -> dict[DataType, list[object]]:
 def test_any_rows_are_those_of_the_columns(listed: dict[DataType, list[object]], seed: int) -> None:
     chance = random.Random(seed)
     block, expected = block_of(listed), list(zip(*listed.values(), strict=True))
-    borders = [0, 1, FEW_ROWS, ROWS_TOGETHER - 1, ROWS_TOGETHER, ROWS_TOGETHER + 1, N_ROWS - 1, N_ROWS]
+    borders = [0, 1, FEW_ROWS, SLICE_ROWS - 1, SLICE_ROWS, SLICE_ROWS + 1, N_ROWS - 1, N_ROWS]
     for _ in range(200):
         start = chance.choice([*borders, chance.randrange(N_ROWS)])
-        length = chance.choice([0, 1, 3, FEW_ROWS, ROWS_TOGETHER, ROWS_TOGETHER + 1, N_ROWS])
+        length = chance.choice([0, 1, 3, FEW_ROWS, SLICE_ROWS, SLICE_ROWS + 1, N_ROWS])
         stop = min(start + length, N_ROWS)
         assert block.rows(start, stop) == expected[start:stop]
 
@@ -57,12 +57,12 @@ def test_a_column_of_nothing_but_null_has_no_texts_to_look_up() -> None:
 
 
 def test_of_a_large_block_few_rows_are_kept() -> None:
-    n = (STRETCHES_KEPT + 4) * ROWS_TOGETHER
-    large = Block(("a",), (Column(DataType.INT64, np.arange(n)),))
+    n = (SLICES_MAX + 4) * SLICE_ROWS
+    large = ResultBlock(("a",), (Column(DataType.INT64, np.arange(n)),))
     for start in range(0, n, 10):
         stop = min(start + 10, n)
         assert large.rows(start, stop) == [(value,) for value in range(start, stop)]
-    assert sum(map(len, large._stretches.values())) == STRETCHES_KEPT * ROWS_TOGETHER
+    assert sum(map(len, large._converted.values())) == SLICES_MAX * SLICE_ROWS
 
 
 @pytest.mark.parametrize("repeats", [1, 2000])

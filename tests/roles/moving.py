@@ -18,7 +18,7 @@ import numpy as np
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
 from crescando.engine.statement.shape import (
-    Call,
+    CallPayload,
     Kind,
     Operation,
     encode_call,
@@ -58,12 +58,12 @@ WORK = Workload(SCHEMA.with_ids(0))
 
 def payload_of(request: Request, shapes: dict[bytes, int]) -> bytes:
     """Give the payload of an operation, or of a transaction."""
-    steps = [(request.shape, request.parameters), *((each.shape, each.parameters) for each in request.then)]
+    steps = [(request.shape, request.parameters), *((each.shape, each.parameters) for each in request.steps)]
     calls = [
         (shapes.setdefault(shape.encode(), len(shapes)), encode_parameters(shape, parameters))
         for shape, parameters in steps
     ]
-    return encode_call(*calls[0], tuple(Call(*call) for call in calls[1:]))
+    return encode_call(*calls[0], tuple(CallPayload(*call) for call in calls[1:]))
 
 
 class Host:
@@ -75,7 +75,7 @@ class Host:
         self.me = me
         self.multicast = ScriptedMulticast()
         self.engine = engine
-        engine.set_arcs(config.owned_arcs(me))
+        engine.set_ranges(config.owned_arcs(me))
         self.core = Storage(
             me, multicast=self.multicast, config=config, config_type=Rubberband, limits=limits
         )
@@ -114,7 +114,7 @@ class Town:
         self.now_s = 0.0
         self.numbers: dict[ProcessId, int] = {}
         self.oracle = KvEngine()
-        self.oracle.set_arcs(cut((FULL_RING,), genesis.borders()))
+        self.oracle.set_ranges(cut((FULL_RING,), genesis.borders()))
         self.hosts = {process: Host(process, engine(), genesis, limits) for process in (*storages, *standbys)}
         for host in self.hosts.values():
             host.multicast.next_number = 2
@@ -166,7 +166,7 @@ class Town:
                 self.oracle.create_table(schema)
             elif schema != before[table]:
                 self.oracle.alter_table(schema)
-        self.oracle.set_arcs(cut((FULL_RING,), self.config.borders()))
+        self.oracle.set_ranges(cut((FULL_RING,), self.config.borders()))
         for target in targets:
             if target in self.hosts:
                 self._deliver(target, [message], [()], [position(self.instance, 0)], b"")
@@ -214,7 +214,7 @@ class Town:
         return rows_of(results)
 
     def _write(self, message: Message, request: Request, at: int) -> None:
-        steps = [(request.shape, request.parameters), *((e.shape, e.parameters) for e in request.then)]
+        steps = [(request.shape, request.parameters), *((e.shape, e.parameters) for e in request.steps)]
         operations = [
             Operation(
                 at,
@@ -427,7 +427,7 @@ class Town:
             wanted = sum(self.oracle.weigh((arc,))[0] for arc in owned)
             n_rows = host.engine.statistics()["rows"]
             assert n_rows == wanted, (host.me, n_rows, wanted)
-            assert len(host.core._areas) == 0
+            assert len(host.core._transfer_worker) == 0
             self._check_ledger(host, owned)
         assert not self.sessions, self.sessions
         assert not {key for key in self.answers if self.hosts[key[0]].is_alive}
@@ -444,7 +444,7 @@ class Town:
     def _check_ledger(self, host: Host, owned: Sequence[KeyRange]) -> None:
         """Check that a process tells of every write what it did in the ranges that it owns."""
         for (sender, number), expected in self.expected.items():
-            ledger = host.core.reporter.ledger(sender)
+            ledger = host.core.reporter.outcome_cache(sender)
             told = ledger.answer(Inquire(1, (number,)))
             assert not told.queued
             found: dict[KeyRange, int] = {}

@@ -8,8 +8,8 @@ import pytest
 
 from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import RemoteProtocolError
-from crescando.protocol.messages import Attach, Explain, Inquire, Inquired, Ping, Pong, ReadReplica
-from crescando.roles.membership import Following
+from crescando.protocol.messages import Attach, Explain, Inquire, InquiryReply, Ping, Pong, ReadReplica
+from crescando.roles.membership import ConfigFollower
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.roles.storage.core import Storage
 from crescando.routing.base import NotStable, StableEvent
@@ -56,7 +56,7 @@ def test_it_joins_by_its_first_message_and_waits() -> None:
     assert (batch.first, decode_message(batch.payload_of(0))) == (1, Join(NEW))
     assert joiner.first.execute is None
     assert joiner.core.tables == ()
-    assert not joiner.core.following.is_joined
+    assert not joiner.core.follower.is_joined
 
 
 def test_before_it_has_joined_it_answers_all_questions_with_nothing() -> None:
@@ -73,9 +73,9 @@ def test_before_it_has_joined_it_answers_all_questions_with_nothing() -> None:
     output = joiner.core.flush(0.0)
 
     assert sent(output, Pong) == [Pong(7.0)]
-    assert sent(output, Inquired) == [Inquired(1, (), ())]
+    assert sent(output, InquiryReply) == [InquiryReply(1, (), ())]
     engine = ScanEngine()
-    engine.set_arcs(())
+    engine.set_ranges(())
     joiner.core.on_executed(output.execute.run(engine), 0.0)
     assert joiner.core.flush(0.0).execute is None
 
@@ -91,31 +91,31 @@ def test_its_join_tells_it_which_tables_there_are_and_later_messages_what_become
     assert [type(step) for step in work.steps] == [TableChange] * 3
     assert work.upto == position(11, 0)
     engine = ScanEngine()
-    engine.set_arcs(joiner.core.config.owned_arcs(NEW))
+    engine.set_ranges(joiner.core.config.owned_arcs(NEW))
     work.run(engine)
     assert [table.name for table in joiner.core.tables] == ["later"]
     expected = after(JOINED, (super_(0), CreateTable(schema("later"))), (CLIENT, DropTable("t")))
     assert joiner.core.config == expected
-    assert joiner.core.following.position == position(11, 0)
+    assert joiner.core.follower.position == position(11, 0)
 
 
 def test_a_first_member_begins_with_what_it_is_given() -> None:
-    following = Following(super_(0), BEFORE, Rubberband)
+    following = ConfigFollower(super_(0), BEFORE, Rubberband)
     multicast = ScriptedMulticast()
 
     following.join(multicast)
 
     assert multicast.submitted == []
-    message, before = following.take(told(3, NEW, Join(NEW)), 0)
+    message, before = following.apply(told(3, NEW, Join(NEW)), 0)
     assert (message.sender, before) == (NEW, BEFORE)
     assert following.config == JOINED
 
 
 def test_a_configuration_that_is_none_is_refused() -> None:
-    following = Following(NEW, None, Rubberband)
+    following = ConfigFollower(NEW, None, Rubberband)
 
     with pytest.raises(RemoteProtocolError, match="malformed configuration"):
-        following.take(told(3, NEW, Join(NEW), b"nonsense"), 0)
+        following.apply(told(3, NEW, Join(NEW), b"nonsense"), 0)
 
 
 def test_one_whose_join_is_refused_stops_and_says_why() -> None:

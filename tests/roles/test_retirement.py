@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.protocol.messages import Retire, Retires
+from crescando.protocol.messages import Retire, RetireRefused
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.rubberband import Join, Leave
 from tests.roles.stage import sent
@@ -10,14 +10,14 @@ from tests.roles.supervisor.test_core import CLIENT, CONFIG, ME, Watch
 from tests.routing.worlds import OUTSIDER
 
 
-def ask(watch: Watch, request: int = 1) -> list[Retires]:
+def ask(watch: Watch, request: int = 1) -> list[RetireRefused]:
     watch.core.on_message(CLIENT, Retire(request), watch.now_s)
-    return sent(watch.core.flush(watch.now_s), Retires, to=CLIENT)
+    return sent(watch.core.flush(watch.now_s), RetireRefused, to=CLIENT)
 
 
-def refuse(watch: Watch, number: int) -> list[Retires]:
+def refuse(watch: Watch, number: int) -> list[RetireRefused]:
     watch.multicast.events.append(StableEvent(number, (NotStable(number, "refused", "not now"),)))
-    return sent(watch.core.flush(watch.now_s), Retires)
+    return sent(watch.core.flush(watch.now_s), RetireRefused)
 
 
 def test_it_leaves_once_however_often_it_is_asked() -> None:
@@ -27,20 +27,20 @@ def test_it_leaves_once_however_often_it_is_asked() -> None:
     assert ask(watch) == []
 
     assert watch.votes() == [Leave(ME)]
-    assert watch.core.following.is_leaving
+    assert watch.core.follower.is_leaving
 
 
 def test_a_refused_leave_is_told_with_its_reason_and_may_be_asked_for_again() -> None:
     watch = Watch()
     ask(watch, 7)
 
-    assert refuse(watch, 1) == [Retires(7, "not now")]
-    assert not watch.core.following.is_leaving
+    assert refuse(watch, 1) == [RetireRefused(7, "not now")]
+    assert not watch.core.follower.is_leaving
     assert refuse(watch, 1) == []
 
     assert ask(watch, 8) == []
     assert watch.votes() == [Leave(ME), Leave(ME)]
-    assert refuse(watch, 2) == [Retires(8, "not now")]
+    assert refuse(watch, 2) == [RetireRefused(8, "not now")]
 
 
 def test_everybody_who_asked_is_told() -> None:

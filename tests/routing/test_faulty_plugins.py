@@ -12,7 +12,7 @@ import pytest
 from crescando.routing.base import Refusal, Routes, destset, route, transition
 from crescando.routing.batch import Message, Submission, submission
 from crescando.routing.broadcast import Broadcast
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.rubberband import Join, Leave, Suspect
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId, Scope
@@ -56,7 +56,7 @@ def test_messages_for_a_stranger_are_refused_and_the_others_routed(plugin: type[
 def test_a_stranger_is_refused_in_the_order_and_the_order_goes_on() -> None:
     q = MSeq(HauntedRuns(MEMBERS))
 
-    q.learn(1, Batch((submission(READS),)))
+    q.learn(1, InstanceBatch((submission(READS),)))
 
     assert q.learned[CLIENT] == 6
     assert sorted(q.refused[CLIENT]) == [1, 3, 5]
@@ -91,7 +91,7 @@ class Paranoid(Broadcast):
 def test_a_suspicion_of_a_stranger_is_refused_and_changes_nothing() -> None:
     q = MSeq(Paranoid(MEMBERS))
 
-    learned = q.learn(1, Batch((submission([config_message(CLIENT, Suspect(storage(0)))]),)))
+    learned = q.learn(1, InstanceBatch((submission([config_message(CLIENT, Suspect(storage(0)))]),)))
 
     assert q.refused[CLIENT] == {1: "routing plug-in Paranoid names storage/ghost#0, which is not a member"}
     assert q.config == Paranoid(MEMBERS)

@@ -13,8 +13,8 @@ from crescando.errors import RemoteProtocolError
 from crescando.protocol import codec as wire
 from crescando.protocol.declarations import DEFAULT
 from crescando.routing import packed
-from crescando.routing.batch import Delivery, Submission, fault_of, offsets_of
-from crescando.routing.ecast.messages import Deliver, DeliverRead, Inject, Route
+from crescando.routing.batch import Delivery, Submission, offsets_of, submission_error
+from crescando.routing.ecast.messages import Deliver, DeliverRead, RouteRequest, SnapshotReadRequest
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 from tests.protocol.test_codec import BALLOT, same
 from tests.scale import scaled
@@ -95,7 +95,7 @@ def carried(message: Any) -> Any:
 def test_a_submission_comes_back_as_it_was(seed: int) -> None:
     batch = drawn(random.Random(seed))
 
-    for message in (Route(batch), Inject(batch, -1, 3)):
+    for message in (RouteRequest(batch), SnapshotReadRequest(batch, -1, 3)):
         assert same(carried(message), message), seed
 
 
@@ -121,7 +121,7 @@ def test_a_form_of_its_own_leaves_no_field_out() -> None:
 def test_what_is_alike_does_not_travel(n: int, kind: MessageKind, table: int) -> None:
     batch = points(n, kind=kind, table=table)
 
-    data = wire.encode(Route(batch))
+    data = wire.encode(RouteRequest(batch))
 
     assert same(wire.decode(data).submission, batch)
     # An offset, a point and the payload of each message; the rest is said once.
@@ -134,14 +134,14 @@ def test_equal_submissions_have_equal_bytes() -> None:
     other = msgspec.structs.replace(batch, **apart)
 
     assert other.range_low is not other.range_high
-    assert wire.encode(Route(other)) == wire.encode(Route(batch))
-    assert same(carried(Route(other)).submission, batch)
+    assert wire.encode(RouteRequest(other)) == wire.encode(RouteRequest(batch))
+    assert same(carried(RouteRequest(other)).submission, batch)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_columns_are_aligned_and_nobody_can_write_to_them(seed: int) -> None:
     rng = random.Random(seed)
-    batch = carried(Route(drawn(rng))).submission
+    batch = carried(RouteRequest(drawn(rng))).submission
     (part,) = carried(Deliver(BALLOT, 3, -1, 9, (delivery(rng),))).parts
 
     for holder, names in ((batch, COLUMNS), (part, PLACES)):
@@ -152,7 +152,7 @@ def test_columns_are_aligned_and_nobody_can_write_to_them(seed: int) -> None:
 
 
 def test_few_submissions_do_not_pin_the_message_they_came_with() -> None:
-    batch = carried(Route(points(3))).submission
+    batch = carried(RouteRequest(points(3))).submission
 
     for name in COLUMNS:
         base = getattr(batch, name)
@@ -170,9 +170,9 @@ def test_a_submission_that_cannot_be_one_does_not_travel(name: str, change: Any)
     batch = points(3)
     batch = msgspec.structs.replace(batch, **{name: change(getattr(batch, name))})
 
-    assert fault_of(batch)
+    assert submission_error(batch)
     with pytest.raises(TypeError, match="cannot serialise"):
-        wire.encode(Route(batch))
+        wire.encode(RouteRequest(batch))
 
 
 @pytest.mark.parametrize("name", PLACES)
@@ -198,7 +198,7 @@ def refused(value: Any) -> bool:
         return True
     # What is not refused is well-formed as an object: whoever looks at it gets an answer.
     if is_submission:
-        fault_of(message.submission)
+        submission_error(message.submission)
         wire.encode(message)
     else:
         for part in message.parts:
@@ -283,6 +283,6 @@ def test_any_change_gives_something_well_formed_or_nothing(seed: int) -> None:
 
 def test_as_many_tables_as_somebody_names_take_no_more_memory() -> None:
     for table in range(1000):
-        carried(Route(points(2, table=table)))
+        carried(RouteRequest(points(2, table=table)))
 
-    assert len(packed._OF_TABLE) <= packed._TABLES_MAX
+    assert len(packed._TABLE_COLUMNS) <= packed._TABLES_MAX

@@ -12,8 +12,8 @@ import pytest
 
 from crescando.runtime import affinity as seating
 from crescando.runtime import scan_threads as scanning
-from crescando.runtime.affinity import Seat
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.affinity import ThreadAffinity
+from crescando.runtime.scan_threads import HelperPool
 
 moves = pytest.mark.skipif(
     sys.platform != "linux" or len(os.sched_getaffinity(0)) < 2, reason="threads cannot be moved"
@@ -32,18 +32,18 @@ class _Sleeper:
         assert self._ready.wait(10)
 
     def _run(self, core: int, everywhere: set[int]) -> None:
-        self.seat = Seat()
+        self.seat = ThreadAffinity()
         self.id = threading.get_native_id()
         os.sched_setaffinity(0, {core})
-        self.seat.rest()
+        self.seat.on_sleep()
         os.sched_setaffinity(0, everywhere)
         self._ready.set()
         while self._woken.get():
             self._seen.put(os.sched_getaffinity(0))
-            self.seat.take()
+            self.seat.on_wake()
             self._seen.put(os.sched_getaffinity(0))
             os.sched_setaffinity(0, {core})
-            self.seat.rest()
+            self.seat.on_sleep()
             os.sched_setaffinity(0, everywhere)
 
     def wake(self) -> tuple[set[int], set[int]]:
@@ -78,7 +78,7 @@ def test_who_was_here_wakes_up_elsewhere_once(everywhere: set[int], core: int) -
     os.sched_setaffinity(0, {core})
 
     for _ in range(3):
-        sleeper.seat.keep_off()
+        sleeper.seat.avoid_caller_cpu()
     first, then = sleeper.wake()
     unasked, _ = sleeper.wake()
 
@@ -95,7 +95,7 @@ def test_who_was_kept_off_and_not_woken_is_kept_off_the_next_core(everywhere: se
 
     for each in (core, other):
         os.sched_setaffinity(0, {each})
-        sleeper.seat.keep_off()
+        sleeper.seat.avoid_caller_cpu()
     first, then = sleeper.wake()
 
     sleeper.end()
@@ -110,9 +110,9 @@ def test_who_was_elsewhere_or_is_awake_is_left_alone(everywhere: set[int], core:
     awake = _Sleeper(core)
     os.sched_setaffinity(0, {core})
 
-    elsewhere.seat.keep_off()
-    awake.seat.take()
-    awake.seat.keep_off()
+    elsewhere.seat.avoid_caller_cpu()
+    awake.seat.on_wake()
+    awake.seat.avoid_caller_cpu()
 
     seen = elsewhere.wake(), awake.wake()
     elsewhere.end()
@@ -124,7 +124,7 @@ def test_who_was_elsewhere_or_is_awake_is_left_alone(everywhere: set[int], core:
 def test_who_has_one_core_keeps_it(core: int) -> None:
     sleeper = _Sleeper(core)
 
-    sleeper.seat.keep_off()
+    sleeper.seat.avoid_caller_cpu()
 
     seen = sleeper.wake()
     sleeper.end()
@@ -137,7 +137,7 @@ def test_what_somebody_else_says_meanwhile_holds(everywhere: set[int], core: int
     sleeper = _Sleeper(core)
     os.sched_setaffinity(0, {core})
 
-    sleeper.seat.keep_off()
+    sleeper.seat.avoid_caller_cpu()
     os.sched_setaffinity(sleeper.id, {core})
 
     seen = sleeper.wake()
@@ -158,7 +158,7 @@ def test_where_threads_must_not_be_moved_they_run_where_they_do(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "sched_setaffinity", refuse)
-        sleeper.seat.keep_off()
+        sleeper.seat.avoid_caller_cpu()
 
     seen = sleeper.wake()
     sleeper.end()
@@ -168,18 +168,18 @@ def test_where_threads_must_not_be_moved_they_run_where_they_do(
 def test_a_team_keeps_its_helpers_off_the_core_of_who_hands_over(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[tuple[str, str]] = []
 
-    class Told(Seat):
-        def rest(self) -> None:
+    class Told(ThreadAffinity):
+        def on_sleep(self) -> None:
             told.append(("rest", threading.current_thread().name))
 
-        def keep_off(self) -> None:
+        def avoid_caller_cpu(self) -> None:
             told.append(("keep off", threading.current_thread().name))
 
-        def take(self) -> None:
+        def on_wake(self) -> None:
             told.append(("take", threading.current_thread().name))
 
-    monkeypatch.setattr(scanning, "Seat", Told)
-    team = Team(2)
+    monkeypatch.setattr(scanning, "ThreadAffinity", Told)
+    team = HelperPool(2)
     both = threading.Barrier(2)
 
     for _ in range(2):
@@ -197,20 +197,20 @@ def test_where_cores_are_not_known_nothing_is_done(monkeypatch: pytest.MonkeyPat
     def move(*_: object) -> None:
         raise AssertionError("a thread was moved")
 
-    monkeypatch.setattr(seating, "_core", None)
+    monkeypatch.setattr(seating, "_getcpu", None)
     monkeypatch.setattr(os, "sched_setaffinity", move, raising=False)
-    seat = Seat()
+    seat = ThreadAffinity()
 
     for _ in range(2):
-        seat.rest()
-        seat.keep_off()
-        seat.take()
+        seat.on_sleep()
+        seat.avoid_caller_cpu()
+        seat.on_wake()
 
-    assert seat._core == -1
+    assert seat._last_cpu == -1
 
 
 @moves
 def test_on_linux_it_is_known_on_which_core_a_thread_runs(core: int) -> None:
-    tell = seating._teller()
+    tell = seating._load_getcpu()
     assert tell is not None
     assert tell() == core

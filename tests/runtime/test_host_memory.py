@@ -3,7 +3,7 @@
 import pytest
 
 from crescando.composition.memory_budget import RESERVED_BYTES, MemoryBudget, default_bytes
-from crescando.roles.storage.scheduler.backpressure import Memory
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.runtime import host_memory
 
 
@@ -33,6 +33,6 @@ def test_default_limit(monkeypatch, cgroups, rlimits, n_local, expected):
     monkeypatch.setattr(host_memory, "physical_bytes", lambda: 1200)
     monkeypatch.setattr(host_memory, "cgroup_limits", lambda: cgroups)
     monkeypatch.setattr(host_memory, "unused_rlimits", lambda: rlimits)
-    memory = Memory(0, 0.8)
+    memory = MemoryGauge(0, 0.8)
     MemoryBudget().join(memory, default_bytes(n_local))
     assert memory.limit_bytes == expected

@@ -25,8 +25,8 @@ def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
     below = SimpleNamespace(flush=lambda: spend(10))
     above = SimpleNamespace(flush=flush, on_message=fail)
     meter = Meter()
-    meter.watch("roles", above)
-    meter.watch("ordering", below)
+    meter.instrument("roles", above)
+    meter.instrument("ordering", below)
 
     for _ in range(3):
         above.flush()
@@ -39,7 +39,7 @@ def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
         "cpu_transport_ms": 5,
         "cpu_all_ms": 96,
     }
-    meter.scanning(lambda: spend(7))()
+    meter.timed_scan(lambda: spend(7))()
     assert meter.counters()["cpu_engine_ms"] == 7
 
 

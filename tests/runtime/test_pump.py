@@ -83,7 +83,7 @@ class Desk:
     def give(self, output: Output) -> None:
         """Let the next turn give this output, and take it."""
         self.core.outputs.append(output)
-        self.pump.need_turn()
+        self.pump.schedule_turn()
         self.agenda.run_until(self.agenda.time)
 
 
@@ -126,7 +126,7 @@ def test_what_arrives_before_a_turn_that_is_to_come_shares_it() -> None:
     flushes = desk.core.count("flush")
 
     desk.b.channel.send("x")
-    desk.pump.need_turn()
+    desk.pump.schedule_turn()
     desk.agenda.run_until(0.0)
 
     assert desk.core.count("message") == 1
@@ -340,7 +340,7 @@ def test_a_message_that_makes_no_sense_costs_its_sender_the_session_and_nobody_e
 def test_nothing_reaches_a_stopped_core() -> None:
     desk = Desk()
     desk.connect()
-    desk.pump.need_turn()
+    desk.pump.schedule_turn()
     before = len(desk.core.log)
 
     desk.pump.stop()
@@ -348,7 +348,7 @@ def test_nothing_reaches_a_stopped_core() -> None:
     desk.pump.executed("late")
     desk.pump.refused(B)
     desk.pump.fail(ValueError("too late"))
-    desk.pump.need_turn()
+    desk.pump.schedule_turn()
     desk.agenda.run_until(99.0)
     desk.pump.stop()
 

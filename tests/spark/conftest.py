@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from crescando.nodes.doctor import java
+from crescando.nodes.doctor import check_java
 from crescando.warming import VARIABLE
 from tests.client.partitioners import distribution
 
@@ -63,8 +63,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def _missing() -> str:
     if not _HAS_PYSPARK:
         return "Spark tests need pyspark: install crescando[spark]"
-    found = java()
-    return "" if found.grade == "good" else f"Spark tests need Java: {found.text}; {found.mend}"
+    found = check_java()
+    return "" if found.grade == "good" else f"Spark tests need Java: {found.text}; {found.fix}"
 
 
 @pytest.fixture(scope="package")

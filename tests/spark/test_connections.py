@@ -11,10 +11,10 @@ import pytest
 import crescando
 from crescando.errors import ClosedError, DeadlineError
 from crescando.spark import connections
-from crescando.spark.connections import Place, _Connections
+from crescando.spark.connections import ConnectionInfo, _ConnectionPool
 from tests.spark.conftest import PATIENCE_S
 
-HERE, THERE = Place("crescando://here:1", "/certs"), Place("crescando://there:1", "/certs")
+HERE, THERE = ConnectionInfo("crescando://here:1", "/certs"), ConnectionInfo("crescando://there:1", "/certs")
 
 
 class Store:
@@ -62,31 +62,31 @@ def timers(monkeypatch: pytest.MonkeyPatch) -> list[Timer]:
 
 
 def test_a_connection_that_is_used_often_has_one_timer(timers: list[Timer]) -> None:
-    kept = _Connections()
+    kept = _ConnectionPool()
     for _ in range(100):
-        lent = kept.take(HERE, 1.0)
-        kept.give_back(HERE, lent)
+        lent = kept.acquire(HERE, 1.0)
+        kept.release(HERE, lent)
     assert len(timers) == 1
     timers[0].fire()
     assert not lent.store.is_closed, "it was used since the timer was set"
     assert len(timers) == 2
-    assert kept.take(HERE, 1.0) is lent
+    assert kept.acquire(HERE, 1.0) is lent
     timers[1].fire()
     assert not lent.store.is_closed, "somebody uses it"
-    kept.give_back(HERE, lent)
+    kept.release(HERE, lent)
     timers[2].fire()
     assert lent.store.is_closed
-    assert kept.take(HERE, 1.0) is not lent
+    assert kept.acquire(HERE, 1.0) is not lent
 
 
 def test_one_that_is_broken_is_closed_when_nobody_uses_it(timers: list[Timer]) -> None:
-    kept = _Connections()
-    first, second = kept.take(HERE, 1.0), kept.take(HERE, 1.0)
+    kept = _ConnectionPool()
+    first, second = kept.acquire(HERE, 1.0), kept.acquire(HERE, 1.0)
     kept.drop(HERE, first)
-    kept.give_back(HERE, first)
+    kept.release(HERE, first)
     assert not timers
-    another = kept.take(HERE, 1.0)
-    kept.give_back(HERE, second)
+    another = kept.acquire(HERE, 1.0)
+    kept.release(HERE, second)
     timers[0].fire()
     assert first is second
     assert (first.store.is_closed, another.store.is_closed) == (True, False)
@@ -99,22 +99,22 @@ GIVEN_UP = [("is_closed", True), ("is_over", True), ("fails", ClosedError("this 
 def test_one_that_the_cluster_has_given_up_is_not_lent(
     timers: list[Timer], monkeypatch: pytest.MonkeyPatch, how: str, value: object
 ) -> None:
-    kept = _Connections()
-    lent = kept.take(HERE, 1.0)
-    kept.give_back(HERE, lent)
-    assert kept.take(HERE, 1.0) is lent
-    kept.give_back(HERE, lent)
+    kept = _ConnectionPool()
+    lent = kept.acquire(HERE, 1.0)
+    kept.release(HERE, lent)
+    assert kept.acquire(HERE, 1.0) is lent
+    kept.release(HERE, lent)
     store: Any = lent.store
     assert store.n_tried == 0, "it was used just now"
-    monkeypatch.setattr(connections, "TRUSTED_S", -1.0)
-    assert kept.take(HERE, 1.0) is lent
+    monkeypatch.setattr(connections, "PROBE_AFTER_S", -1.0)
+    assert kept.acquire(HERE, 1.0) is lent
     assert store.n_tried == 1
-    kept.give_back(HERE, lent)
+    kept.release(HERE, lent)
     store.fails = DeadlineError("nobody answers")
-    assert kept.take(HERE, 1.0) is lent, "what it is lent for will tell"
-    kept.give_back(HERE, lent)
+    assert kept.acquire(HERE, 1.0) is lent, "what it is lent for will tell"
+    kept.release(HERE, lent)
     setattr(store, how, value)
-    another = kept.take(HERE, 1.0)
+    another = kept.acquire(HERE, 1.0)
     assert another is not lent
     timers[0].fire()
     timers[1].fire()
@@ -134,15 +134,15 @@ def test_a_cluster_that_does_not_answer_holds_up_no_other(
         return Store()
 
     monkeypatch.setattr(crescando, "connect", connect)
-    kept = _Connections()
-    other = kept.take(THERE, 1.0)
-    waiting = [threading.Thread(target=kept.take, args=(HERE, 1.0)) for _ in range(2)]
+    kept = _ConnectionPool()
+    other = kept.acquire(THERE, 1.0)
+    waiting = [threading.Thread(target=kept.acquire, args=(HERE, 1.0)) for _ in range(2)]
     for thread in waiting:
         thread.start()
     assert asked.wait(PATIENCE_S)
-    kept.give_back(THERE, other)
-    assert kept.take(THERE, 1.0) is other
+    kept.release(THERE, other)
+    assert kept.acquire(THERE, 1.0) is other
     answers.set()
     for thread in waiting:
         thread.join(PATIENCE_S)
-    assert kept.kept[HERE].n_users == 2
+    assert kept.pooled[HERE].n_users == 2

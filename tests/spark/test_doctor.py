@@ -12,13 +12,13 @@ from pyspark.sql import SparkSession
 
 from crescando.cli.main import main
 from crescando.errors import SpecError
-from crescando.nodes.doctor import Finding
+from crescando.nodes.doctor import CheckResult
 from crescando.spark import configure, doctor
 from crescando.spark.session import SETTINGS
 from tests.spark.conftest import PATIENCE_S
 
 
-def found(what: str) -> Finding:
+def found(what: str) -> CheckResult:
     return next(finding for finding in doctor.examine_spark() if finding.what == what)
 
 
@@ -26,7 +26,7 @@ def found(what: str) -> Finding:
 def plain(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SPARK_HOME", "SPARK_CONF_DIR", "PYSPARK_PYTHON", "PYSPARK_DRIVER_PYTHON"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr(doctor, "PYTHON_S", PATIENCE_S)
+    monkeypatch.setattr(doctor, "PROBE_TIMEOUT_S", PATIENCE_S)
     # The python3 of this environment, whether or not that is activated.
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
 
@@ -68,7 +68,7 @@ def test_packages_that_do_not_fit_are_told(
     finding = found(package)
     assert finding.grade == grade
     assert text in finding.text
-    assert "install the spark extra" in finding.mend
+    assert "install the spark extra" in finding.fix
 
 
 def test_without_java_nothing_of_spark_works(
@@ -99,7 +99,7 @@ def test_a_python_of_workers_that_does_not_know_us_is_told(
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     finding = found("interpreter")
     assert (finding.grade, text in finding.text) == ("fault", True)
-    assert f"export PYSPARK_PYTHON={sys.executable}" in finding.mend
+    assert f"export PYSPARK_PYTHON={sys.executable}" in finding.fix
     monkeypatch.setenv("PYSPARK_PYTHON", str(tmp_path / "nowhere" / "python"))
     assert "does not exist" in found("interpreter").text
     monkeypatch.setenv("PYSPARK_PYTHON", sys.executable)
@@ -119,7 +119,7 @@ def test_settings_of_a_file_that_are_not_best_are_told(
 
 def test_paths_that_lead_nowhere_are_told(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PYSPARK_PYTHON", str(tmp_path / "python"))
-    assert found("interpreter").mend == "unset PYSPARK_PYTHON"
+    assert found("interpreter").fix == "unset PYSPARK_PYTHON"
     monkeypatch.setenv("SPARK_HOME", str(tmp_path))
     homes = [each for each in doctor.examine_spark() if each.what == "pyspark" and each.grade == "fault"]
     assert "not a Spark installation" in homes[0].text

@@ -44,7 +44,7 @@ def test_writes_follow_the_drivers_variables_and_frames_keep_their_cluster(
 def test_a_stream_does_not_move_to_another_cluster(spark, monkeypatch):
     options, schema = {"table": fresh("stream"), "tls": "/certs"}, spark.range(1).schema
     monkeypatch.setenv("CRESCANDO_URL", "crescando://first:1")
-    assert DefaultSource(options).streamWriter(schema, False).options.place.url == "crescando://first:1"
+    assert DefaultSource(options).streamWriter(schema, False).options.target.url == "crescando://first:1"
     monkeypatch.setenv("CRESCANDO_URL", "crescando://second:1")
     with pytest.raises(SpecError, match="CRESCANDO_URL changed from crescando://first:1"):
         DefaultSource(options).streamWriter(schema, False)
@@ -66,4 +66,4 @@ def test_a_shipped_certificate_is_found_by_its_name(spark, at, certs, tmp_path_f
     name, options = fresh("shipped"), {**at, "tls": original.name}
     save(spark.range(3), name, **options)
     assert extract(spark, name, **options).count() == 3
-    assert read_options({**at, "tls": copy, "table": name}).place.shipped == original.name
+    assert read_options({**at, "tls": copy, "table": name}).target.shipped == original.name

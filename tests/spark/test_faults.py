@@ -22,9 +22,9 @@ from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, LoadGoneError
 from crescando.routing.loads import Load
 from crescando.spark import load
-from crescando.spark.frames import _staged
+from crescando.spark.frames import _stage_task
 from crescando.spark.options import write_options
-from crescando.spark.writing import Staged, abort, begin, commit, kept_alive, stage
+from crescando.spark.writing import TaskResult, abort, begin, commit, kept_alive, stage
 from tests.scale import full_only, scaled
 from tests.spark.conftest import PATIENCE_S
 from tests.spark.tables import fresh, keyed
@@ -194,7 +194,7 @@ def test_a_driver_that_waits_for_its_tasks_keeps_its_load_and_one_that_is_gone_d
 ):
     # A long lease with frequent renewals cannot expire during a stall.
     options = write_options({**at, "table": table.name})
-    monkeypatch.setattr("crescando.spark.writing.PER_LEASE", options.lease_s / 0.05)
+    monkeypatch.setattr("crescando.spark.writing.RENEWALS_PER_LEASE", options.lease_s / 0.05)
     ticket = begin(options, frame(spark).schema)
     with kept_alive(options, ticket):
         _wait_until(lambda: _loads(store, table)[0].renewals >= 5)
@@ -221,7 +221,7 @@ def staged_twice(place: Any, ticket: bytes, batches: Batches) -> Iterator[Any]:
     kept = list(batches)
     stage(place, LoadTicket.decode(ticket), kept[: len(kept) // 2], PATIENCE_S)
     stage(place, LoadTicket.decode(ticket), kept, PATIENCE_S)
-    yield from _staged(place, ticket, kept[0].schema.names, PATIENCE_S, kept)
+    yield from _stage_task(place, ticket, kept[0].schema.names, PATIENCE_S, kept)
 
 
 def test_attempts_that_spark_does_not_name_do_not_count(
@@ -229,10 +229,10 @@ def test_attempts_that_spark_does_not_name_do_not_count(
 ) -> None:
     options = write_options({**at, "table": table.name})
     ticket = begin(options, frame(spark).schema)
-    task = partial(staged_twice, options.place, ticket.encode())
+    task = partial(staged_twice, options.target, ticket.encode())
     rows = frame(spark).mapInArrow(task, "partition int, receipt binary, fault string").collect()
     assert len(rows) == PARTS
-    outcome = commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows])
+    outcome = commit(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows])
     assert outcome.inserted == N
     assert ids(table) == list(range(N))
 
@@ -245,10 +245,10 @@ def test_an_attempt_that_ends_after_the_commit_changes_nothing(
     late = store.stage(ticket, 0, 1)
     late.write([{"id": -1, "amount": 0, "note": "late"}])
     rows = frame(spark).mapInArrow(
-        partial(_staged, options.place, ticket.encode(), frame(spark).columns, PATIENCE_S),
+        partial(_stage_task, options.target, ticket.encode(), frame(spark).columns, PATIENCE_S),
         "partition int, receipt binary, fault string",
     )
-    commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows.collect()])
+    commit(options, ticket, [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows.collect()])
     with pytest.raises(LoadGoneError):
         late.finish()
     assert ids(table) == list(range(N))
@@ -297,10 +297,10 @@ def test_moves_and_deaths_while_a_load_is_staged(
     options = write_options({**at, "table": "t"})
     ticket = begin(options, frame(spark).schema)
     rows = frame(spark).mapInArrow(
-        partial(_staged, options.place, ticket.encode(), frame(spark).columns, PATIENCE_S),
+        partial(_stage_task, options.target, ticket.encode(), frame(spark).columns, PATIENCE_S),
         "partition int, receipt binary, fault string",
     )
-    staged = [Staged(row[0], bytes(row[1]), row[2]) for row in rows.collect()]
+    staged = [TaskResult(row[0], bytes(row[1]), row[2]) for row in rows.collect()]
     store.cluster.start_storage(timeout_s=PATIENCE_S)
     store.cluster.expand().result(PATIENCE_S)
     assert ids(table) == []

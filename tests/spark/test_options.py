@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from crescando.errors import SpecError
-from crescando.spark.connections import Place
+from crescando.spark.connections import ConnectionInfo
 from crescando.spark.options import (
     LOAD_LEASE_S,
     ReadOptions,
@@ -19,7 +19,7 @@ from crescando.spark.options import (
 )
 
 NEEDED = {"url": "crescando://127.0.0.1:1", "tls": "/certs", "table": "flights"}
-PLACE = Place("crescando://127.0.0.1:1", "/certs", "app")
+PLACE = ConnectionInfo("crescando://127.0.0.1:1", "/certs", "app")
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +41,7 @@ def test_a_read_is_told_what_it_needs() -> None:
         }
     )
     assert told == ReadOptions(
-        Place(PLACE.url, PLACE.tls, "etl"), "flights", "id > 5", ("id", "origin"), 30.0, 2.5
+        ConnectionInfo(PLACE.url, PLACE.tls, "etl"), "flights", "id > 5", ("id", "origin"), 30.0, 2.5
     )
 
 
@@ -51,15 +51,17 @@ def test_a_write_is_told_what_it_needs() -> None:
     assert write_options({**NEEDED, "rule": "keep"}).rule == "keep"
     assert write_options({**NEEDED, "confirm_overwrite": "flights"}, overwrites=True).write == "overwrite"
     # A stream's own settings come along; and a path is one for all processes.
-    assert write_options({**NEEDED, "tls": "certs"}).place.tls == str(Path("certs").absolute())
+    assert write_options({**NEEDED, "tls": "certs"}).target.tls == str(Path("certs").absolute())
     assert write_options({**NEEDED, "checkpointLocation": "/tmp/x", "queryName": "q"})
 
 
 def test_the_driver_may_say_where_the_cluster_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CRESCANDO_URL", "crescando://elsewhere:2")
     monkeypatch.setenv("CRESCANDO_TLS", "/certs")
-    assert read_options({"table": "flights"}).place == Place("crescando://elsewhere:2", "/certs", "app")
-    assert read_options(NEEDED).place == PLACE
+    assert read_options({"table": "flights"}).target == ConnectionInfo(
+        "crescando://elsewhere:2", "/certs", "app"
+    )
+    assert read_options(NEEDED).target == PLACE
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,7 @@ def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
     monkeypatch.setattr(extracts, "pin", recorded)
     assert (store.sql("SELECT count(*) FROM a, a z").rows(), pins) == ([(4,)], [])
 
-    monkeypatch.setattr("crescando.engine.scan.read.rowset.ANSWER_BYTES_MAX", 1)
+    monkeypatch.setattr("crescando.engine.scan.read.rowset.RESULT_BYTES_MAX", 1)
     assert store.sql("SELECT count(*) FROM a, a z").rows() == [(4,)]
     with pytest.raises(crescando.errors.SnapshotExpiredError):
         pins[0].renew()
@@ -94,7 +94,7 @@ def test_the_keys_of_a_filtered_table_filter_its_partner(store, monkeypatch):
 
 
 def test_a_desk_can_fetch_with_ordinary_reads(store, monkeypatch):
-    monkeypatch.setattr(store._desk, "fetch_tables", lambda fetch: fetch.by_reads(store._desk))
+    monkeypatch.setattr(store._dispatcher, "fetch_tables", lambda fetch: fetch.by_reads(store._dispatcher))
     monkeypatch.delattr(extracts, "pin")
 
     assert store.sql(JOIN).rows() == [(60,)]

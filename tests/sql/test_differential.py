@@ -4,7 +4,7 @@ import pytest
 
 from crescando.client.binder import bind
 from crescando.client.sql import writes
-from crescando.client.sql.analytic.scalars import Scalars
+from crescando.client.sql.analytic.scalars import ScalarCompiler
 from tests.scale import scaled
 from tests.sql import differential, generator
 
@@ -46,7 +46,9 @@ def test_a_bug_in_every_path_is_found_by_postgresql(paths, postgres, monkeypatch
 
 
 def test_a_bug_in_duckdb_alone_is_found(paths, monkeypatch):
-    monkeypatch.setattr(Scalars, "_guarded", lambda self, expression, guard: self._bound(expression)[0])
+    monkeypatch.setattr(
+        ScalarCompiler, "_guarded", lambda self, expression, guard: self._bound(expression)[0]
+    )
 
     assert "\n  duckdb: " in finds_difference(paths, [], "<> 0) FROM t GROUP BY")
 

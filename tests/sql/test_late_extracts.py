@@ -17,7 +17,7 @@ def test_an_unanswered_extract_is_a_timeout_only_at_the_deadline(monkeypatch, de
         raise SnapshotExpiredError("storage/s1#1 is not responding")
 
     monkeypatch.setattr(query, "time", clock := SimpleNamespace(monotonic=time.monotonic))
-    monkeypatch.setattr(query, "Fetch", unanswered)
+    monkeypatch.setattr(query, "ExtractFetch", unanswered)
     with crescando.open() as store:
         store.sql("CREATE TABLE t (k INTEGER PRIMARY KEY)")
         with pytest.raises(error):

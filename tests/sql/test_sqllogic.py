@@ -68,8 +68,8 @@ def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
     ]
     assert run(records).right == 2
 
-    arithmetic = terms.Writer._arithmetic
-    monkeypatch.setattr(terms.Writer, "_arithmetic", lambda *args: arithmetic(*args).replace("//", "/"))
+    arithmetic = terms.TermWriter._arithmetic
+    monkeypatch.setattr(terms.TermWriter, "_arithmetic", lambda *args: arithmetic(*args).replace("//", "/"))
     monkeypatch.setattr(pushdown, "_rejects_null", lambda term: True)
     tally = run(records)
 

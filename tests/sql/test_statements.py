@@ -179,7 +179,7 @@ def test_failure_in_returning_reports_that_the_write_took_effect(store):
 
 
 def test_large_inserts_take_effect_at_one_position(store):
-    n = insert.ROWS_TOGETHER
+    n = insert.BATCH_ROWS_MAX
     assert 4 * n > TOKENS_MAX
     written = store.sql("INSERT INTO t (id) VALUES " + ",".join(f"({3 + each})" for each in range(n)))
     assert (written.affected, len(written.positions)) == (n, 1)
@@ -222,8 +222,10 @@ def test_plans_follow_changes_of_another_session(store, blocks):
 
 
 def test_statements_are_parsed_once_and_share_the_shapes_of_the_table_api(store, monkeypatch):
-    text, shapes, submit = "SELECT s FROM t WHERE a > ?", [], store._desk.send_one
-    monkeypatch.setattr(store._desk, "send_one", lambda *args: shapes.append(args[0].shape) or submit(*args))
+    text, shapes, submit = "SELECT s FROM t WHERE a > ?", [], store._dispatcher.send_one
+    monkeypatch.setattr(
+        store._dispatcher, "send_one", lambda *args: shapes.append(args[0].shape) or submit(*args)
+    )
     store.table("t").select("s", "a > 3")
     store.sql("select x.s from t x where a > 4")
     store.sql(text, (1,))
@@ -253,7 +255,7 @@ def test_handles_keep_the_order_of_submission(store):
 
 
 def test_cancelled_and_timed_out_statements_write_nothing(store, monkeypatch):
-    started, release, resolved = threading.Event(), threading.Event(), insert.Insert.resolved
+    started, release, resolved = threading.Event(), threading.Event(), insert.InsertPlan.resolved
 
     def held(*args):
         values = resolved(*args)
@@ -261,7 +263,7 @@ def test_cancelled_and_timed_out_statements_write_nothing(store, monkeypatch):
         assert release.wait(60)
         return values
 
-    monkeypatch.setattr(insert.Insert, "resolved", held)
+    monkeypatch.setattr(insert.InsertPlan, "resolved", held)
     handles = [store.sql_nowait("INSERT INTO t (id) SELECT 3"), store.sql_nowait("DELETE FROM t")]
     assert started.wait(60)
     with pytest.raises(errors.DeadlineError):
@@ -296,7 +298,7 @@ def test_close_waits_for_queued_statements(store):
 
 def test_create_table_as_that_times_out_during_creation_leaves_no_table(monkeypatch):
     with crescando.open() as store:
-        backend = store._desk.backend
+        backend = store._dispatcher.backend
         create = backend.create_table
 
         def slow_create(schema):

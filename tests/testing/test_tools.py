@@ -18,7 +18,7 @@ from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.runs import WORLDS
-from crescando.testing.soak import SEEDS_A_TASK, Tally, shortfalls, soak, summary, tally_seeds
+from crescando.testing.soak import SEEDS_PER_TASK, SoakTotals, shortfalls, soak, summary, tally_seeds
 from tests.scale import scaled
 from tests.testing.simulation.planted_worlds import BREAKING, DYING, SHY, run_shy
 
@@ -199,7 +199,7 @@ def test_a_seed_that_breaks_down_can_be_cut_down_too(
 
 
 def test_a_soak_adds_up_what_its_seeds_gave() -> None:
-    seeds = range(3, 3 + SEEDS_A_TASK + 5)
+    seeds = range(3, 3 + SEEDS_PER_TASK + 5)
     verdicts = [run_order_seed(seed) for seed in seeds]
 
     tally = soak("ecast", seeds, workers=2, progress=io.StringIO())
@@ -215,7 +215,7 @@ def test_a_soak_adds_up_what_its_seeds_gave() -> None:
 
 
 def test_parts_of_a_soak_add_up_to_the_whole() -> None:
-    whole, parts = tally_seeds(BREAKING.attempt, range(30)), Tally()
+    whole, parts = tally_seeds(BREAKING.attempt, range(30)), SoakTotals()
     for part in (range(20, 30), range(12), range(12, 20)):
         parts.merge(tally_seeds(BREAKING.attempt, part))
 
@@ -287,7 +287,7 @@ def test_a_soak_whose_worker_dies_does_not_pass(monkeypatch: pytest.MonkeyPatch)
 def test_a_long_soak_fails_if_it_met_something_too_rarely(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(soak_module, "BOUNDS_FROM_SEEDS", 2)
+    monkeypatch.setattr(soak_module, "COVERAGE_FROM_SEEDS", 2)
 
     assert main(["soak", "--seeds", "2", "--workers", "1"]) == 1
 
@@ -297,9 +297,9 @@ def test_a_long_soak_fails_if_it_met_something_too_rarely(
     assert re.search(r"^too rare: hole_at_takeover: \d of 200$", printed, re.MULTILINE)
 
 
-def _enough(n_seeds: int) -> Tally:
+def _enough(n_seeds: int) -> SoakTotals:
     known = WORLDS["ecast"]
-    tally = Tally(n_seeds=n_seeds)
+    tally = SoakTotals(n_seeds=n_seeds)
     tally.counted.update(dict.fromkeys(known.kinds, 1_000))
     tally.counted.update(dict.fromkeys(known.situations, 200))
     tally.seeds_with[known.share] = (3 * n_seeds + 9) // 10
@@ -319,5 +319,5 @@ def test_what_a_soak_must_meet_is_known_to_the_last_one() -> None:
 
 
 def test_nothing_is_asked_of_a_short_soak() -> None:
-    assert shortfalls("ecast", Tally(n_seeds=19_999)) == []
-    assert shortfalls("ecast", Tally(n_seeds=20_000)) != []
+    assert shortfalls("ecast", SoakTotals(n_seeds=19_999)) == []
+    assert shortfalls("ecast", SoakTotals(n_seeds=20_000)) != []

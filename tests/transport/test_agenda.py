@@ -7,16 +7,16 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.runtime.loop import TURNS_S, Agenda
+from crescando.runtime.loop import TURNS_S, LoopScheduler
 
 
-def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, Agenda, list[str]], None]) -> list[str]:
+def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, LoopScheduler, list[str]], None]) -> list[str]:
     """Give what a scenario logged until nothing was left to do."""
     log: list[str] = []
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
-        scenario(loop, Agenda(loop), log)
+        scenario(loop, LoopScheduler(loop), log)
         await asyncio.sleep(0.05)
         # After a stall the timer fires before chained callbacks have run.
         for _ in range(20):
@@ -27,7 +27,7 @@ def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, Agenda, list[str]], N
 
 
 def test_what_a_round_adds_waits_for_the_next_one_but_not_for_the_loop() -> None:
-    def scenario(loop: asyncio.AbstractEventLoop, agenda: Agenda, log: list[str]) -> None:
+    def scenario(loop: asyncio.AbstractEventLoop, agenda: LoopScheduler, log: list[str]) -> None:
         agenda.now_s = lambda: 0.0  # However slow the machine is.
 
         def first() -> None:
@@ -45,7 +45,7 @@ def test_what_a_round_adds_waits_for_the_next_one_but_not_for_the_loop() -> None
 def test_processes_that_never_rest_leave_room_for_the_loop(n_turns: int) -> None:
     """After a while, and not after so many turns: under load each of them may be long."""
 
-    def scenario(loop: asyncio.AbstractEventLoop, agenda: Agenda, log: list[str]) -> None:
+    def scenario(loop: asyncio.AbstractEventLoop, agenda: LoopScheduler, log: list[str]) -> None:
         agenda.now_s = lambda: log.count("turn") * TURNS_S / n_turns
 
         def again() -> None:
@@ -62,7 +62,7 @@ def test_processes_that_never_rest_leave_room_for_the_loop(n_turns: int) -> None
 
 
 def test_a_callback_that_raises_takes_nobodys_turn() -> None:
-    def scenario(loop: asyncio.AbstractEventLoop, agenda: Agenda, log: list[str]) -> None:
+    def scenario(loop: asyncio.AbstractEventLoop, agenda: LoopScheduler, log: list[str]) -> None:
         loop.set_exception_handler(lambda _, context: log.append(repr(context["exception"])))
 
         def fail() -> None:
@@ -76,7 +76,7 @@ def test_a_callback_that_raises_takes_nobodys_turn() -> None:
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_callback_comes_at_its_time_unless_it_is_called_off(is_cancelled: bool) -> None:
-    def scenario(_: asyncio.AbstractEventLoop, agenda: Agenda, log: list[str]) -> None:
+    def scenario(_: asyncio.AbstractEventLoop, agenda: LoopScheduler, log: list[str]) -> None:
         handle = agenda.call_at(agenda.now_s() + 0.001, lambda: log.append("due"))
         if is_cancelled:
             handle.cancel()

@@ -27,15 +27,15 @@ from crescando.protocol.authorization import PERMITS
 from crescando.transport import connection as connections
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.framing import Body, FrameKind, Framer, header
-from crescando.transport.gate import Gate, Places
+from crescando.transport.gate import ConnectionLimiter, HalfOpenLimiter
 from crescando.transport.handshake import (
     PROTOCOL,
     REASON_CHARACTERS_MAX,
     Address,
     Hello,
-    Refusal,
+    Refuse,
     SocketLimits,
-    encode_word,
+    encode_handshake,
 )
 from crescando.types import ProcessId
 from fuzz.frames import (
@@ -114,7 +114,7 @@ def test_idle_half_open_connections_keep_nobody_out(
 
 
 def hello_again() -> object:
-    from crescando.routing.ecast.messages import Hello as Greeting
+    from crescando.routing.ecast.messages import RouterHello as Greeting
 
     return Greeting()
 
@@ -216,7 +216,7 @@ def test_of_a_client_no_longer_messages_are_taken_than_it_needs(
         (link,) = site.transport._links.values()
         stream = link.connection._tls
         assert stream is not None
-        link.connection._transport.write(stream.seal(announced(2 << 20) + bytes(n_bytes)))
+        link.connection._transport.write(stream.encrypt(announced(2 << 20) + bytes(n_bytes)))
     until(loop, lambda: far.witness.told("closed") == [ROUTER])
 
     error = far.transport.error_of(ROUTER)
@@ -413,56 +413,56 @@ def test_what_carries_code_runs_nowhere() -> None:
 
 def test_the_gate_gives_up_the_oldest_of_the_largest_crowd() -> None:
     given_up: list[int] = []
-    gate: Gate[int] = Gate(5, 3, given_up.append)
+    gate: HalfOpenLimiter[int] = HalfOpenLimiter(5, 3, given_up.append)
 
     for number, address in enumerate(("x", "y", "x", "x", "x", "z", "z")):
-        gate.enter(number, address)
+        gate.add(number, address)
 
     assert given_up == [0, 2]
     assert len(gate) == 5
     for number in range(7):
-        gate.leave(number)
-        gate.leave(number)
+        gate.discard(number)
+        gate.discard(number)
     assert len(gate) == 0
     assert gate._by_address == {}
 
 
 def test_places_are_counted_by_certificate_and_for_clients_in_all() -> None:
     limits = SocketLimits(sessions_of_certificate_max=2, client_sessions_max=5)
-    places: Places[int] = Places(limits, n_files=1 << 20)
+    places: ConnectionLimiter[int] = ConnectionLimiter(limits, n_files=1 << 20)
     for number, holder in enumerate("aabbc"):
-        assert places.fault_of(holder, holder, is_client=True) == ""
-        places.enter(number, holder, is_client=True)
+        assert places.refusal(holder, holder, is_client=True) == ""
+        places.add(number, holder, is_client=True)
 
-    assert "2 connections for the certificate of client/a" in places.fault_of("a", "client/a", is_client=True)
-    assert "5 client connections" in places.fault_of("d", "client/d", is_client=True)
-    assert places.fault_of("r", "router/r", is_client=False) == ""
-    places.enter(9, "r", is_client=False)
-    places.enter(10, "r", is_client=False)
-    assert "certificate of router/r" in places.fault_of("r", "router/r", is_client=False)
-    places.leave(0)
-    places.leave(0)
-    assert places.fault_of("a", "client/a", is_client=True) == ""
+    assert "2 connections for the certificate of client/a" in places.refusal("a", "client/a", is_client=True)
+    assert "5 client connections" in places.refusal("d", "client/d", is_client=True)
+    assert places.refusal("r", "router/r", is_client=False) == ""
+    places.add(9, "r", is_client=False)
+    places.add(10, "r", is_client=False)
+    assert "certificate of router/r" in places.refusal("r", "router/r", is_client=False)
+    places.discard(0)
+    places.discard(0)
+    assert places.refusal("a", "client/a", is_client=True) == ""
     for number in range(11):
-        places.leave(number)
+        places.discard(number)
     assert (len(places), places._n_clients, dict(places._by_holder)) == (0, 0, {})
 
 
 def test_few_files_leave_places_for_the_cluster_and_for_other_programs() -> None:
-    places: Places[int] = Places(SocketLimits(), n_files=64)
+    places: ConnectionLimiter[int] = ConnectionLimiter(SocketLimits(), n_files=64)
     n = 0
-    while not places.fault_of("a", "client/a", is_client=True):
-        places.enter(n, "a", is_client=True)
+    while not places.refusal("a", "client/a", is_client=True):
+        places.add(n, "a", is_client=True)
         n += 1
     assert n == 16
-    while not places.fault_of(n, "client/b", is_client=True):
-        places.enter(n, n, is_client=True)
+    while not places.refusal(n, "client/b", is_client=True):
+        places.add(n, n, is_client=True)
         n += 1
     assert n == 32
-    refusal = places.fault_of("c", "client/c", is_client=True)
+    refusal = places.refusal("c", "client/c", is_client=True)
     assert "64 files" in refusal
     assert len(refusal) <= REASON_CHARACTERS_MAX
-    assert places.fault_of("s", "storage/s", is_client=False) == ""
+    assert places.refusal("s", "storage/s", is_client=False) == ""
 
 
 def test_one_session_too_many_is_refused_and_the_others_go_on(
@@ -502,13 +502,13 @@ def test_one_session_too_many_is_refused_and_the_others_go_on(
     assert first[0].witness.told("refused") == []
     first[1].transport.close()
     until(loop, lambda: first[1].process in near.witness.told("closed"))
-    until(loop, lambda: len(near.transport._places) == 4)
+    until(loop, lambda: len(near.transport._admitted) == 4)
     late.dial(ROUTER)
 
     assert late.witness.told("opened") == [ROUTER]
     for site in (near, late, fellow, stranger, *first):
         site.transport.close()
-    until(loop, lambda: len(near.transport._places) == 0)
+    until(loop, lambda: len(near.transport._admitted) == 0)
 
 
 @pytest.mark.parametrize("is_crossed", [False, True])
@@ -520,7 +520,7 @@ def test_a_refusal_within_a_session_ends_it_and_nothing_else(
     far.dial(ROUTER)
     until(loop, lambda: near.witness.told("opened") == [far.process])
     (link,) = near.transport._links.values()
-    near.transport._turn_down(link, Refusal("enough of that", is_crossed=is_crossed))
+    near.transport._reject(link, Refuse("enough of that", is_crossed=is_crossed))
     until(loop, lambda: far.witness.told("closed") == [ROUTER])
 
     error = far.transport.error_of(ROUTER)
@@ -593,7 +593,7 @@ def test_hello_bytes_are_those_of_a_word() -> None:
 
     assert not pipe.is_closed
     assert target.transport._links[connection].channel is not None
-    assert encode_word(Hello(PROTOCOL, "crescando", A, ROUTER, 1))
+    assert encode_handshake(Hello(PROTOCOL, "crescando", A, ROUTER, 1))
     target.close()
 
 
@@ -610,14 +610,14 @@ def test_whoever_did_not_run_for_long_gives_nobody_up_for_that(
 
     for _ in range(3):
         now_s = loop.time()
-        near.transport._tending.look(now_s - 10.0)
-        link.connection.is_heard = False
-        link.heard_s = now_s - 10.0
-        near.transport._tending.look(now_s - 10.0)
+        near.transport._keepalive.check(now_s - 10.0)
+        link.connection.has_received = False
+        link.active_s = now_s - 10.0
+        near.transport._keepalive.check(now_s - 10.0)
 
     assert near.witness.log == [("opened", good.process)]
-    link.heard_s = loop.time() - 10.0
-    near.transport._tending.look(loop.time())
+    link.active_s = loop.time() - 10.0
+    near.transport._keepalive.check(loop.time())
     until(loop, lambda: bool(near.witness.told("closed")))
     for site in (near, good):
         site.transport.close()

@@ -22,7 +22,7 @@ def test_the_object_itself_is_handed_over() -> None:
 
 
 def test_a_receiver_that_does_not_keep_up_has_its_session_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inprocess, "UNWEIGHED", 1)
+    monkeypatch.setattr(inprocess, "SIZE_CHECK_MIN", 1)
     monkeypatch.setattr(inprocess, "QUEUE_MAX", 10)
     world = world_of()
     a, b = pair(world)
@@ -37,7 +37,7 @@ def test_a_receiver_that_does_not_keep_up_has_its_session_closed(monkeypatch: py
 
 
 def test_a_session_is_closed_when_too_many_bytes_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inprocess, "UNWEIGHED", 1)
+    monkeypatch.setattr(inprocess, "SIZE_CHECK_MIN", 1)
     monkeypatch.setattr(inprocess, "QUEUE_BYTES", 3_000)
     world = world_of()
     a, b = pair(world)
@@ -54,7 +54,7 @@ def test_a_session_is_closed_when_too_many_bytes_wait(monkeypatch: pytest.Monkey
 def test_one_message_of_any_size_passes_and_what_is_read_counts_no_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(inprocess, "UNWEIGHED", 1)
+    monkeypatch.setattr(inprocess, "SIZE_CHECK_MIN", 1)
     monkeypatch.setattr(inprocess, "QUEUE_BYTES", 3_000)
     world = world_of()
     a, b = pair(world)
@@ -113,7 +113,7 @@ def test_refusal_is_told_to_nobody_who_is_gone() -> None:
 
 
 def test_what_waited_is_weighed_anew_once_it_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inprocess, "UNWEIGHED", 2)
+    monkeypatch.setattr(inprocess, "SIZE_CHECK_MIN", 2)
     monkeypatch.setattr(inprocess, "QUEUE_BYTES", 3_000)
     world = world_of()
     a, b = pair(world)

@@ -66,7 +66,7 @@ BUGS = [
     ("fifo", "messages", SocketChannel, "send", lambda send, self, n: n == 150 or send(self, n)),
     ("fifo", "messages", SocketChannel, "send", lambda send, self, n: send(self, {7: 8, 8: 7}.get(n, n))),
     ("close", "on closing", SocketChannel, "close", ignore),
-    ("absent peer", "refused", StreamTransport, "_tell_refused", twice),
+    ("absent peer", "refused", StreamTransport, "_notify_refused", twice),
     ("detach", "after detaching", StreamTransport, "detach", notify_on_detach),
     ("attach once", "twice", StreamTransport, "attach", swallow),
     ("independence", "other peer", StreamTransport, "_forget", close_all),

@@ -24,7 +24,7 @@ from crescando.transport import sockets, tending
 from crescando.transport.audit import LINES_MAX, Audit
 from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.transport.framing import FrameKind
-from crescando.transport.handshake import PROTOCOL, Address, Hello, SocketLimits, Welcome, encode_word
+from crescando.transport.handshake import PROTOCOL, Address, Hello, SocketLimits, Welcome, encode_handshake
 from crescando.transport.identity import Certificate, Identity
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
@@ -317,25 +317,25 @@ def test_whoever_greets_in_another_clusters_name_is_refused(
     near = Site(loop, ROUTER, FileCredentials(forger.authority.issue("router/r0")))
     both = Forgery(uris=[uri(A), uri(A, "other")])
     far = Site(loop, A, Shown(forger.make(both), forger.trusted, claims(A, "other")), cluster="other")
-    far.transport._prove = lambda link: ""  # type: ignore[method-assign]
-    sockets_fault = sockets.fault_of
+    far.transport._authenticate = lambda link: ""  # type: ignore[method-assign]
+    sockets_fault = sockets.identity_mismatch
     try:
-        sockets.fault_of = lambda *args: "" if args[2] == "other" else sockets_fault(*args)
+        sockets.identity_mismatch = lambda *args: "" if args[2] == "other" else sockets_fault(*args)
         told = answered(loop, near, far)
     finally:
-        sockets.fault_of = sockets_fault
+        sockets.identity_mismatch = sockets_fault
 
     assert "belongs to cluster 'other', not 'crescando'; permanent" in told
 
 
 def tampered(site: Site, kind: FrameKind, body: bytes) -> None:
     """Let a transport say something else than it would."""
-    say = site.transport._say
+    say = site.transport._send_control
 
     def lie(connection: Any, spoken: FrameKind, said: bytes = b"") -> None:
         say(connection, spoken, body if spoken is kind else said)
 
-    site.transport._say = lie  # type: ignore[method-assign]
+    site.transport._send_control = lie  # type: ignore[method-assign]
 
 
 @pytest.mark.parametrize(
@@ -358,7 +358,7 @@ def test_a_greeting_that_is_wrong_is_refused_and_told_why(
 ) -> None:
     near = Site(loop, ROUTER, FileCredentials(forger.authority.issue("router/r0")))
     far = Site(loop, A, FileCredentials(forger.authority.issue("client/a")))
-    tampered(far, FrameKind.HELLO, encode_word(hello))
+    tampered(far, FrameKind.HELLO, encode_handshake(hello))
 
     reason = answered(loop, near, far)
 
@@ -379,7 +379,7 @@ def test_a_welcome_of_somebody_else_is_none(
     welcome: Welcome, forger: Forger, loop: asyncio.AbstractEventLoop
 ) -> None:
     near = Site(loop, ROUTER, FileCredentials(forger.authority.issue("router/r0")))
-    tampered(near, FrameKind.WELCOME, encode_word(welcome))
+    tampered(near, FrameKind.WELCOME, encode_handshake(welcome))
 
     told = answered(loop, near, Site(loop, A, FileCredentials(forger.authority.issue("client/a"))))
 
@@ -585,7 +585,8 @@ def test_whoever_ought_to_renew_its_certificate_is_told_so_once(
     until(
         loop,
         lambda: (
-            aging.transport._tending.refreshed_s > looked and fresh.transport._tending.refreshed_s > looked
+            aging.transport._keepalive.refreshed_s > looked
+            and fresh.transport._keepalive.refreshed_s > looked
         ),
     )
 

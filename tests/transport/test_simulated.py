@@ -122,7 +122,7 @@ def test_a_reset_may_lose_what_is_on_its_way_and_tells_both_ends() -> None:
 
     assert b.messages() == []
     assert (a.told("closed"), b.told("closed")) == ([B], [A])
-    assert net.network.sessions() == []
+    assert net.network.connections() == []
 
 
 def test_with_a_codec_no_two_processes_share_an_object() -> None:
@@ -265,7 +265,7 @@ def test_the_end_that_noticed_gets_a_new_session_and_the_old_one_is_over_everywh
 
     assert b.messages() == ["on the new one"]
     assert (a.told("closed"), b.told("closed")) == ([B], [A])
-    assert net.network.sessions() == [(A, B)]
+    assert net.network.connections() == [(A, B)]
 
 
 def test_only_a_session_that_stands_can_be_half_open() -> None:
@@ -515,7 +515,7 @@ def test_a_session_that_ends_before_its_opener_hears_of_it_is_answered_refused()
         net = Net(seed, delay_s=(0.001, 0.01))
         a, b = Witness(net, A), Witness(net, B)
         net.network.connect(A, B)
-        while not net.network.sessions():
+        while not net.network.connections():
             net.time.run_until(net.time.now_s() + 0.0005)
         net.time.run_until(net.time.now_s() + 0.004)
         net.network.reset(A, B)
@@ -536,7 +536,7 @@ def test_the_opener_of_a_session_that_dies_unnoticed_at_the_other_end_is_answere
     a, b = Witness(net, A), Witness(net, B)
     net.network.connect(A, B)
     net.time.run_until(0.015)
-    assert net.network.sessions() == [(A, B)]
+    assert net.network.connections() == [(A, B)]
     assert a.log == b.log == []
 
     assert net.network.half_open(B, A, both=False) is not None
@@ -553,7 +553,7 @@ def test_a_witness_sees_every_message_as_it_is_sent_whatever_becomes_of_it() -> 
     net = Net(queue_bytes=500)
     a, b = net.pair()
     seen: list[tuple[Any, ...]] = []
-    net.network.witness = lambda *sent: seen.append((*sent, net.time.now_s()))
+    net.network.on_send = lambda *sent: seen.append((*sent, net.time.now_s()))
     sent_s = net.time.now_s()
 
     a.channel.send("arrives")
@@ -581,7 +581,7 @@ def test_a_witness_changes_no_delay() -> None:
         Witness(net, B, reply=lambda *_, net=net, times=times: times.append(net.time.now_s()))
         net.network.connect(A, B)
         net.settle()
-        net.network.witness = (lambda *_: None) if is_watched else None
+        net.network.on_send = (lambda *_: None) if is_watched else None
         for n in range(5):
             a.channel.send(n)
             net.settle()

@@ -13,7 +13,7 @@ from crescando.errors import CredentialsError
 from crescando.transport import connection as connections
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.framing import FrameKind, header
-from crescando.transport.handshake import PROTOCOL, Hello, SocketLimits, encode_word
+from crescando.transport.handshake import PROTOCOL, Hello, SocketLimits, encode_handshake
 from crescando.types import ProcessId
 from tests.transport.socket_worlds import SocketWorld, tcp, tls
 from tests.transport.witness import A, B, Witness, pair
@@ -55,7 +55,7 @@ def announced(kind: FrameKind, n_bytes: int) -> bytes:
 
 
 def hello(sender: ProcessId, receiver: ProcessId, attempt: int = 1) -> bytes:
-    return frame(FrameKind.HELLO, encode_word(Hello(PROTOCOL, "crescando", sender, receiver, attempt)))
+    return frame(FrameKind.HELLO, encode_handshake(Hello(PROTOCOL, "crescando", sender, receiver, attempt)))
 
 
 def is_closed(raw: socket.socket) -> bool:
@@ -261,7 +261,7 @@ def test_a_message_that_no_peer_takes_ends_the_session_and_says_so(
     world: SocketWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
     a, b = pair(world)
-    a.channel._connection._sent_max = 1000  # type: ignore[attr-defined]
+    a.channel._connection._send_max = 1000  # type: ignore[attr-defined]
 
     with caplog.at_level("INFO", "crescando.transport.sockets"):
         a.channel.send("x" * 1001)
@@ -348,7 +348,7 @@ def test_what_goes_to_several_peers_is_encoded_once() -> None:
 
 def test_long_messages_are_sealed_piece_by_piece(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("cryptography")
-    monkeypatch.setattr(connections, "SEAL_BYTES", 1000)
+    monkeypatch.setattr(connections, "ENCRYPT_BYTES", 1000)
     world = tls()
     a, b = pair(world)
     sent = ["x" * n for n in (999, 1000, 1001, 250_000, 3)]

@@ -31,7 +31,7 @@ def contexts(folder: Path) -> Tls:
 def shaken(tls: Tls) -> tuple[TlsStream, TlsStream]:
     """Give the two sides of a session, the one that dialled first."""
     client, server = TlsStream(tls.client, is_server=False), TlsStream(tls.server, is_server=True)
-    client.shake()
+    client.handshake()
     for _ in range(4):
         server.receive(client.outgoing())
         client.receive(server.outgoing())
@@ -65,8 +65,8 @@ def test_what_is_sealed_comes_out_whole(tls: Tls, n_bytes: int) -> None:
     client, server = shaken(tls)
     data = random.Random(n_bytes).randbytes(n_bytes)
 
-    assert server.receive(client.seal(data)) == data
-    assert client.receive(server.seal(data)) == data
+    assert server.receive(client.encrypt(data)) == data
+    assert client.receive(server.encrypt(data)) == data
     assert not server.outgoing()
 
 
@@ -75,43 +75,43 @@ def test_any_cut_gives_the_same_bytes(tls: Tls, seed: int) -> None:
     rng = random.Random(seed)
     client, server = shaken(tls)
     sent = [rng.randbytes(rng.choice([1, 300, 40_000])) for _ in range(20)]
-    sealed = b"".join(map(client.seal, sent))
+    sealed = b"".join(map(client.encrypt, sent))
 
     assert b"".join(map(server.receive, pieces_of(sealed, rng))) == b"".join(sent), seed
 
 
 def test_a_handshake_may_come_byte_by_byte(tls: Tls) -> None:
     client, server = TlsStream(tls.client, is_server=False), TlsStream(tls.server, is_server=True)
-    client.shake()
+    client.handshake()
     for _ in range(4):
         for byte in client.outgoing():
             server.receive(bytes([byte]))
         for byte in server.outgoing():
             client.receive(bytes([byte]))
 
-    assert server.receive(client.seal(b"x")) == b"x"
+    assert server.receive(client.encrypt(b"x")) == b"x"
 
 
 def test_what_comes_with_the_last_of_the_handshake_is_not_lost(tls: Tls) -> None:
     client, server = TlsStream(tls.client, is_server=False), TlsStream(tls.server, is_server=True)
-    client.shake()
+    client.handshake()
     server.receive(client.outgoing())
     client.receive(server.outgoing())
 
-    assert server.receive(client.outgoing() + client.seal(b"at once")) == b"at once"
+    assert server.receive(client.outgoing() + client.encrypt(b"at once")) == b"at once"
     assert server.is_ready
 
 
 def test_the_end_comes_behind_what_was_sent(tls: Tls) -> None:
     client, server = shaken(tls)
 
-    assert server.receive(client.seal(b"last words") + client.end()) == b"last words"
-    assert server.is_over
-    assert not client.is_over
+    assert server.receive(client.encrypt(b"last words") + client.close_notify()) == b"last words"
+    assert server.is_eof
+    assert not client.is_eof
 
 
 def test_ending_what_has_not_begun_is_harmless(tls: Tls) -> None:
-    assert TlsStream(tls.server, is_server=True).end() == b""
+    assert TlsStream(tls.server, is_server=True).close_notify() == b""
 
 
 @pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n\r\n", bytes(100), b"\x16\x03\x01\x00\x05hello"])
@@ -122,7 +122,7 @@ def test_what_is_no_handshake_is_refused(tls: Tls, said: bytes) -> None:
 
 def test_a_changed_byte_is_noticed(tls: Tls) -> None:
     client, server = shaken(tls)
-    sealed = bytearray(client.seal(b"x" * 100))
+    sealed = bytearray(client.encrypt(b"x" * 100))
     sealed[50] ^= 1
 
     with pytest.raises(ssl.SSLError):
@@ -132,7 +132,7 @@ def test_a_changed_byte_is_noticed(tls: Tls) -> None:
 def test_a_stranger_is_refused_and_told(tls: Tls, tmp_path: Path) -> None:
     stranger = TlsStream(contexts(tmp_path).client, is_server=False)
     server = TlsStream(tls.server, is_server=True)
-    stranger.shake()
+    stranger.handshake()
     server.receive(stranger.outgoing())
 
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_VERIFY_FAILED"):
@@ -146,7 +146,7 @@ def test_without_a_certificate_there_is_no_session(tls: Tls) -> None:
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     nobody = TlsStream(context, is_server=False)
     server = TlsStream(tls.server, is_server=True)
-    nobody.shake()
+    nobody.handshake()
     server.receive(nobody.outgoing())
     nobody.receive(server.outgoing())
 

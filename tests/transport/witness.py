@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from crescando.testing.conformance.channels import Recorder, Reply
+from crescando.testing.conformance.channels import RecordingEndpoint, Reply
 from crescando.transport.base import Transport
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
@@ -53,13 +53,13 @@ def simulated() -> World:
 WORLDS: dict[str, Callable[[], World]] = {"inprocess": inprocess, "simulated": simulated}
 
 
-class Witness(Recorder):
+class Witness(RecordingEndpoint):
     """A recorder attached to a world's transport."""
 
     def __init__(self, world: World, me: ProcessId, reply: Reply | None = None) -> None:
         super().__init__(world.transport, me, reply)
 
-    told = Recorder.peers
+    told = RecordingEndpoint.peers
 
 
 def pair(world: World) -> tuple[Witness, Witness]:

@@ -123,7 +123,7 @@ def aggregate_template(
     for name, aggregate in aggregates.items():
         if not isinstance(aggregate, AggregateCall):
             raise PredicateError(f"{name} is not an aggregate; write {name}=agg.sum(...), for example")
-    _refuse_twice([*(name for name, _ in keys), *aggregates], "output column")
+    _check_unique([*(name for name, _ in keys), *aggregates], "output column")
     where = predicate_of(where, _n_positional(keys), names)
     calls = tuple((name, _aggregate(call, names)) for name, call in aggregates.items())
     return Template(Kind.READ, where, aggregates=calls, group_by=keys)
@@ -148,7 +148,7 @@ def update_template(
         )
     if not listed:
         raise PredicateError("an update must assign at least one column")
-    _refuse_twice([name for name, _ in listed], "assigned column")
+    _check_unique([name for name, _ in listed], "assigned column")
     where = predicate_of(where, _n_positional(listed), names)
     return Template(Kind.UPDATE, where, assignments=listed, returning=returning)
 
@@ -186,7 +186,7 @@ def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) 
         found += (ReturnedColumn(prefix + each, schema.column(each).name, is_before) for each in columns)
     if not found:
         raise PredicateError("returning needs at least one column; pass None to return nothing")
-    _refuse_twice([each.name for each in found], "returned column")
+    _check_unique([each.name for each in found], "returned column")
     return tuple(found)
 
 
@@ -233,17 +233,17 @@ def with_sort_keys(
     """
     outputs = list(template.outputs or ((name, ColumnName(name)) for name in schema.column_names))
     terms = dict(outputs)
-    places = {term.name: place for place, (_, term) in enumerate(outputs) if isinstance(term, ColumnName)}
+    indexes = {term.name: index for index, (_, term) in enumerate(outputs) if isinstance(term, ColumnName)}
     order: list[tuple[int, bool]] = []
 
     def add(name: str, term: Expr, is_descending: bool) -> None:
-        place = places.get(term.name) if isinstance(term, ColumnName) else None
-        if place is None:
-            place = len(outputs)
+        index = indexes.get(term.name) if isinstance(term, ColumnName) else None
+        if index is None:
+            index = len(outputs)
             while name in terms:
                 name += "_"
             outputs.append((name, term))
-        order.append((place, is_descending))
+        order.append((index, is_descending))
 
     for ordering in orderings:
         term = ordering.term
@@ -317,7 +317,7 @@ def _outputs(columns: Columns, names: Names) -> tuple[tuple[str, Expr], ...]:
             outputs += ((name, ColumnName(name)) for name in names)
         else:
             outputs.append(_output(column, _n_positional(outputs), names))
-    _refuse_twice([name for name, _ in outputs], "output column")
+    _check_unique([name for name, _ in outputs], "output column")
     return tuple(outputs)
 
 
@@ -369,7 +369,7 @@ def _n_positional(named: Sequence[tuple[str, Expr]]) -> int:
     return sum(isinstance(key, int) for key in placeholders(term for _, term in named))
 
 
-def _refuse_twice(names: Sequence[str], what: str) -> None:
+def _check_unique(names: Sequence[str], what: str) -> None:
     for name in names:
         if names.count(name) > 1:
             raise PredicateError(f"the {what} {name!r} is named twice")

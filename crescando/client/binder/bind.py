@@ -57,10 +57,10 @@ from crescando.client.expressions.parameters import (
     current_time,
     exact_float,
     fit_column,
-    gather,
+    list_values,
     literal_type,
-    settle,
-    settle_list,
+    type_constant,
+    type_list,
 )
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.statement.functions import (
@@ -84,7 +84,7 @@ _EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
 
 _CLOCK = frozenset({"current_date", "current_timestamp"})
 
-_WANTED: dict[str, tuple[DataType, ...]] = {
+_ARGUMENT_TYPES: dict[str, tuple[DataType, ...]] = {
     "concat": (DataType.STRING, DataType.STRING),
     "lower": (DataType.STRING,),
     "upper": (DataType.STRING,),
@@ -98,18 +98,18 @@ _WANTED: dict[str, tuple[DataType, ...]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class _Loose:
+class _Untyped:
     """A constant that has no type yet."""
 
     value: Constant | Unbound
     source: Literal | Placeholder
     convert: Convert | None = None
 
-    def converted(self, convert: Convert) -> _Loose:
+    def converted(self, convert: Convert) -> _Untyped:
         """Apply a conversion to this value and to every later value of its parameter."""
         first = self.convert
         value = self.value if isinstance(self.value, Unbound) else convert(self.value)
-        return _Loose(value, self.source, convert if first is None else lambda each: convert(first(each)))
+        return _Untyped(value, self.source, convert if first is None else lambda each: convert(first(each)))
 
 
 class Binder:
@@ -126,7 +126,7 @@ class Binder:
         self._scale: int | None = None
         """In a decimal context, the largest scale at which floats are read as decimals."""
         self.slots: list[Slot] = []
-        self.is_general = True
+        self.is_reusable = True
         """Whether the terms are valid for other values of the same Python types."""
         self.has_guessed = False
         """Whether an unbound placeholder was given a default type, because nothing determined one."""
@@ -153,10 +153,10 @@ class Binder:
     def assignment(self, column: ColumnDef, expression: Expr) -> Term:
         """Bind the right side of ``SET column = …``."""
         kind = column.type
-        with self._context(expression, kind):
+        with self._decimal_context(expression, kind):
             bound = self._bind(expression)
-        if isinstance(bound, _Loose):
-            return self._store(
+        if isinstance(bound, _Untyped):
+            return self._as_assigned(
                 bound.converted(partial(compared, kind)) if kind is DataType.BOOL else bound, column
             )
         if is_assignable(kind, bound.type):
@@ -182,20 +182,20 @@ class Binder:
             return True
         if op in ("round", "trunc") and isinstance(args[1], Parameter):
             digits = self.slots[args[1].index]
-            self.is_general &= digits.is_fixed
+            self.is_reusable &= digits.is_fixed
             return digits.stored is None or digits.stored <= scale
         if op == "case":
             args = (*args[1::2], args[-1])
         elif op not in _CHOICES and op not in ("+", "-", "neg", "abs"):
             return False
-        return all(self._is_rounded(arg, scale) or self._is_short(arg, scale) for arg in args)
+        return all(self._is_rounded(arg, scale) or self._fits_scale(arg, scale) for arg in args)
 
-    def _is_short(self, term: Term, scale: int) -> bool:
+    def _fits_scale(self, term: Term, scale: int) -> bool:
         """Check a constant's value, since its type was widened to match the other operands."""
         if not isinstance(term, Parameter) or not term.type.is_number:
             return False
         slot = self.slots[term.index]
-        self.is_general &= slot.is_fixed
+        self.is_reusable &= slot.is_fixed
         if slot.stored is None:
             return True
         if term.type.is_float:
@@ -210,7 +210,7 @@ class Binder:
         return isinstance(term, Parameter) and self.slots[term.index].source is NOW
 
     @contextmanager
-    def _context(self, expression: Expr, *targets: DataType) -> Iterator[None]:
+    def _decimal_context(self, expression: Expr, *targets: DataType) -> Iterator[None]:
         """Read floats as decimals within an expression that involves decimals and no float column."""
         kinds = [*targets, *self._operand_types(expression)]
         outer, self._scale = self._scale, None
@@ -226,7 +226,7 @@ class Binder:
             yield expression.target
         elif isinstance(expression, ColumnName):
             bound = self._bind(expression)
-            if not isinstance(bound, _Loose):
+            if not isinstance(bound, _Untyped):
                 yield bound.type
         elif isinstance(expression, (Literal, Placeholder)):
             value = expression.value if isinstance(expression, Literal) else self._values.get(expression.key)
@@ -240,14 +240,14 @@ class Binder:
                 yield from self._operand_types(child)
 
     # Creating parameters.
-    def _store(self, loose: _Loose, column: ColumnDef) -> Parameter:
-        stored = None if isinstance(loose.value, Unbound) else fit_column(loose.value, column)
-        return self._parameter(column.type, loose.source, stored, target=column, convert=loose.convert)
+    def _as_assigned(self, constant: _Untyped, column: ColumnDef) -> Parameter:
+        stored = None if isinstance(constant.value, Unbound) else fit_column(constant.value, column)
+        return self._parameter(column.type, constant.source, stored, target=column, convert=constant.convert)
 
-    def _place(self, loose: _Loose, near: DataType | None) -> Parameter:
-        kind, stored = settle(loose.value, near)
-        self.has_guessed |= near is None and isinstance(loose.value, Unbound)
-        return self._parameter(kind, loose.source, stored, near=near, convert=loose.convert)
+    def _as_parameter(self, constant: _Untyped, peer_type: DataType | None) -> Parameter:
+        kind, stored = type_constant(constant.value, peer_type)
+        self.has_guessed |= peer_type is None and isinstance(constant.value, Unbound)
+        return self._parameter(kind, constant.source, stored, peer_type=peer_type, convert=constant.convert)
 
     def _parameter(
         self,
@@ -255,24 +255,24 @@ class Binder:
         source: Any,
         stored: Any,
         *,
-        near: DataType | None = None,
+        peer_type: DataType | None = None,
         target: ColumnDef | None = None,
         many: bool = False,
         convert: Convert | None = None,
     ) -> Parameter:
         self.slots.append(
-            Slot(kind, near, target, source, many, not _has_placeholder(source), stored, convert)
+            Slot(kind, peer_type, target, source, many, not _has_placeholder(source), stored, convert)
         )
         return Parameter(len(self.slots) - 1, kind, many)
 
     # Binding expressions.
-    def _typed(self, expression: Expr, near: DataType | None) -> Term:
-        return self._settled(self._bind(expression), near)
+    def _typed(self, expression: Expr, peer_type: DataType | None) -> Term:
+        return self._as_term(self._bind(expression), peer_type)
 
-    def _settled(self, bound: Term | _Loose, near: DataType | None) -> Term:
-        return self._place(bound, near) if isinstance(bound, _Loose) else bound
+    def _as_term(self, bound: Term | _Untyped, peer_type: DataType | None) -> Term:
+        return self._as_parameter(bound, peer_type) if isinstance(bound, _Untyped) else bound
 
-    def _bind(self, expression: Expr) -> Term | _Loose:
+    def _bind(self, expression: Expr) -> Term | _Untyped:
         match expression:
             case ColumnName():
                 name = resolve(expression, self._names)
@@ -285,9 +285,9 @@ class Binder:
                 column = self._schema.column(name)
                 return ColumnRef(column.id, column.type)
             case Literal():
-                return _Loose(expression.value, expression)
+                return _Untyped(expression.value, expression)
             case Placeholder():
-                return _Loose(self._scalar(expression), expression)
+                return _Untyped(self._scalar(expression), expression)
             case Membership():
                 return self._membership(expression)
             case Aliased():
@@ -296,12 +296,12 @@ class Binder:
                 try:
                     return self._call(expression)
                 except TypeMismatchError as error:
-                    raise _placed_in(error, expression) from error
+                    raise _with_location(error, expression) from error
         raise PredicateError(f"{expression!r} is not a supported expression")
 
-    def _clock(self, name: str) -> _Loose:
+    def _clock(self, name: str) -> _Untyped:
         self._now = self._now or current_time()
-        now = _Loose(self._now, NOW)
+        now = _Untyped(self._now, NOW)
         return now.converted(_date_of) if name == "current_date" else now
 
     def _scalar(self, placeholder: Placeholder) -> Constant | Unbound:
@@ -312,36 +312,38 @@ class Binder:
 
     def _membership(self, expression: Membership) -> Term:
         source = expression.values
-        listed = gather(source, self._values)
-        with self._context(expression):
+        listed = list_values(source, self._values)
+        with self._decimal_context(expression):
             bound = self._bind(expression.term)
         try:
-            if isinstance(bound, _Loose):
+            if isinstance(bound, _Untyped):
                 # A NULL takes its type from the list.
-                self.is_general &= not _has_placeholder(source)
+                self.is_reusable &= not _has_placeholder(source)
                 first = next((value for value in listed if value is not None), None)
-                bound = self._place(bound, None if first is None else settle(first, None)[0])
+                bound = self._as_parameter(bound, None if first is None else type_constant(first, None)[0])
             term = bound
-            if term.type is DataType.DATE and (moments := [x for x in listed if isinstance(x, dt.datetime)]):
-                self.is_general &= not _has_placeholder(source)
-                term = _cast(term, settle(moments[0], None)[0])
+            if term.type is DataType.DATE and (
+                timestamps := [x for x in listed if isinstance(x, dt.datetime)]
+            ):
+                self.is_reusable &= not _has_placeholder(source)
+                term = _cast(term, type_constant(timestamps[0], None)[0])
             kind = literal_type(term.type)
-            stored, dropped = settle_list(listed, term.type)
+            stored, dropped = type_list(listed, term.type)
         except TypeMismatchError as error:
-            raise _placed_in(error, expression) from error
+            raise _with_location(error, expression) from error
         if dropped and not stored:
-            self.is_general &= not _has_placeholder(source)
+            self.is_reusable &= not _has_placeholder(source)
             return _constant_truth(term, truth=False)
         return Apply(
-            "in", (term, self._parameter(kind, source, stored, near=term.type, many=True)), DataType.BOOL
+            "in", (term, self._parameter(kind, source, stored, peer_type=term.type, many=True)), DataType.BOOL
         )
 
-    def _call(self, expression: Call) -> Term | _Loose:
+    def _call(self, expression: Call) -> Term | _Untyped:
         op, args = expression.op, expression.args
         if op in _CLOCK:
             return self._clock(op)
         if op in _MIRRORED:
-            with self._context(expression):
+            with self._decimal_context(expression):
                 left, right = map(self._bind, _without_difference(*args))
             return self._comparison(op, left, right, expression)
         if op == "cast":
@@ -349,22 +351,22 @@ class Binder:
         if op.startswith(INTERVAL):
             raise TypeMismatchError("an interval can only be added to or subtracted from a date or timestamp")
         if op in ("+", "-", "date_add") and (parts := parts_of(args[1])):
-            return self._shifted(args[0], parts, -1 if op == "-" else 1)
+            return self._add_interval(args[0], parts, -1 if op == "-" else 1)
         if op == "+" and (parts := parts_of(args[0])):
-            return self._shifted(args[1], parts, 1)
+            return self._add_interval(args[1], parts, 1)
         bound = [self._bind(arg) for arg in args]
-        if op in ("+", "-") and (shifted := self._calendar(op, bound)) is not None:
+        if op in ("+", "-") and (shifted := self._date_arithmetic(op, bound)) is not None:
             return shifted
         if op in ("+", "-", "*") and (rational := self._rational(op, bound)) is not None:
             return rational
         if op in _EXACT:
             bound = self._decimal_operands(op, bound)
-        if op == "nullif" and isinstance(bound[1], _Loose) and not isinstance(bound[0], _Loose):
+        if op == "nullif" and isinstance(bound[1], _Untyped) and not isinstance(bound[0], _Untyped):
             bound[1] = bound[1].converted(partial(compared, bound[0].type))
         terms = self._arguments(op, list(map(self._as_string, bound)) if op == "concat" else bound)
-        if op == "nullif" and terms != _alike(*terms):
+        if op == "nullif" and terms != _comparable(*terms):
             null = self._typed(Literal(None), terms[0].type)
-            return _apply("case", _apply("=", *_alike(*terms)), null, terms[0])
+            return _apply("case", _apply("=", *_comparable(*terms)), null, terms[0])
         if op == "date_diff":
             terms = tuple(_cast(term, DataType.DATE) if term.type.is_timestamp else term for term in terms)
         if op == "-" and all(term.type.is_timestamp for term in terms):
@@ -374,22 +376,22 @@ class Binder:
             )
         return _apply(op, *terms)
 
-    def _as_string(self, bound: Term | _Loose) -> Term | _Loose:
+    def _as_string(self, bound: Term | _Untyped) -> Term | _Untyped:
         """Convert an operand of ``||`` that is neither a string nor bytes."""
-        if isinstance(bound, _Loose):
+        if isinstance(bound, _Untyped):
             if not _has_type(bound) or isinstance(bound.value, (str, bytes)):
                 return bound
             if isinstance(bound.value, float):
                 bound = bound.converted(partial(cast_operand, DataType.STRING))
-            bound = self._place(bound, None)
+            bound = self._as_parameter(bound, None)
         if bound.type is DataType.BOOL:
             true, false, null = (self._typed(Literal(x), DataType.STRING) for x in ("true", "false", None))
             return _apply("case", bound, true, _apply("not", bound), false, null)
         return bound if bound.type.is_textual else _cast(bound, DataType.STRING)
 
-    def _decimal_operands(self, op: str, bound: list[Term | _Loose]) -> list[Term | _Loose]:
+    def _decimal_operands(self, op: str, bound: list[Term | _Untyped]) -> list[Term | _Untyped]:
         """In a decimal context, read float operands as decimals."""
-        kinds = [each.type for each in bound if not isinstance(each, _Loose)]
+        kinds = [each.type for each in bound if not isinstance(each, _Untyped)]
         if self._scale is None or any(kind.is_float for kind in kinds):
             return bound
         if op == "*":
@@ -397,31 +399,33 @@ class Binder:
         else:
             convert = partial(operand, self._scale, DIGITS_MAX - max([0, *(kind.scale for kind in kinds)]))
         return [
-            each.converted(convert) if isinstance(each, _Loose) and isinstance(each.value, float) else each
+            each.converted(convert) if isinstance(each, _Untyped) and isinstance(each.value, float) else each
             for each in bound
         ]
 
-    def _rational(self, op: str, bound: Sequence[Term | _Loose]) -> Term | None:
+    def _rational(self, op: str, bound: Sequence[Term | _Untyped]) -> Term | None:
         """Combine an integer and a decimal literal with one rounding: ``n * 0.1`` is ``n * 1 / 10``.
 
         Decimal arithmetic would overflow on large integers.
         """
-        is_swapped = isinstance(bound[0], _Loose)
+        is_swapped = isinstance(bound[0], _Untyped)
         term, literal = reversed(bound) if is_swapped else bound
-        if self._scale is not None or isinstance(term, _Loose) or not term.type.is_integer:
+        if self._scale is not None or isinstance(term, _Untyped) or not term.type.is_integer:
             return None
-        if not isinstance(literal, _Loose) or not isinstance(literal.value, Numeral):
+        if not isinstance(literal, _Untyped) or not isinstance(literal.value, Numeral):
             return None
-        top, bottom = (self._place(literal.converted(partial(ratio_part, index)), None) for index in (0, 1))
+        top, bottom = (
+            self._as_parameter(literal.converted(partial(ratio_part, index)), None) for index in (0, 1)
+        )
         if op != "*":
             term = _apply("*", term, bottom)
         return _apply("truediv", _apply(op, top, term) if is_swapped else _apply(op, term, top), bottom)
 
-    def _shifted(self, moment: Expr, parts: Sequence[tuple[str, Expr]], sign: int) -> Term:
+    def _add_interval(self, moment: Expr, parts: Sequence[tuple[str, Expr]], sign: int) -> Term:
         """Add an interval. Months are summed and added first, so that the day is clamped only once."""
         bound = self._bind(moment)
         self.has_guessed |= _is_unbound(bound)
-        term = self._settled(bound, None if _is_date(bound) else DataType.TIMESTAMP)
+        term = self._as_term(bound, None if _is_date(bound) else DataType.TIMESTAMP)
         if term.type not in TEMPORAL:
             raise TypeMismatchError(
                 f"an interval can only be added to a date or timestamp, not to {term.type.value}"
@@ -432,8 +436,10 @@ class Binder:
             if op == "date_add" and term.type.is_timestamp:
                 op, factor = "add_micros", factor * DAY_US
             count = self._bind(amount)
-            if isinstance(count, _Loose):
-                count = self._place(count.converted(partial(steps_of, sign * factor, unit)), DataType.INT64)
+            if isinstance(count, _Untyped):
+                count = self._as_parameter(
+                    count.converted(partial(steps_of, sign * factor, unit)), DataType.INT64
+                )
             elif count.type.is_integer:
                 count = _apply("*", count, self._typed(Literal(sign * factor), None))
             else:
@@ -449,101 +455,105 @@ class Binder:
     def _cast(self, expression: Call) -> Term:
         target = expression.target
         assert target is not None
-        with self._context(expression.args[0], target):
+        with self._decimal_context(expression.args[0], target):
             bound = self._bind(expression.args[0])
-        if isinstance(bound, _Loose):
+        if isinstance(bound, _Untyped):
             if bound.value is None:
-                return self._place(bound, target)
+                return self._as_parameter(bound, target)
             if target.is_decimal or (isinstance(bound.value, Numeral) and not target.is_float):
                 bound = bound.converted(partial(cast_operand, target))
-        return _cast(self._settled(bound, target if _is_unbound(bound) else None), target)
+        return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
 
-    def _arguments(self, op: str, bound: Sequence[Term | _Loose]) -> tuple[Term, ...]:
+    def _arguments(self, op: str, bound: Sequence[Term | _Untyped]) -> tuple[Term, ...]:
         if op == "case":
             values = self._unified([*bound[1::2], bound[-1]])
-            conditions = [self._settled(each, DataType.BOOL) for each in bound[:-1:2]]
+            conditions = [self._as_term(each, DataType.BOOL) for each in bound[:-1:2]]
             pairs = [term for pair in zip(conditions, values, strict=False) for term in pair]
             return (*pairs, values[-1])
         if op in _CHOICES:
             return tuple(self._unified(bound))
         if op in _LOGIC:
-            return tuple(self._settled(each, DataType.BOOL) for each in bound)
-        wanted = _WANTED.get(op) or (OPERATORS[op].wanted if op in OPERATORS else ())
+            return tuple(self._as_term(each, DataType.BOOL) for each in bound)
+        wanted = _ARGUMENT_TYPES.get(op) or (OPERATORS[op].constant_types if op in OPERATORS else ())
         if wanted:
-            if op == "micros_between" and DataType.TIMESTAMP_NTZ in self._known(bound):
+            if op == "micros_between" and DataType.TIMESTAMP_NTZ in self._known_types(bound):
                 wanted = (DataType.TIMESTAMP_NTZ,) * 2
             if _is_date(bound[0]) and op not in ("add_micros", "micros_between"):
                 wanted = (DataType.DATE, *wanted[1:])
             wanted = (*wanted, *(None for _ in bound))
-            if DataType.BYTES in self._known(bound):
+            if DataType.BYTES in self._known_types(bound):
                 wanted = tuple(DataType.BYTES if kind is DataType.STRING else kind for kind in wanted)
-            return tuple(self._settled(each, near) for each, near in zip(bound, wanted, strict=False))
+            return tuple(
+                self._as_term(each, peer_type) for each, peer_type in zip(bound, wanted, strict=False)
+            )
         if op in _ARITHMETIC or op == "nullif":
-            known = self._known(bound)
+            known = self._known_types(bound)
             # In arithmetic, integers and Decimals keep their own type, which determines the kind of division
             # and the result's scale.
-            near = known[0] if known else None
+            peer_type = known[0] if known else None
             keeps = op in _ARITHMETIC
-            return tuple(self._place_beside(each, near, keeps) for each in bound)
-        near = DataType.TIMESTAMP if op.startswith(("trunc_", "extract_")) else None
-        return tuple(self._settled(each, None if _is_date(each) else near) for each in bound)
+            return tuple(self._as_operand(each, peer_type, keeps) for each in bound)
+        peer_type = DataType.TIMESTAMP if op.startswith(("trunc_", "extract_")) else None
+        return tuple(self._as_term(each, None if _is_date(each) else peer_type) for each in bound)
 
-    def _place_beside(self, bound: Term | _Loose, near: DataType | None, keeps_integers: bool) -> Term:
-        if not isinstance(bound, _Loose):
+    def _as_operand(self, bound: Term | _Untyped, peer_type: DataType | None, keeps_integers: bool) -> Term:
+        if not isinstance(bound, _Untyped):
             return bound
         if isinstance(bound.value, Numeral):
-            bound = bound.converted(partial(adapt, kind=near))
+            bound = bound.converted(partial(adapt, kind=peer_type))
         if keeps_integers and isinstance(bound.value, (int, Decimal)):
-            near = None
-        return self._place(bound, near)
+            peer_type = None
+        return self._as_parameter(bound, peer_type)
 
-    def _unified(self, bound: Sequence[Term | _Loose]) -> list[Term]:
+    def _unified(self, bound: Sequence[Term | _Untyped]) -> list[Term]:
         """Type operands that must share a type. Constants such as NULL and strings adapt to the others."""
-        known = self._known(bound)
-        near = common_type(known) if known else None
+        known = self._known_types(bound)
+        peer_type = common_type(known) if known else None
         # A float that was read as a decimal must not narrow to an integer, which divides differently.
-        is_integer = near is not None and near.is_integer
+        is_integer = peer_type is not None and peer_type.is_integer
         return [
-            self._settled(each, None if is_integer and isinstance(each, _Loose) and each.convert else near)
+            self._as_term(
+                each, None if is_integer and isinstance(each, _Untyped) and each.convert else peer_type
+            )
             for each in bound
         ]
 
-    def _known(self, bound: Sequence[Term | _Loose]) -> list[DataType]:
+    def _known_types(self, bound: Sequence[Term | _Untyped]) -> list[DataType]:
         """Return the types of the terms or, if there are none, of the constants that have a value."""
-        known = [each.type for each in bound if not isinstance(each, _Loose)]
+        known = [each.type for each in bound if not isinstance(each, _Untyped)]
         if known:
             return known
-        typed = [each for each in bound if isinstance(each, _Loose) and _has_type(each)]
+        typed = [each for each in bound if isinstance(each, _Untyped) and _has_type(each)]
         # The scale comes from the value, so the plan is not valid for other values.
-        self.is_general &= not any(
+        self.is_reusable &= not any(
             isinstance(each.value, Decimal) and _has_placeholder(each.source) for each in typed
         )
-        return [settle(each.value, None)[0] for each in typed]
+        return [type_constant(each.value, None)[0] for each in typed]
 
-    def _calendar(self, op: str, bound: Sequence[Term | _Loose]) -> Term | None:
+    def _date_arithmetic(self, op: str, bound: Sequence[Term | _Untyped]) -> Term | None:
         """Bind ``date ± days`` or ``date - date``; None if neither operand is a date."""
         left, right = bound
         if not (_is_date(left) or _is_date(right)):
             return None
-        if op == "-" and (_is_date(right) or (isinstance(right, _Loose) and isinstance(right.value, str))):
-            dates = (self._settled(left, DataType.DATE), self._settled(right, DataType.DATE))
+        if op == "-" and (_is_date(right) or (isinstance(right, _Untyped) and isinstance(right.value, str))):
+            dates = (self._as_term(left, DataType.DATE), self._as_term(right, DataType.DATE))
             return Apply("date_diff", dates, result_type("date_diff", tuple(date.type for date in dates)))
         if op == "+" and not _is_date(left):
             left, right = right, left
         # An unbound placeholder may turn out to be a date, which needs another operator.
         self.has_guessed |= op == "-" and _is_unbound(right)
-        date, days = self._settled(left, DataType.DATE), self._settled(right, DataType.INT64)
+        date, days = self._as_term(left, DataType.DATE), self._as_term(right, DataType.INT64)
         if op == "-":
             days = Apply("neg", (days,), result_type("neg", (days.type,)))
         return Apply("date_add", (date, days), result_type("date_add", (date.type, days.type)))
 
-    def _comparison(self, op: str, left: Term | _Loose, right: Term | _Loose, expression: Call) -> Term:
-        if isinstance(left, _Loose) and (not isinstance(right, _Loose) or _defers_to(left, right)):
+    def _comparison(self, op: str, left: Term | _Untyped, right: Term | _Untyped, expression: Call) -> Term:
+        if isinstance(left, _Untyped) and (not isinstance(right, _Untyped) or _defers_to(left, right)):
             op, left, right = _MIRRORED[op], right, left
-        if isinstance(left, _Loose):
-            known = [] if _has_type(left) else self._known([right])
-            left = self._place(left, known[0] if known else None)
-        if isinstance(right, _Loose):
+        if isinstance(left, _Untyped):
+            known = [] if _has_type(left) else self._known_types([right])
+            left = self._as_parameter(left, known[0] if known else None)
+        if isinstance(right, _Untyped):
             if (
                 left.type is DataType.BOOL
                 or (left.type.is_exact and isinstance(right.value, float))
@@ -551,10 +561,14 @@ class Binder:
             ):
                 right = right.converted(partial(compared, left.type))
             value = right.value
-            if left.type.is_number and isinstance(value, (int, Decimal)) and _is_beyond(value, left.type):
-                self.is_general &= not _has_placeholder(right.source)
-                return self._beyond(op, left, value)
-            right = self._place(right, left.type)
+            if (
+                left.type.is_number
+                and isinstance(value, (int, Decimal))
+                and _is_out_of_range(value, left.type)
+            ):
+                self.is_reusable &= not _has_placeholder(right.source)
+                return self._compare_out_of_range(op, left, value)
+            right = self._as_parameter(right, left.type)
             widens = left.type is DataType.DATE and right.type.is_timestamp
             if not widens and not is_comparable(left.type, right.type):
                 shown = "" if isinstance(value, Unbound) else f" {value!r}, which is {describe(value)}"
@@ -568,9 +582,9 @@ class Binder:
                 left = _cast(left, right.type)
             else:
                 right = _cast(right, left.type)
-        return _apply(op, *_alike(left, right))
+        return _apply(op, *_comparable(left, right))
 
-    def _beyond(self, op: str, term: Term, value: int | Decimal) -> Term:
+    def _compare_out_of_range(self, op: str, term: Term, value: int | Decimal) -> Term:
         """Bind a comparison with a number that no type can hold."""
         if op in ("=", "<>") and (term.type.is_exact or exact_float(value) is None):
             return _constant_truth(term, truth=op == "<>")
@@ -580,21 +594,21 @@ class Binder:
             if not (INT64_MIN <= units <= INT64_MAX if term.type.is_integer else abs(units) <= UNITS_MAX):
                 return _constant_truth(term, truth=(value > 0) == (op in ("<", "<=")))
             op = "<=" if op in ("<", "<=") else ">"
-            return self._limited(op, term, literal_type(term.type), units)
+            return self._compare_with_bound(op, term, literal_type(term.type), units)
         try:
-            near = float(value)
+            nearest = float(value)
         except OverflowError:
-            near = float("inf") if value > 0 else float("-inf")
+            nearest = float("inf") if value > 0 else float("-inf")
         # Compare with the nearest float; the direction of rounding decides whether it is included.
         exact = exact_float(value) is not None
-        if not exact and near > value:
+        if not exact and nearest > value:
             op = "<" if op in ("<", "<=") else ">="
         elif not exact:
             op = "<=" if op in ("<", "<=") else ">"
-        return self._limited(op, term, DataType.FLOAT64, near)
+        return self._compare_with_bound(op, term, DataType.FLOAT64, nearest)
 
-    def _limited(self, op: str, term: Term, kind: DataType, stored: int | float) -> Term:
-        limit = self._parameter(kind, Literal(stored), stored, near=term.type)
+    def _compare_with_bound(self, op: str, term: Term, kind: DataType, stored: int | float) -> Term:
+        limit = self._parameter(kind, Literal(stored), stored, peer_type=term.type)
         return Apply(op, (term, limit), DataType.BOOL)
 
 
@@ -606,7 +620,7 @@ def _cast(term: Term, target: DataType) -> Term:
     return Apply("cast", (term,), result_type("cast", (term.type,), target))
 
 
-def _alike(*terms: Term) -> tuple[Term, ...]:
+def _comparable(*terms: Term) -> tuple[Term, ...]:
     """Round decimals that are compared with a float to float64, so that 3.30 equals the mean of 3.30.
 
     The engine compares by exact value, and must continue to, because it replays logged statements.
@@ -630,7 +644,7 @@ def _without_difference(left: Expr, right: Expr) -> tuple[Expr, Expr]:
     return left, right
 
 
-def _defers_to(left: _Loose, right: _Loose) -> bool:
+def _defers_to(left: _Untyped, right: _Untyped) -> bool:
     """Check whether, of two compared constants, the right one decides the type."""
     if isinstance(left.value, float):
         return isinstance(right.value, Decimal)
@@ -643,11 +657,11 @@ def _has_placeholder(source: Any) -> bool:
     return isinstance(source, Placeholder)
 
 
-def _is_beyond(value: int | Decimal, near: DataType) -> bool:
+def _is_out_of_range(value: int | Decimal, peer_type: DataType) -> bool:
     """Return whether a number fits neither `peer_type` nor a type of its own."""
     if isinstance(value, int):
         return not INT64_MIN <= value <= INT64_MAX
-    if near.is_exact and units_of(value, near.scale) is not None:
+    if peer_type.is_exact and units_of(value, peer_type.scale) is not None:
         return False
     scale = scale_of(value)
     return scale > DIGITS_MAX or units_of(value, scale) is None
@@ -657,16 +671,16 @@ def _constant_truth(term: Term, *, truth: bool) -> Term:
     return Apply("=" if truth else "<>", (term, term), DataType.BOOL)
 
 
-def _has_type(loose: _Loose) -> bool:
-    return loose.value is not None and not isinstance(loose.value, Unbound)
+def _has_type(constant: _Untyped) -> bool:
+    return constant.value is not None and not isinstance(constant.value, Unbound)
 
 
-def _is_unbound(bound: Term | _Loose) -> bool:
-    return isinstance(bound, _Loose) and isinstance(bound.value, Unbound)
+def _is_unbound(bound: Term | _Untyped) -> bool:
+    return isinstance(bound, _Untyped) and isinstance(bound.value, Unbound)
 
 
-def _is_date(bound: Term | _Loose) -> bool:
-    if isinstance(bound, _Loose):
+def _is_date(bound: Term | _Untyped) -> bool:
+    if isinstance(bound, _Untyped):
         return type(bound.value) is dt.date
     return bound.type is DataType.DATE
 
@@ -676,7 +690,7 @@ def _operand(expression: Call) -> str:
     return repr(expression.args[1] if isinstance(side, (Literal, Placeholder)) else side)
 
 
-def _placed_in(error: StatementError, expression: Expr) -> TypeMismatchError:
+def _with_location(error: StatementError, expression: Expr) -> TypeMismatchError:
     """Add `expression` to a type error, unless it already names an inner expression."""
     text = str(error)
     return TypeMismatchError(text if " (in " in text else f"{text} (in {expression!r})")

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.constant import INTEGER_RANGE, physical
-from crescando.client.expressions.parameters import NOW, Rebind, Slot, filled
+from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
 from crescando.schema import DataType
 
 Signature = tuple[type, ...]
@@ -27,7 +27,7 @@ _STABLE_TYPES = frozenset(
 )
 """All values of one of these types normalise to the same type, so they can share a plan."""
 
-AS_GIVEN: dict[DataType, type] = {
+PHYSICAL_TYPES: dict[DataType, type] = {
     **dict.fromkeys(INTEGER_RANGE, int),
     DataType.BOOL: bool,
     DataType.FLOAT64: float,
@@ -37,56 +37,56 @@ AS_GIVEN: dict[DataType, type] = {
 """The Python type whose values are already physical values of a data type."""
 
 
-class QuickFill:
+class FastFill:
     """Fills the slots of a plan from tuples of one signature, whose values are in the order of `keys`."""
 
     def __init__(self, slots: Sequence[Slot], signature: Signature, keys: Sequence[int | str]) -> None:
         self._integers: list[tuple[int, int, int]] = []
         self._strings: list[int] = []
         self._sources: list[tuple[int, Callable[[Any], Any] | None]] = []
-        places = {key: place for place, key in enumerate(keys)}
+        indexes = {key: index for index, key in enumerate(keys)}
         for slot in slots:
-            place = 0 if slot.is_fixed else places[slot.source.key]
-            given = signature[place]
-            convert = _converter(slot, given)
-            self._sources.append((place, convert))
-            if convert is None and given is int:
-                self._integers.append((place, *INTEGER_RANGE[slot.kind]))
-            elif convert is None and given is str:
-                self._strings.append(place)
-        self.is_as_given = self._sources == [(place, None) for place in range(len(signature))]
+            index = 0 if slot.is_fixed else indexes[slot.source.key]
+            value_type = signature[index]
+            convert = _converter(slot, value_type)
+            self._sources.append((index, convert))
+            if convert is None and value_type is int:
+                self._integers.append((index, *INTEGER_RANGE[slot.kind]))
+            elif convert is None and value_type is str:
+                self._strings.append(index)
+        self.is_identity = self._sources == [(index, None) for index in range(len(signature))]
 
     def fill(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Return the parameters of one operation, or raise `Rebind` or `TypeMismatchError`."""
-        for place, low, high in self._integers:
-            if not low <= values[place] <= high:
+        for index, low, high in self._integers:
+            if not low <= values[index] <= high:
                 raise Rebind
-        for place in self._strings:
-            if not values[place].isascii():
-                physical(values[place])  # Rejects lone surrogates.
-        if self.is_as_given:
+        for index in self._strings:
+            if not values[index].isascii():
+                physical(values[index])  # Rejects lone surrogates.
+        if self.is_identity:
             return values
         return tuple([convert(values[at]) if convert else values[at] for at, convert in self._sources])
 
     def fill_all(self, columns: Sequence[Sequence[Any]]) -> list[Sequence[Any]]:
         """Like `fill`, for many operations, column by column."""
-        for place, low, high in self._integers:
-            if min(columns[place]) < low or max(columns[place]) > high:
+        for index, low, high in self._integers:
+            if min(columns[index]) < low or max(columns[index]) > high:
                 raise Rebind
-        for place in self._strings:
-            if not all(map(str.isascii, columns[place])):
-                for value in columns[place]:
+        for index in self._strings:
+            if not all(map(str.isascii, columns[index])):
+                for value in columns[index]:
                     physical(value)
         return [list(map(convert, columns[at])) if convert else columns[at] for at, convert in self._sources]
 
 
-def quick_fill(slots: Sequence[Slot], signature: Signature, keys: Sequence[int | str]) -> QuickFill | None:
+def fast_fill(slots: Sequence[Slot], signature: Signature, keys: Sequence[int | str]) -> FastFill | None:
     """Return a `FastFill`, or None if the slots or the types need the general path."""
     if not slots or not keys or not _STABLE_TYPES.issuperset(signature):
         return None
     if any(slot.source is NOW or (type(slot.source) is tuple and not slot.is_fixed) for slot in slots):
         return None
-    return QuickFill(slots, signature, keys)
+    return FastFill(slots, signature, keys)
 
 
 def signature_of(columns: Sequence[Sequence[Any]]) -> Signature | None:
@@ -95,15 +95,18 @@ def signature_of(columns: Sequence[Sequence[Any]]) -> Signature | None:
     return None if any(len(each) != 1 for each in kinds) else tuple(each.pop() for each in kinds)
 
 
-def _converter(slot: Slot, given: type) -> Callable[[Any], Any] | None:
+def _converter(slot: Slot, value_type: type) -> Callable[[Any], Any] | None:
     """Return the function that converts a value for a slot, or None if it needs no conversion."""
     if slot.is_fixed:
         return lambda _: slot.stored
     if slot.convert is None and not slot.many:
         # Compared with another type, a constant's type can depend on its value.
-        if AS_GIVEN.get(slot.kind) is given and AS_GIVEN.get(slot.near or slot.kind) is given:
+        if (
+            PHYSICAL_TYPES.get(slot.kind) is value_type
+            and PHYSICAL_TYPES.get(slot.peer_type or slot.kind) is value_type
+        ):
             return None
-        if given is dt.datetime and slot.kind.is_timestamp:
+        if value_type is dt.datetime and slot.kind.is_timestamp:
             zone = dt.UTC if slot.kind is DataType.TIMESTAMP else None
-            return lambda value: physical(value) if value.tzinfo is zone else filled(slot, value)
-    return partial(filled, slot)
+            return lambda value: physical(value) if value.tzinfo is zone else fill_slot(slot, value)
+    return partial(fill_slot, slot)

@@ -19,11 +19,11 @@ from crescando.types import FULL_RING, KeyRange
 
 Ranges = tuple[KeyRange, ...]
 
-_NOTHING: Ranges = (KeyRange(0, 0),)
+_NO_MATCH: Ranges = (KeyRange(0, 0),)
 """The range of an operation that no row can match. Some storage process must still return its result."""
 
 
-class Reach:
+class RangeResolver:
     """Finds the key ranges that operations with one predicate can touch.
 
     `fixed_ranges` is the whole ring if the ranges do not depend on the parameters, and otherwise empty.
@@ -32,17 +32,17 @@ class Reach:
     def __init__(self, schema: TableSchema, where: Term | None) -> None:
         self._schema = schema
         self._where = where
-        self.everywhere: Ranges = (FULL_RING,)
+        self.fixed_ranges: Ranges = (FULL_RING,)
         self._point: Parameter | None = None
         if where is None or not schema.partition_key:
             return
         self._key = schema.column(schema.partition_key)
-        if _names_column(where, self._key.id):
-            self.everywhere = ()
+        if _uses_column(where, self._key.id):
+            self.fixed_ranges = ()
         self._point = _point_parameter(where, self._key.id)
         self._position = position_function(schema)
 
-    def of_one(self, parameters: tuple[Any, ...]) -> Ranges:
+    def ranges_of(self, parameters: tuple[Any, ...]) -> Ranges:
         """Return the ranges of one operation."""
         point = self._point
         if point is None:
@@ -51,28 +51,28 @@ class Reach:
         if point.type is not self._key.type:
             key = key_constant(self._key.type, number_of(point.type, key))
         if key is None:
-            return _NOTHING
+            return _NO_MATCH
         position = self._position(key)
         return (KeyRange(position, position),)
 
     def ranges(self, parameters: Sequence[tuple[Any, ...]]) -> list[Ranges]:
         """Return the ranges of each operation, given its physical parameters."""
-        if self.everywhere:
-            return [self.everywhere] * len(parameters)
+        if self.fixed_ranges:
+            return [self.fixed_ranges] * len(parameters)
         point, kind = self._point, self._key.type
         if point is None or len(parameters) == 1:
-            return list(map(self.of_one, parameters))
+            return list(map(self.ranges_of, parameters))
         keys = [each[point.index] for each in parameters]
         if point.type is not kind:
             keys = [key_constant(kind, number_of(point.type, key)) for key in keys]
-        ranges = dict.fromkeys(keys, _NOTHING)
+        ranges = dict.fromkeys(keys, _NO_MATCH)
         if distinct := [key for key in ranges if key is not None]:
             positions = positions_of(self._schema, distinct).tolist()
             ranges.update(zip(distinct, zip(map(KeyRange, positions, positions)), strict=True))
         return list(map(ranges.__getitem__, keys))
 
 
-def _names_column(term: Term, column: int) -> bool:
+def _uses_column(term: Term, column: int) -> bool:
     pending = [term]
     while pending:
         each = pending.pop()

@@ -42,15 +42,18 @@ class Uncacheable(Exception):  # noqa: N818  # A signal between two functions, n
     """The statement has no cache key."""
 
 
-def call_key(where: Any, assignments: Any, options: tuple[Any, ...], found: list[Value]) -> Hashable:
+def call_key(where: Any, assignments: Any, options: tuple[Any, ...], constants: list[Value]) -> Hashable:
     """Return the cache key of a call's arguments without parsing them, or raise `Uncacheable`.
 
     Constants of an expression in `where` and of a dict in `assignments` are appended to `found` instead.
     """
     if type(where) is not str and where is not None:
-        where = _form(where, found)
+        where = _expression_key(where, constants)
     if type(assignments) is dict:
-        assignments = dict, *[(name, _form(lit(value), found)) for name, value in assignments.items()]
+        assignments = (
+            dict,
+            *[(name, _expression_key(lit(value), constants)) for name, value in assignments.items()],
+        )
     elif assignments is not None and type(assignments) is not str:
         raise Uncacheable
     return where, assignments, *[each if type(each) in _ATOMS else _option_key(each) for each in options]
@@ -70,10 +73,10 @@ def _option_key(option: Any) -> Hashable:
         return kind, option.is_descending, option.are_nulls_first, _option_key(option.term)
     if isinstance(option, Expr):
         # These constants stay in the key, because they can be part of an output column's name.
-        found: list[Value] = []
-        form = _form(option, found)
-        if all(type(each) in (str, int, float, bool, NoneType) for each in found):
-            return kind, form, repr(found)
+        constants: list[Value] = []
+        key = _expression_key(option, constants)
+        if all(type(each) in (str, int, float, bool, NoneType) for each in constants):
+            return kind, key, repr(constants)
     raise Uncacheable
 
 
@@ -87,11 +90,11 @@ def is_short(key: Iterable[Any]) -> bool:
 
 def call_without_constants(where: Any, assignments: Any) -> tuple[Any, Any]:
     """Return the arguments with placeholders for the constants that `call_key` extracts."""
-    counter = _Counter(0)
+    counter = _ConstantReplacer(0)
     if isinstance(where, Expr):
-        where = counter.placed(where)
+        where = counter.replace(where)
     if type(assignments) is dict:
-        assignments = {name: counter.placed(lit(value)) for name, value in assignments.items()}
+        assignments = {name: counter.replace(lit(value)) for name, value in assignments.items()}
     return where, assignments
 
 
@@ -100,34 +103,42 @@ def constant_key(index: int) -> str:
     return f"\0{index}"
 
 
-def form_of(template: Template) -> tuple[Hashable, tuple[Value, ...]]:
+def template_key(template: Template) -> tuple[Hashable, tuple[Value, ...]]:
     """Return a template's cache key and its constants, or raise `Uncacheable`."""
-    found: list[Value] = []
-    form = (
+    constants: list[Value] = []
+    key = (
         template.kind,
         template.isolation,
-        tuple((name, _form(term, found)) for name, term in template.outputs),
+        tuple((name, _expression_key(term, constants)) for name, term in template.outputs),
         tuple(
-            (name, aggregate.function, aggregate.term is not None and _form(aggregate.term, found))
+            (
+                name,
+                aggregate.function,
+                aggregate.term is not None and _expression_key(aggregate.term, constants),
+            )
             for name, aggregate in template.aggregates
         ),
-        tuple((name, _form(term, found)) for name, term in template.assignments),
-        tuple((name, _form(term, found)) for name, term in template.group_by),
+        tuple((name, _expression_key(term, constants)) for name, term in template.assignments),
+        tuple((name, _expression_key(term, constants)) for name, term in template.group_by),
         template.order,
         template.returning,
-        template.limit is not None and _form(template.limit, found),
-        template.where is not None and _form(template.where, found),
+        template.limit is not None and _expression_key(template.limit, constants),
+        template.where is not None and _expression_key(template.where, constants),
     )
-    return form, tuple(found)
+    return key, tuple(constants)
 
 
-def _form(expression: Any, found: list[Value]) -> Hashable:
+def _expression_key(expression: Any, constants: list[Value]) -> Hashable:
     kind: type = type(expression)
     if kind is Call:
-        return (expression.op, expression.target, *[_form(arg, found) for arg in expression.args])
+        return (
+            expression.op,
+            expression.target,
+            *[_expression_key(arg, constants) for arg in expression.args],
+        )
     if kind is Literal:
-        found.append(expression.value)
-        if len(found) > CONSTANTS_MAX:
+        constants.append(expression.value)
+        if len(constants) > CONSTANTS_MAX:
             raise Uncacheable
         return kind
     if isinstance(expression, ColumnName):
@@ -135,53 +146,53 @@ def _form(expression: Any, found: list[Value]) -> Hashable:
     if kind is Placeholder:
         return (kind, expression.key)
     if kind is Aliased:
-        return (kind, expression.name, _form(expression.term, found))
+        return (kind, expression.name, _expression_key(expression.term, constants))
     if kind is Membership:
-        term, listed = _form(expression.term, found), expression.values
+        term, listed = _expression_key(expression.term, constants), expression.values
         if isinstance(listed, Placeholder):
             return (kind, term, listed.key)
         if Placeholder not in map(type, listed):
-            found.append(listed)
+            constants.append(listed)
             return (kind, term)
     raise Uncacheable
 
 
 def without_constants(template: Template, first: int) -> Template:
     """Return the template with placeholders, numbered from `first`, for the constants of `template_key`."""
-    counter = _Counter(first)
+    counter = _ConstantReplacer(first)
     return replace(
         template,
-        outputs=tuple((name, counter.placed(term)) for name, term in template.outputs),
+        outputs=tuple((name, counter.replace(term)) for name, term in template.outputs),
         aggregates=tuple(
-            (name, AggregateCall(each.function, None if each.term is None else counter.placed(each.term)))
+            (name, AggregateCall(each.function, None if each.term is None else counter.replace(each.term)))
             for name, each in template.aggregates
         ),
-        assignments=tuple((name, counter.placed(term)) for name, term in template.assignments),
-        group_by=tuple((name, counter.placed(term)) for name, term in template.group_by),
-        limit=None if template.limit is None else counter.placed(template.limit),
-        where=None if template.where is None else counter.placed(template.where),
+        assignments=tuple((name, counter.replace(term)) for name, term in template.assignments),
+        group_by=tuple((name, counter.replace(term)) for name, term in template.group_by),
+        limit=None if template.limit is None else counter.replace(template.limit),
+        where=None if template.where is None else counter.replace(template.where),
     )
 
 
-class _Counter:
+class _ConstantReplacer:
     """Replaces the constants of expressions with consecutively numbered placeholders."""
 
     def __init__(self, first: int) -> None:
         self._n = first
 
-    def placed(self, expression: Expr) -> Expr:
+    def replace(self, expression: Expr) -> Expr:
         match expression:
             case Call():
-                args = tuple(self.placed(arg) for arg in expression.args)
+                args = tuple(self.replace(arg) for arg in expression.args)
                 return Call(expression.op, args, expression.target)
             case Literal():
                 return self._next()
             case Membership():
-                term = self.placed(expression.term)
+                term = self.replace(expression.term)
                 is_bound_later = isinstance(expression.values, Placeholder)
                 return Membership(term, expression.values if is_bound_later else self._next())
             case Aliased():
-                return self.placed(expression.term)
+                return self.replace(expression.term)
         return expression
 
     def _next(self) -> Placeholder:

@@ -17,34 +17,34 @@ from crescando.protocol.requests import Request
 _NUMBER_BYTES = 9
 """The maximum encoded size of a number in an IN list."""
 
-_FEW, _SHORT = 1024, 1024
+_COUNT_MAX, _LENGTH_MAX = 1024, 1024
 """A request within both limits is never too large."""
 
 
 def are_short(parameters: Sequence[object]) -> bool:
     """Return whether the parameters are certainly small enough, so that `checked_size` can be skipped."""
-    if len(parameters) > _FEW:
+    if len(parameters) > _COUNT_MAX:
         return False
     for value in parameters:
         kind = type(value)
-        if kind is tuple or ((kind is str or kind is bytes) and len(value) > _SHORT):  # type: ignore[arg-type]
+        if kind is tuple or ((kind is str or kind is bytes) and len(value) > _LENGTH_MAX):  # type: ignore[arg-type]
             return False
     return True
 
 
 def are_all_short(columns: Sequence[Sequence[object]]) -> bool:
     """Like `are_short`, for a batch whose parameters are given as columns."""
-    if len(columns) > _FEW:
+    if len(columns) > _COUNT_MAX:
         return False
     for column in columns:
         kinds = set(map(type, column))
         if tuple in kinds:
             return False
         if not kinds.isdisjoint((str, bytes)):
-            texts: Iterable[Any] = column
+            strings: Iterable[Any] = column
             if len(kinds) > 1:
-                texts = [value for value in column if isinstance(value, (str, bytes))]
-            if max(map(len, texts)) > _SHORT:
+                strings = [value for value in column if isinstance(value, (str, bytes))]
+            if max(map(len, strings)) > _LENGTH_MAX:
                 return False
     return True
 
@@ -53,7 +53,7 @@ def bytes_of(parameter: object) -> int:
     """Estimate the encoded size of a parameter; a single number counts as 0."""
     if isinstance(parameter, Column):
         n_valid = 0 if parameter.valid is None else parameter.valid.nbytes
-        return parameter.values.nbytes + n_valid + parameter.texts.n_bytes
+        return parameter.values.nbytes + n_valid + parameter.strings.n_bytes
     if isinstance(parameter, str):
         return len(parameter) if parameter.isascii() else len(parameter.encode(errors="surrogatepass"))
     if isinstance(parameter, bytes):
@@ -70,19 +70,19 @@ def bytes_of_all(parameters: Iterable[object]) -> int:
 
 def checked_size(request: Request, bytes_max: int) -> Request:
     """Return the request, or raise `StatementError` if its parameters exceed `bytes_max`."""
-    n_bytes = bytes_of_all(chain(request.parameters, *(step.parameters for step in request.then)))
+    n_bytes = bytes_of_all(chain(request.parameters, *(step.parameters for step in request.steps)))
     if n_bytes > bytes_max:
-        if request.then:
-            what, mend = (
+        if request.steps:
+            what, fix = (
                 "the write batch",
                 "write fewer rows per write batch, or split large values across rows",
             )
         elif request.shape.columns:
-            what, mend = "one row", "split large values across rows"
+            what, fix = "one row", "split large values across rows"
         else:
-            what, mend = "the statement's values", "split long lists and strings across several statements"
+            what, fix = "the statement's values", "split long lists and strings across several statements"
         raise StatementError(
             f"{what} would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "
-            f"nothing was sent: {mend}"
+            f"nothing was sent: {fix}"
         )
     return request

@@ -14,8 +14,8 @@ from itertools import chain, groupby
 from typing import Any
 
 from crescando.client.binder.bind import Binder
-from crescando.client.binder.fast_bind import QuickFill, quick_fill, signature_of
-from crescando.client.binder.key_ranges import Reach
+from crescando.client.binder.fast_bind import FastFill, fast_fill, signature_of
+from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.binder.sizes import are_all_short, are_short, checked_size
 from crescando.client.expressions.expression import ColumnName, Expr
 from crescando.client.expressions.parameters import (
@@ -28,7 +28,7 @@ from crescando.client.expressions.parameters import (
     fill,
     placeholders,
 )
-from crescando.client.futures.slices import stretches
+from crescando.client.futures.slices import yielding_slices
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import (
@@ -41,9 +41,9 @@ from crescando.engine.statement.shape import (
     Shape,
     Sort,
 )
-from crescando.engine.validate import validate_shape, with_names
+from crescando.engine.validate import validate_shape, with_name_check
 from crescando.errors import KeyUpdateError, TypeMismatchError
-from crescando.protocol.requests import REQUEST_BYTES_MAX, Alike, Isolation, Request
+from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
 
@@ -101,18 +101,18 @@ class Template:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class BoundPlan:
     """A template bound to one version of a table's schema."""
 
     schema: TableSchema
     shape: Shape
     slots: tuple[Slot, ...]
-    reach: Reach
-    is_general: bool
+    resolver: RangeResolver
+    is_reusable: bool
     """Whether the plan is valid for other values of the same Python types."""
     may_be_long: bool
     """Whether a parameter is a string, bytes or a list, so that requests need a size check."""
-    everywhere: tuple[KeyRange, ...] = ()
+    fixed_ranges: tuple[KeyRange, ...] = ()
     """A copy of `RangeResolver.fixed_ranges`."""
     reads_clock: bool = False
 
@@ -121,7 +121,7 @@ class Plan:
         return fill(self.slots, {**values, NOW.key: current_time()} if self.reads_clock else values)
 
 
-def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> Plan:
+def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> BoundPlan:
     """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
     return _bind(Binder(schema, values), template, schema)
 
@@ -137,7 +137,7 @@ def check_template(template: Template, schema: TableSchema) -> None:
             raise
 
 
-def _bind(binder: Binder, template: Template, schema: TableSchema) -> Plan:
+def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
     projections = tuple(
         Projection(name, binder.projection(term)) for name, term in _outputs(template, schema)
     )
@@ -159,20 +159,20 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> Plan:
         returning=bind_returning(template.returning, schema),
     )
     validate_shape(shape, schema)
-    shape = with_names(shape, schema)
+    shape = with_name_check(shape, schema)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
     prunes = shape.kind is Kind.READ or not carries_positions(schema)
-    reach = Reach(schema, where if prunes else None)
+    resolver = RangeResolver(schema, where if prunes else None)
     may_be_long = any(slot.many or slot.kind.is_textual for slot in binder.slots)
     reads_clock = any(slot.source is NOW for slot in binder.slots)
-    return Plan(
+    return BoundPlan(
         schema,
         shape,
         tuple(binder.slots),
-        reach,
-        binder.is_general,
+        resolver,
+        binder.is_reusable,
         may_be_long,
-        reach.everywhere,
+        resolver.fixed_ranges,
         reads_clock,
     )
 
@@ -215,7 +215,7 @@ def group_columns(template: Template, schema: TableSchema) -> tuple[ColumnDef, .
     for name, call in template.aggregates:
         term = _aggregate(binder, name, call).term
         results.append((name, aggregate_type(call.function, None if term is None else term.type)))
-    return tuple(ColumnDef(name, kind, True, place) for place, (name, kind) in enumerate([*keys, *results]))
+    return tuple(ColumnDef(name, kind, True, index) for index, (name, kind) in enumerate([*keys, *results]))
 
 
 class Prepared:
@@ -238,11 +238,11 @@ class Prepared:
         keys = template.keys()
         given = [key for key in keys if key not in constants]
         self._n_positional = len(given) if set(given) == set(range(len(given))) else -1
-        self._given = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
-        self._keys = (*self._given, *constants)
+        self._caller_keys = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
+        self._keys = (*self._caller_keys, *constants)
         self._isolation = template.isolation
-        self._plans: dict[tuple[type, ...], Plan] = {}
-        self._quick: dict[tuple[type, ...] | None, tuple[Plan, QuickFill]] = {}
+        self._plans: dict[tuple[type, ...], BoundPlan] = {}
+        self._fast: dict[tuple[type, ...] | None, tuple[BoundPlan, FastFill]] = {}
         if self._keys:
             check_template(template, schema)
         else:
@@ -251,7 +251,7 @@ class Prepared:
     def request(self, params: Params, constants: tuple[Value, ...] = ()) -> Request:
         """Return the request for one set of values, or raise `StatementError`."""
         plan, parameters = self._fill(params, constants)
-        ranges = plan.everywhere or plan.reach.of_one(parameters)
+        ranges = plan.fixed_ranges or plan.resolver.ranges_of(parameters)
         request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
         if plan.may_be_long and not are_short(parameters):
             checked_size(request, self._bytes_max)
@@ -259,71 +259,73 @@ class Prepared:
 
     def requests(self, params_list: Sequence[Params]) -> Sequence[Request]:
         """Return one request per set of values, or raise `StatementError`. The list must not be empty."""
-        runs: list[Alike] = []
-        for some in stretches(len(params_list)):
-            runs += self._stretch(params_list[some])
-        if len(runs) == 1:
-            return runs[0]
-        if any(run.shape is not runs[0].shape for run in runs):
-            return list(chain.from_iterable(runs))
-        parameters = list(chain.from_iterable([run.parameters for run in runs]))
-        ranges = list(chain.from_iterable([run.ranges for run in runs]))
-        return Alike(runs[0].shape, parameters, ranges, self._isolation, self.schema)
+        batches: list[RequestBatch] = []
+        for part in yielding_slices(len(params_list)):
+            batches += self._batches(params_list[part])
+        if len(batches) == 1:
+            return batches[0]
+        if any(batch.shape is not batches[0].shape for batch in batches):
+            return list(chain.from_iterable(batches))
+        parameters = list(chain.from_iterable([batch.parameters for batch in batches]))
+        ranges = list(chain.from_iterable([batch.ranges for batch in batches]))
+        return RequestBatch(batches[0].shape, parameters, ranges, self._isolation, self.schema)
 
-    def _stretch(self, params_list: Sequence[Params]) -> list[Alike]:
-        quick = self._fill_alike(params_list)
-        if quick is not None:
-            return [quick]
+    def _batches(self, params_list: Sequence[Params]) -> list[RequestBatch]:
+        fast = self._fill_batch(params_list)
+        if fast is not None:
+            return [fast]
         filled = [self._fill(params) for params in params_list]
-        runs = []
-        for _, some in groupby(filled, lambda each: id(each[0])):
-            plans, parameters = zip(*some, strict=True)
+        batches = []
+        for _, group in groupby(filled, lambda each: id(each[0])):
+            plans, parameters = zip(*group, strict=True)
             columns = list(zip(*parameters, strict=True))
-            runs.append(self._alike(plans[0], list(parameters), columns))
-        return runs
+            batches.append(self._batch(plans[0], list(parameters), columns))
+        return batches
 
-    def _alike(
-        self, plan: Plan, parameters: list[tuple[Any, ...]], columns: Sequence[Sequence[Any]]
-    ) -> Alike:
+    def _batch(
+        self, plan: BoundPlan, parameters: list[tuple[Any, ...]], columns: Sequence[Sequence[Any]]
+    ) -> RequestBatch:
         """Return a batch of operations that share a plan, and check their sizes."""
-        alike = Alike(plan.shape, parameters, plan.reach.ranges(parameters), self._isolation, self.schema)
+        batch = RequestBatch(
+            plan.shape, parameters, plan.resolver.ranges(parameters), self._isolation, self.schema
+        )
         if plan.may_be_long and not are_all_short(columns):
-            for request in alike:
+            for request in batch:
                 checked_size(request, self._bytes_max)
-        return alike
+        return batch
 
-    def _fill_alike(self, params_list: Sequence[Any]) -> Alike | None:
+    def _fill_batch(self, params_list: Sequence[Any]) -> RequestBatch | None:
         """Convert tuples of equal types column by column; return None if they need the general path."""
         if self._n_positional < 0 or set(map(type, params_list)) != {tuple}:
             return None
         try:
             columns: list[Sequence[Any]] = list(zip(*params_list, strict=True))
             signature = signature_of(columns)
-            if signature not in self._quick:
+            if signature not in self._fast:
                 self._fill(params_list[0])
-            found = self._quick.get(signature) if signature is not None else None
+            found = self._fast.get(signature) if signature is not None else None
             if found is None:
                 return None
             columns = found[1].fill_all(columns)
         except (ValueError, Rebind, TypeMismatchError):
             # The general path finds the offending value and reports it.
             return None
-        parameters = params_list if found[1].is_as_given else zip(*columns, strict=True)
-        return self._alike(found[0], list(parameters), columns)
+        parameters = params_list if found[1].is_identity else zip(*columns, strict=True)
+        return self._batch(found[0], list(parameters), columns)
 
-    def _fill(self, params: Params, constants: tuple[Value, ...] = ()) -> tuple[Plan, tuple[Any, ...]]:
+    def _fill(self, params: Params, constants: tuple[Value, ...] = ()) -> tuple[BoundPlan, tuple[Any, ...]]:
         given: tuple[Any, ...]
         if (type(params) is tuple or type(params) is list) and len(params) == self._n_positional:
             given = tuple(params) + constants
-        elif type(params) is dict and params.keys() == self._given.keys():
-            given = tuple(map(params.__getitem__, self._given)) + constants
+        elif type(params) is dict and params.keys() == self._caller_keys.keys():
+            given = tuple(map(params.__getitem__, self._caller_keys)) + constants
         else:
-            given = (*bindings(tuple(self._given), params).values(), *constants)
+            given = (*bindings(tuple(self._caller_keys), params).values(), *constants)
         types = tuple(map(type, given))
-        quick = self._quick.get(types)
-        if quick is not None:
+        fast = self._fast.get(types)
+        if fast is not None:
             try:
-                return quick[0], quick[1].fill(given)
+                return fast[0], fast[1].fill(given)
             except (Rebind, TypeMismatchError):
                 pass  # Take the general path.
         values = bindings(self._keys, dict[Any, Any](zip(self._keys, given, strict=True)))
@@ -336,10 +338,10 @@ class Prepared:
         if plan is None or parameters is None:
             plan = bind_template(self.template, self.schema, values)
             parameters = tuple(slot.stored for slot in plan.slots)
-        if plan.is_general:
-            if max(len(self._plans), len(self._quick)) >= PLANS_MAX:
-                self._plans, self._quick = {}, {}
+        if plan.is_reusable:
+            if max(len(self._plans), len(self._fast)) >= PLANS_MAX:
+                self._plans, self._fast = {}, {}
             self._plans[signature] = plan
-            if filler := quick_fill(plan.slots, types, self._keys):
-                self._quick[types] = plan, filler
+            if filler := fast_fill(plan.slots, types, self._keys):
+                self._fast[types] = plan, filler
         return plan, parameters

@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.client.data.columns import null_column, take
-from crescando.client.data.intake import Intake, take_in
+from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
@@ -29,17 +29,17 @@ from crescando.types import Scope
 ROWS_MAX = 32_768
 """Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
 
-COLLECTED_ROWS = 2 * ROWS_MAX
+BUFFER_ROWS = 2 * ROWS_MAX
 """The buffer is flushed at this many rows, or at `BUFFER_BYTES`."""
 
-COLLECTED_BYTES = 32 << 20
+BUFFER_BYTES = 32 << 20
 
 CHUNK_BYTES_MAX = 8 << 20
 """A larger chunk is halved; a single larger row is an error."""
 
 
 @dataclass(frozen=True, slots=True)
-class Chunk:
+class LoadChunk:
     """Encoded rows that are staged by one request, and the ring ranges that contain them."""
 
     n_rows: int
@@ -47,38 +47,40 @@ class Chunk:
     payload: bytes
 
 
-class Chunks:
+class ChunkBuffer:
     """The buffered rows of one part. Every chunk has exactly `columns`, which are in table order."""
 
     def __init__(self, schema: TableSchema, columns: tuple[str, ...], write: str) -> None:
         self.schema = schema
         self._definitions = tuple(schema.column(name) for name in columns)
-        self._fills = write in ("insert", "overwrite")
+        self._fills_missing = write in ("insert", "overwrite")
         # Used only for encoding. The kind of write is in the load's log entry.
         self._shape = Shape(Kind.INSERT, schema.id, schema.version)
-        self._waiting: list[tuple[Column, ...]] = []
+        self._buffered: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
 
-    def add(self, rows: object, borders: tuple[int, ...], nan_is_null: bool | None = None) -> Iterator[Chunk]:
+    def add(
+        self, rows: object, boundaries: tuple[int, ...], nan_is_null: bool | None = None
+    ) -> Iterator[LoadChunk]:
         """Convert and buffer rows; if the buffer is full, return its chunks.
 
         `boundaries` are the ring positions at which key ranges start.
         """
-        taken = take_in(self.schema, rows, fills_missing=self._fills, nan_is_null=nan_is_null)
-        self._waiting.append(self._completed(taken))
-        self._n_rows += taken.n_rows
-        self._n_bytes += sum(column.values.nbytes + column.texts.n_bytes for column in taken.columns)
-        if self._n_rows < COLLECTED_ROWS and self._n_bytes < COLLECTED_BYTES:
+        typed = convert_rows(self.schema, rows, fills_missing=self._fills_missing, nan_is_null=nan_is_null)
+        self._buffered.append(self._fill_columns(typed))
+        self._n_rows += typed.n_rows
+        self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in typed.columns)
+        if self._n_rows < BUFFER_ROWS and self._n_bytes < BUFFER_BYTES:
             return iter(())
-        return self.rest(borders)
+        return self.flush(boundaries)
 
-    def rest(self, borders: tuple[int, ...]) -> Iterator[Chunk]:
+    def flush(self, boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
         """Empty the buffer and yield its rows as chunks. Nothing happens until the first is requested."""
-        waiting, n_rows, n_bytes = self._waiting, self._n_rows, self._n_bytes
+        buffered, n_rows, n_bytes = self._buffered, self._n_rows, self._n_bytes
         self.clear()
         if not n_rows:
             return
-        columns = tuple(Column.join(some) for some in zip(*waiting, strict=True))
+        columns = tuple(Column.join(parts) for parts in zip(*buffered, strict=True))
         positions = place_rows(self.schema, [each.name for each in self._definitions], columns)
         if not self.schema.partition_key:
             # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
@@ -87,16 +89,16 @@ class Chunks:
         order = np.argsort(positions, kind="stable")
         # The margin avoids encoding a chunk only to split it.
         size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
-        for part in _cut(order, positions[order], np.array(sorted(borders), np.uint64), size):
+        for part in _split_rows(order, positions[order], np.array(sorted(boundaries), np.uint64), size):
             yield from self._chunks_of(columns, positions, np.sort(part))
 
     def clear(self) -> None:
         """Discard the buffered rows."""
-        self._waiting, self._n_rows, self._n_bytes = [], 0, 0
+        self._buffered, self._n_rows, self._n_bytes = [], 0, 0
 
     def _chunks_of(
         self, columns: tuple[Column, ...], positions: NDArray[np.uint64], rows: NDArray[np.int64]
-    ) -> Iterator[Chunk]:
+    ) -> Iterator[LoadChunk]:
         start, stop = int(rows[0]), int(rows[-1]) + 1
         is_slice = stop - start == len(rows)
         taken = tuple(
@@ -105,7 +107,7 @@ class Chunks:
         )
         payload = encode_parameters(self._shape, taken)
         if len(payload) <= CHUNK_BYTES_MAX:
-            yield Chunk(len(rows), ranges_of_positions(positions[rows]), payload)
+            yield LoadChunk(len(rows), ranges_of_positions(positions[rows]), payload)
         elif len(rows) == 1:
             raise StatementError(
                 f"a row takes {len(payload):,} bytes, above the limit of {CHUNK_BYTES_MAX:,}; "
@@ -115,10 +117,10 @@ class Chunks:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
                 yield from self._chunks_of(columns, positions, half)
 
-    def _completed(self, taken: Intake) -> tuple[Column, ...]:
+    def _fill_columns(self, typed: TypedRows) -> tuple[Column, ...]:
         """Return exactly the load's columns, filling those that an insert omits with NULL."""
-        given = dict(zip(taken.definitions, taken.columns, strict=True))
-        for definition in taken.definitions:
+        supplied = dict(zip(typed.definitions, typed.columns, strict=True))
+        for definition in typed.definitions:
             if definition not in self._definitions:
                 names = ", ".join(each.name for each in self._definitions)
                 raise TypeMismatchError(
@@ -126,23 +128,23 @@ class Chunks:
                 )
         completed = []
         for definition in self._definitions:
-            column = given.get(definition)
+            column = supplied.get(definition)
             if column is None:
-                if not self._fills:
+                if not self._fills_missing:
                     raise TypeMismatchError(
                         f"column {definition.name!r} is part of the load but missing from the rows; "
                         "to leave it unchanged, begin the load with columns=[…]"
                     )
-                column = null_column(definition, taken.n_rows)
+                column = null_column(definition, typed.n_rows)
             completed.append(column)
         return tuple(completed)
 
 
-def _cut(
-    order: NDArray[np.int64], positions: NDArray[np.uint64], borders: NDArray[np.uint64], size: int
+def _split_rows(
+    order: NDArray[np.int64], positions: NDArray[np.uint64], boundaries: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
     """Split row indices, sorted by ring position, at range boundaries and after every `size` rows."""
-    cuts = [0, *np.searchsorted(positions, borders).tolist(), len(order)]
+    cuts = [0, *np.searchsorted(positions, boundaries).tolist(), len(order)]
     for start, stop in pairwise(cuts):
         for first in range(start, stop, size):
             yield order[first : min(first + size, stop)]

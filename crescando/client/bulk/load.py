@@ -15,9 +15,9 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Literal, Self
 
-from crescando.client.bulk.chunks import Chunk, Chunks
+from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
@@ -43,7 +43,7 @@ from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChu
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
-OPEN_BYTES_MAX = 32 << 20
+IN_FLIGHT_BYTES_MAX = 32 << 20
 """Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
 
 
@@ -70,16 +70,16 @@ class Load:
     3
     """
 
-    def __init__(self, desk: Desk, ticket: LoadTicket, schema: TableSchema) -> None:
+    def __init__(self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema) -> None:
         self.ticket = ticket
-        self._desk = desk
+        self._dispatcher = desk
         self._schema = schema
         self._lock = threading.Lock()
         self._pendings: dict[str, Pending] = {}
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
-        self._is_over = False
+        self._is_ended = False
 
     def commit(self, receipts: Iterable[PartReceipt], timeout_s: float | None = None) -> LoadOutcome:
         """Publish the staged parts at one log position and end the load.
@@ -118,9 +118,11 @@ class Load:
 
     def commit_nowait(self, receipts: Iterable[PartReceipt]) -> StepsHandle[LoadOutcome]:
         """Like `commit`, but return a handle. Wait on it to drive the commit to completion."""
-        winners, staged = self._winners(tuple(receipts))
-        self._desk.check_usable()
-        handle = StepsHandle(self._desk, lambda: self._commit_steps(winners, staged), self._name("commit"))
+        winners, staged_at = self._winners(tuple(receipts))
+        self._dispatcher.check_usable()
+        handle = StepsHandle(
+            self._dispatcher, lambda: self._commit_steps(winners, staged_at), self._label("commit")
+        )
         # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
         return handle
@@ -137,25 +139,25 @@ class Load:
 
     def abort_nowait(self) -> StepsHandle[None]:
         """Like `abort`, but return a handle."""
-        handle = StepsHandle(self._desk, self._abort_steps, self._name("abort"))
+        handle = StepsHandle(self._dispatcher, self._abort_steps, self._label("abort"))
         handle.begin()
         return handle
 
     def _abort_steps(self) -> Steps[None]:
         with self._lock:
-            if self._is_over or self.ticket.is_committed:
+            if self._is_ended or self.ticket.is_committed:
                 return
             if self._aborting is None:
-                self._aborting = self._desk.backend.abort_load(self.ticket.load)
+                self._aborting = self._dispatcher.backend.abort_load(self.ticket.load)
             future = self._aborting
         yield future
         error = future.exception()
-        is_over = error is None or _is_gone(error)
+        is_ended = error is None or _is_gone(error)
         with self._lock:
             # Cleared so that a retry submits the abort again.
             self._aborting = None
-            self._is_over = self._is_over or is_over
-        if error is not None and not is_over:
+            self._is_ended = self._is_ended or is_ended
+        if error is not None and not is_ended:
             raise error
 
     def renew(self, timeout_s: float | None = None) -> None:
@@ -170,17 +172,17 @@ class Load:
 
     def renew_nowait(self) -> StepsHandle[None]:
         """Like `renew`, but return a handle."""
-        self._desk.check_usable()
+        self._dispatcher.check_usable()
         # A committed load has no lease.
-        future = None if self.ticket.is_committed else self._desk.backend.renew_load(self.ticket.load)
+        future = None if self.ticket.is_committed else self._dispatcher.backend.renew_load(self.ticket.load)
 
         def steps() -> Steps[None]:
             if future is not None:
                 yield future
-                with _translated():
+                with _translate_gone():
                     future.result()
 
-        handle = StepsHandle(self._desk, steps, self._name("renewal"))
+        handle = StepsHandle(self._dispatcher, steps, self._label("renewal"))
         handle.begin()
         return handle
 
@@ -190,7 +192,7 @@ class Load:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._outcome is None and not self._is_over:
+        if self._outcome is None and not self._is_ended:
             try:
                 self.abort()
             except (ClosedError, OperationError):
@@ -199,10 +201,10 @@ class Load:
                     raise
 
     def __repr__(self) -> str:
-        state = "over" if self._is_over else "committed" if self._outcome is not None else "open"
+        state = "over" if self._is_ended else "committed" if self._outcome is not None else "open"
         return f"<load {self.ticket.load} into table {self.ticket.table!r}, {state}>"
 
-    def _name(self, what: str) -> str:
+    def _label(self, what: str) -> str:
         return f"the {what} of load {self.ticket.load} into table {self.ticket.table!r}"
 
     def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[tuple[tuple[int, int, int, int], ...], int]:
@@ -213,7 +215,7 @@ class Load:
             raise StatementError(
                 "there are no receipts; stage at least one part, which may be empty, or abort the load"
             )
-        known: dict[int, PartReceipt] = {}
+        by_partition: dict[int, PartReceipt] = {}
         for receipt in receipts:
             if not isinstance(receipt, PartReceipt):
                 raise StatementError(f"expected a receipt from finish(), not {type(receipt).__name__}")
@@ -222,21 +224,21 @@ class Load:
                     f"the receipt of partition {receipt.partition} belongs to load {receipt.load}, not to "
                     f"{self.ticket.load}"
                 )
-            if receipt.partition in known and known[receipt.partition] != receipt:
-                attempts = sorted((known[receipt.partition].attempt, receipt.attempt))
+            if receipt.partition in by_partition and by_partition[receipt.partition] != receipt:
+                attempts = sorted((by_partition[receipt.partition].attempt, receipt.attempt))
                 raise StatementError(
                     f"partition {receipt.partition} has two receipts, from attempts {attempts[0]} and "
                     f"{attempts[1]}; pass only one"
                 )
-            known[receipt.partition] = receipt
+            by_partition[receipt.partition] = receipt
         winners = tuple(
             (partition, receipt.writer, len(receipt.chunks), receipt.n_rows)
-            for partition, receipt in sorted(known.items())
+            for partition, receipt in sorted(by_partition.items())
         )
         return winners, max(receipt.position for receipt in receipts)
 
     def _commit_steps(
-        self, winners: tuple[tuple[int, int, int, int], ...], staged: int
+        self, winners: tuple[tuple[int, int, int, int], ...], staged_at: int
     ) -> Steps[LoadOutcome]:
         if self.ticket.is_committed:
             return REPEAT
@@ -247,39 +249,39 @@ class Load:
         ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
         # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":
-            sealed = yield from self._order("seal", winners, staged)
+            sealed = yield from self._run_step("seal", winners, staged_at)
             if sealed is None:
-                return self._ended(REPEAT)
+                return self._set_outcome(REPEAT)
             n_reserved = sum(count.affected for count in sealed.counts if count.step == LoadCount.RESERVED)
             if n_reserved != n_staged:
                 with suppress(OperationError):
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
-                raise _conflict(self._schema, sealed, n_staged - n_reserved)
-            shown = yield from self._order("publish", (), staged)
+                raise _conflict_error(self._schema, sealed, n_staged - n_reserved)
+            published = yield from self._run_step("publish", (), staged_at)
         else:
-            shown = yield from self._order("commit", winners, staged)
-        if shown is None:
-            return self._ended(REPEAT)
-        outcome = self._ended(_outcome_of(shown))
-        self._rejected = _check(shown, outcome, ticket, n_staged, self._schema)
+            published = yield from self._run_step("commit", winners, staged_at)
+        if published is None:
+            return self._set_outcome(REPEAT)
+        outcome = self._set_outcome(_outcome_of(published))
+        self._rejected = _rejection_error(published, outcome, ticket, n_staged, self._schema)
         if self._rejected is not None:
             raise self._rejected
         return outcome
 
-    def _ended(self, outcome: LoadOutcome) -> LoadOutcome:
-        self._outcome, self._is_over = outcome, True
+    def _set_outcome(self, outcome: LoadOutcome) -> LoadOutcome:
+        self._outcome, self._is_ended = outcome, True
         return outcome
 
-    def _order(
+    def _run_step(
         self,
         kind: Literal["commit", "seal", "publish"],
         winners: tuple[tuple[int, int, int, int], ...],
-        staged: int,
+        staged_at: int,
     ) -> Steps[WriteOutcome | None]:
         """Run one step of the commit; return None if the job has already committed this epoch."""
         while True:
-            pending = self._submitted(kind, winners, staged)
+            pending = self._submit_step(kind, winners, staged_at)
             yield pending.outcome
             error = pending.exception()
             if error is None:
@@ -293,33 +295,35 @@ class Load:
                 return None
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
             if not (isinstance(error, RefusedError) and error.reason.startswith(LOAD_PARTLY)):
-                with _translated():
+                with _translate_gone():
                     raise error
 
-    def _submitted(
+    def _submit_step(
         self,
         kind: Literal["commit", "seal", "publish"],
         winners: tuple[tuple[int, int, int, int], ...],
-        staged: int,
+        staged_at: int,
     ) -> Pending:
         """Submit a step unless an earlier call already has, and return its pending result."""
         ticket = self.ticket
         with self._lock:
             pending = self._pendings.get(kind)
             if pending is None:
-                self._desk.check_usable()
+                self._dispatcher.check_usable()
                 if kind != "publish":
                     # Closes staging ahead of the step, whose result also reports a failure to close.
-                    self._desk.backend.close_load(ticket.load)
-                end = LoadEnd(kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged)
+                    self._dispatcher.backend.close_load(ticket.load)
+                end = LoadEnd(
+                    kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged_at
+                )
                 pending = self._pendings[kind] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
                 request = Request(shape, (), (FULL_RING,), load=end, schema=self._schema)
-                self._desk.backend.submit_batch((request,), (pending,))
+                self._dispatcher.backend.submit_batch((request,), (pending,))
             return pending
 
 
-BROKEN_OFF = "it was interrupted while sending rows"
+INTERRUPTED = "it was interrupted while sending rows"
 
 
 class StagedPart:
@@ -330,23 +334,23 @@ class StagedPart:
     """
 
     def __init__(
-        self, desk: Desk, ticket: LoadTicket, schema: TableSchema, partition: int, attempt: int
+        self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema, partition: int, attempt: int
     ) -> None:
         self.ticket = ticket
         self.partition = partition
         self.attempt = attempt
-        self._desk = desk
-        self._writer = _writer_of(desk, attempt)
-        self._chunks = Chunks(schema, ticket.columns, ticket.write)
-        self._cut: Iterator[Chunk] = iter(())
-        self._next: Chunk | None = None
+        self._dispatcher = desk
+        self._writer = _new_writer_id(desk, attempt)
+        self._buffer = ChunkBuffer(schema, ticket.columns, ticket.write)
+        self._unsent: Iterator[LoadChunk] = iter(())
+        self._next: LoadChunk | None = None
         """The next chunk to send; `_unsent` yields those after it."""
-        self._fault = ""
+        self._failure = ""
         """Why the part can no longer be finished, or an empty string."""
-        self._open: deque[tuple[int, Request, Pending]] = deque()
+        self._in_flight: deque[tuple[int, Request, Pending]] = deque()
         self._is_refused = False
         """Whether the last call reported a chunk that was refused for lack of memory."""
-        self._open_bytes = 0
+        self._in_flight_bytes = 0
         self._digests: list[bytes] = []
         self._n_rows = 0
         self._position = -1
@@ -382,8 +386,8 @@ class StagedPart:
         self._keep_alive()
         self._resend_refused()
         self._send_all(timeout_s)
-        self._cut = self._chunks.add(rows, self._desk.backend.borders(), nan_is_null)
-        self._send_some()
+        self._unsent = self._buffer.add(rows, self._dispatcher.backend.borders(), nan_is_null)
+        self._send_nowait()
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
         """Flush buffered rows, wait until all are staged, and return the receipt.
@@ -403,10 +407,10 @@ class StagedPart:
         self._keep_alive()
         self._resend_refused()
         self._send_all(timeout_s)
-        self._cut = self._chunks.rest(self._desk.backend.borders())
+        self._unsent = self._buffer.flush(self._dispatcher.backend.borders())
         self._send_all(timeout_s)
-        while self._open:
-            self._take_first(timeout_s)
+        while self._in_flight:
+            self._await_oldest(timeout_s)
         self._receipt = PartReceipt(
             self.ticket.load,
             self.partition,
@@ -424,66 +428,66 @@ class StagedPart:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._chunks.clear()
-        if self._receipt is None and not self._fault:
-            self._fault = "its with block ended before finish()"
+        self._buffer.clear()
+        if self._receipt is None and not self._failure:
+            self._failure = "its with block ended before finish()"
 
     def __repr__(self) -> str:
-        state = "finished" if self._receipt is not None else "failed" if self._fault else "open"
+        state = "finished" if self._receipt is not None else "failed" if self._failure else "open"
         return f"<partition {self.partition} of load {self.ticket.load}, attempt {self.attempt}, {state}>"
 
     def _check_open(self) -> None:
-        self._desk.check_usable()
+        self._dispatcher.check_usable()
         if self._receipt is not None:
             raise StatementError(
                 f"partition {self.partition} is finished; write before finish(), or stage another attempt"
             )
-        if self._fault:
+        if self._failure:
             raise StatementError(
-                f"attempt {self.attempt} at partition {self.partition} cannot be finished: {self._fault}; "
+                f"attempt {self.attempt} at partition {self.partition} cannot be finished: {self._failure}; "
                 "stage another attempt"
             )
 
     def _keep_alive(self) -> None:
         """Renew the load's lease if it is due. Called whenever the part makes progress."""
-        if self._desk.progress.is_due(self.ticket.load, self.ticket.lease_s):
+        if self._dispatcher.renewals.is_due(self.ticket.load, self.ticket.lease_s):
             # The result is ignored: if the load has ended, the next chunk reports it.
-            self._desk.backend.renew_load(self.ticket.load)
+            self._dispatcher.backend.renew_load(self.ticket.load)
 
     def _send_all(self, timeout_s: float | None) -> None:
         """Send all unsent chunks, blocking while too much is in flight."""
-        while not self._send_some():
-            self._take_first(timeout_s)
+        while not self._send_nowait():
+            self._await_oldest(timeout_s)
 
-    def _send_some(self) -> bool:
+    def _send_nowait(self) -> bool:
         """Send unsent chunks without blocking, up to the in-flight limit; return whether all were sent."""
         while True:
             if self._next is None:
-                self._next = self._cut_next()
+                self._next = self._next_chunk()
             if self._next is None:
                 return True
-            if self._open and self._open_bytes + len(self._next.payload) > OPEN_BYTES_MAX:
-                first = self._open[0][2]
+            if self._in_flight and self._in_flight_bytes + len(self._next.payload) > IN_FLIGHT_BYTES_MAX:
+                first = self._in_flight[0][2]
                 # An error waits for the next call, since `write` has already accepted its rows.
                 if not first.outcome.done() or first.exception() is not None:
                     return False
-                self._take_first(None)
+                self._await_oldest(None)
             else:
                 self._send(self._next)
 
-    def _cut_next(self) -> Chunk | None:
+    def _next_chunk(self) -> LoadChunk | None:
         # Set first, because an interrupt here loses an unknown set of accepted rows.
-        self._fault = BROKEN_OFF
+        self._failure = INTERRUPTED
         try:
-            chunk = next(self._cut, None)
+            chunk = next(self._unsent, None)
         except CrescandoError as error:
-            self._fault = str(error)
+            self._failure = str(error)
             raise
-        self._fault = ""
+        self._failure = ""
         return chunk
 
-    def _send(self, chunk: Chunk) -> None:
-        self._fault = BROKEN_OFF
+    def _send(self, chunk: LoadChunk) -> None:
+        self._failure = INTERRUPTED
         ticket, digest = self.ticket, load_digest(chunk.payload)
         staged = StagedChunk(
             ticket.load,
@@ -495,34 +499,34 @@ class StagedPart:
             chunk.payload,
         )
         shape, pending = Shape(Kind.UPDATE, ticket.table_id, ticket.version), Pending()
-        request = Request(shape, (), chunk.ranges, load=staged, schema=self._chunks.schema)
-        self._desk.backend.submit_batch((request,), (pending,))
+        request = Request(shape, (), chunk.ranges, load=staged, schema=self._buffer.schema)
+        self._dispatcher.backend.submit_batch((request,), (pending,))
         self._digests.append(digest)
         self._n_rows += chunk.n_rows
-        self._open.append((len(chunk.payload), request, pending))
-        self._open_bytes += len(chunk.payload)
-        self._next, self._fault = None, ""
+        self._in_flight.append((len(chunk.payload), request, pending))
+        self._in_flight_bytes += len(chunk.payload)
+        self._next, self._failure = None, ""
 
     def _resend_refused(self) -> None:
         """Resubmit the chunks that were refused for lack of memory; no replica has staged them."""
         if not self._is_refused:
             return
-        for index, (n_bytes, request, pending) in enumerate(tuple(self._open)):
+        for index, (n_bytes, request, pending) in enumerate(tuple(self._in_flight)):
             if pending.outcome.done() and isinstance(pending.exception(), MemoryFullError):
-                self._fault, again = BROKEN_OFF, Pending()
-                self._desk.backend.submit_batch((request,), (again,))
-                self._open[index], self._fault = (n_bytes, request, again), ""
+                self._failure, retry = INTERRUPTED, Pending()
+                self._dispatcher.backend.submit_batch((request,), (retry,))
+                self._in_flight[index], self._failure = (n_bytes, request, retry), ""
         self._is_refused = False
 
-    def _take_first(self, timeout_s: float | None) -> None:
+    def _await_oldest(self, timeout_s: float | None) -> None:
         """Wait until the oldest chunk in flight is staged."""
-        n_bytes, _, pending = self._open[0]
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        n_bytes, _, pending = self._in_flight[0]
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
         def steps() -> Steps[WriteOutcome]:
             yield pending.outcome
             self._is_refused = isinstance(pending.exception(), MemoryFullError)
-            with _translated():
+            with _translate_gone():
                 outcome: WriteOutcome = pending.result()
             return outcome
 
@@ -531,15 +535,15 @@ class StagedPart:
         if rejected:
             first = min((count.rejection for count in rejected if count.rejection), key=rank_of)
             n_rejected = sum(count.rejected for count in rejected)
-            key = key_of(self._chunks.schema, first)
+            key = key_of(self._buffer.schema, first)
             raise RowsRejectedError(self._n_rows - n_rejected, n_rejected, key, first.cause)
-        self._open.popleft()
-        self._open_bytes -= n_bytes
+        self._in_flight.popleft()
+        self._in_flight_bytes -= n_bytes
         self._position = max(self._position, int(outcome.position))
         self._keep_alive()
 
 
-class _translated:  # noqa: N801  # Reads as a verb where it is used.
+class _translate_gone:  # noqa: N801  # Reads as a verb where it is used.
     """Raises `LoadGoneError` in place of a refusal that says that the load has ended."""
 
     def __enter__(self) -> None:
@@ -556,46 +560,46 @@ def _is_gone(error: BaseException) -> bool:
     return isinstance(error, RefusedError) and error.reason.startswith(LOAD_GONE)
 
 
-def _outcome_of(shown: WriteOutcome) -> LoadOutcome:
-    told = dict.fromkeys(LoadCount, 0)
-    for count in shown.counts:
-        told[LoadCount(count.step)] += count.affected
+def _outcome_of(published: WriteOutcome) -> LoadOutcome:
+    counts = dict.fromkeys(LoadCount, 0)
+    for count in published.counts:
+        counts[LoadCount(count.step)] += count.affected
     return LoadOutcome(
-        int(shown.position),
-        told[LoadCount.INSERTED],
-        told[LoadCount.REPLACED],
-        told[LoadCount.KEPT],
-        told[LoadCount.UPDATED],
-        told[LoadCount.DELETED],
-        told[LoadCount.MISSING],
+        int(published.position),
+        counts[LoadCount.INSERTED],
+        counts[LoadCount.REPLACED],
+        counts[LoadCount.KEPT],
+        counts[LoadCount.UPDATED],
+        counts[LoadCount.DELETED],
+        counts[LoadCount.MISSING],
     )
 
 
-def _check(
-    shown: WriteOutcome, outcome: LoadOutcome, ticket: LoadTicket, n_staged: int, schema: TableSchema
+def _rejection_error(
+    published: WriteOutcome, outcome: LoadOutcome, ticket: LoadTicket, n_staged: int, schema: TableSchema
 ) -> RowsRejectedError | None:
     """Check a commit's counts against the receipts; return the error for its rejected rows, if any."""
-    n_rejected = sum(count.rejected for count in shown.counts)
+    n_rejected = sum(count.rejected for count in published.counts)
     # Each staged row is counted once. The rows that an overwrite deletes were not staged.
-    n_shown = outcome.inserted + outcome.replaced + outcome.kept + outcome.updated + outcome.missing
-    n_shown += outcome.deleted if ticket.write == "delete" else 0
-    if n_shown + n_rejected != n_staged:
+    n_applied = outcome.inserted + outcome.replaced + outcome.kept + outcome.updated + outcome.missing
+    n_applied += outcome.deleted if ticket.write == "delete" else 0
+    if n_applied + n_rejected != n_staged:
         raise InvariantError(
-            f"the commit of load {ticket.load} at {shown.position} reported a row count of "
-            f"{n_shown + n_rejected:,}, but its receipts total {n_staged:,}"
+            f"the commit of load {ticket.load} at {published.position} reported a row count of "
+            f"{n_applied + n_rejected:,}, but its receipts total {n_staged:,}"
         )
     if not n_rejected:
         return None
-    first = min((count.rejection for count in shown.counts if count.rejection is not None), key=rank_of)
-    return RowsRejectedError(n_shown, n_rejected, key_of(schema, first), first.cause)
+    first = min((count.rejection for count in published.counts if count.rejection is not None), key=rank_of)
+    return RowsRejectedError(n_applied, n_rejected, key_of(schema, first), first.cause)
 
 
-def _conflict(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:
+def _conflict_error(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:
     smallest: list[Rejection] = [each.rejection for each in sealed.counts if each.rejection is not None]
     keys = [key_of(schema, each) for each in sorted(smallest, key=rank_of)]
     return LoadConflictError(schema.name, n_conflicts, tuple(dict.fromkeys(keys)))
 
 
-def _writer_of(desk: Desk, attempt: int) -> int:
+def _new_writer_id(dispatcher: Dispatcher, attempt: int) -> int:
     """Return a random id that distinguishes workers, even if they run the same attempt."""
-    return int.from_bytes(load_digest(f"{attempt}".encode() + desk.nonce())[:8], "big") & ATTEMPT_MAX
+    return int.from_bytes(load_digest(f"{attempt}".encode() + dispatcher.nonce())[:8], "big") & ATTEMPT_MAX

@@ -18,7 +18,7 @@ import numpy as np
 from crescando.client.binder.arguments import Columns, Where, read_template
 from crescando.client.binder.template import Params, Prepared
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
@@ -38,20 +38,20 @@ from crescando.errors import (
 )
 from crescando.protocol.pins import (
     LEASE_S_MAX,
-    Fetch,
-    Fetched,
-    Hold,
-    Holding,
-    Kept,
-    PinAnswer,
+    FetchPinned,
+    HoldingRequest,
+    PinCommand,
     PinFault,
+    PinHeld,
+    PinHolding,
     PinId,
-    PinnedArc,
     PinnedPart,
-    PinQuestion,
+    PinnedRange,
+    PinnedRows,
+    PinResponse,
     PinTicket,
-    Release,
-    Renew,
+    ReleasePin,
+    RenewPin,
     parts_of,
 )
 from crescando.schema import TableSchema
@@ -62,19 +62,19 @@ T = TypeVar("T")
 
 LEASE_S_DEFAULT = 600.0
 
-STANDINS_S = 1.0
+EXTRA_REPLICAS_S = 1.0
 """Once every range has a confirmed replica, how long to wait for the remaining replicas."""
 
-OWNER_S = 10.0
+REPLICA_TIMEOUT_S = 10.0
 """How long to wait for one replica before trying another."""
 
-CLOSE_S = 1.0
+CLOSE_TIMEOUT_S = 1.0
 """How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
 
-PAUSE_S = 0.05
+RETRY_S = 0.05
 """Pause before retrying replicas that were unreachable or busy."""
 
-TORN_BYTES = 64 << 20
+BUFFER_BYTES = 64 << 20
 """Buffer limit for one sub-range. Beyond it, rows are streamed and the read cannot change replicas."""
 
 _DROPPED = "table was dropped"
@@ -93,10 +93,13 @@ class Pinned:
     """
 
     def __init__(
-        self, desk: Desk, ticket: PinTicket, arcs: Sequence[PinnedArc] | Mapping[int, Sequence[PinnedArc]]
+        self,
+        desk: Dispatcher,
+        ticket: PinTicket,
+        arcs: Sequence[PinnedRange] | Mapping[int, Sequence[PinnedRange]],
     ) -> None:
-        self._desk = desk
-        self._arcs = arcs if isinstance(arcs, Mapping) else {each.id: tuple(arcs) for each in ticket.tables}
+        self._dispatcher = desk
+        self._ranges = arcs if isinstance(arcs, Mapping) else {each.id: tuple(arcs) for each in ticket.tables}
         self._is_closed = False
         self.ticket = ticket
 
@@ -123,7 +126,7 @@ class Pinned:
         SpecError
             If `n` is not a valid number of parts.
         """
-        return parts_of(self.ticket, self._arcs[self.ticket.schema(table).id], table, n)
+        return parts_of(self.ticket, self._ranges[self.ticket.schema(table).id], table, n)
 
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
         """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
@@ -136,18 +139,20 @@ class Pinned:
             If some key range is no longer held by any replica.
         """
         lease_s = self.ticket.lease_s if lease_s is None else checked_lease(lease_s)
-        renew = Renew(self.ticket.pin, lease_s)
-        answers = _ask_all(self._desk, self.ticket.holders, renew, timeout_s, OWNER_S)
-        kept = {process for process, answer in answers.items() if isinstance(answer, Kept)}
-        if not all(kept.intersection(arc.owners) for arcs in self._arcs.values() for arc in arcs):
+        renew = RenewPin(self.ticket.pin, lease_s)
+        answers = _broadcast(self._dispatcher, self.ticket.holders, renew, timeout_s, REPLICA_TIMEOUT_S)
+        holders = {process for process, answer in answers.items() if isinstance(answer, PinHeld)}
+        if not all(
+            holders.intersection(key_range.owners) for ranges in self._ranges.values() for key_range in ranges
+        ):
             raise SnapshotExpiredError(_reasons(answers))
 
     def close(self, *, timeout_s: float | None = None) -> None:
         """Release the snapshot. Closing again has no effect."""
-        if not self._is_closed and not self._desk.is_forked:
+        if not self._is_closed and not self._dispatcher.is_forked:
             self._is_closed = True
-            release = Release(self.ticket.pin)
-            _ask_all(self._desk, self.ticket.holders, release, timeout_s, CLOSE_S)
+            release = ReleasePin(self.ticket.pin)
+            _broadcast(self._dispatcher, self.ticket.holders, release, timeout_s, CLOSE_TIMEOUT_S)
 
     def __enter__(self) -> Self:
         return self
@@ -175,84 +180,91 @@ def checked_lease(lease_s: float) -> float:
     return float(lease_s)
 
 
-def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | None) -> Pinned:
+def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s: float | None) -> Pinned:
     """Pin tables at one position; see `Session.pin`."""
-    desk.check_usable()
+    dispatcher.check_usable()
     lease_s = checked_lease(lease_s)
-    deadline = _Deadline(desk, timeout_s, "the request to pin a snapshot")
+    deadline = _Deadline(dispatcher, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     while True:
-        catalog = deadline.wait(desk.backend.refresh_catalog())
+        catalog = deadline.wait(dispatcher.backend.refresh_catalog())
         for name in tables:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))
         try:
-            return _pin(desk, tuple(catalog[name].id for name in dict.fromkeys(tables)), lease_s, deadline)
+            return _pin(
+                dispatcher, tuple(catalog[name].id for name in dict.fromkeys(tables)), lease_s, deadline
+            )
         except RefusedError as error:
             # A name may denote a new table by now.
             if not error.reason.startswith(_DROPPED) or not deadline.left_s():
                 raise
 
 
-def pin_all(desk: Desk) -> Pinned:
+def pin_all(dispatcher: Dispatcher) -> Pinned:
     """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
-    desk.check_usable()
-    return _pin(desk, (), LEASE_S_DEFAULT, _Deadline(desk, None, "the request to pin all tables"))
+    dispatcher.check_usable()
+    return _pin(dispatcher, (), LEASE_S_DEFAULT, _Deadline(dispatcher, None, "the request to pin all tables"))
 
 
-def _pin(desk: Desk, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
+def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
     """Pin tables by id; without ids, all of them."""
-    ordered = desk.backend.pin(ids, lease_s)
+    ordered = dispatcher.backend.pin(ids, lease_s)
     try:
         pin_id = deadline.wait(ordered)
-        asked: set[ProcessId] = set()
-        holdings = _gather(desk, pin_id, asked, deadline)
+        contacted: set[ProcessId] = set()
+        holdings = _gather_holdings(dispatcher, pin_id, contacted, deadline)
         schemas = _tables_of(holdings)
         if not schemas:
             raise SpecError("the store has no tables; check that it is the intended one")
-        ticket = PinTicket(pin_id, _united(holdings)[0], schemas, tuple(sorted(asked)), lease_s)
-        return Pinned(desk, ticket, {each.id: _united(_storing(holdings, each.id))[1] for each in schemas})
+        ticket = PinTicket(pin_id, _merge_holdings(holdings)[0], schemas, tuple(sorted(contacted)), lease_s)
+        return Pinned(
+            dispatcher,
+            ticket,
+            {each.id: _merge_holdings(_holdings_for(holdings, each.id))[1] for each in schemas},
+        )
     except BaseException:
         # The lease ends the pin on any process that the release does not reach.
-        ordered.add_done_callback(lambda ordered: _release(desk, ordered))
+        ordered.add_done_callback(lambda ordered: _release(dispatcher, ordered))
         raise
 
 
-def _release(desk: Desk, ordered: Future[PinId]) -> None:
+def _release(dispatcher: Dispatcher, ordered: Future[PinId]) -> None:
     """Release a pin whose creation failed on all storage processes, without waiting."""
 
-    def known(found: Future[tuple[ProcessId, ...]]) -> None:
+    def send_releases(found: Future[tuple[ProcessId, ...]]) -> None:
         if not found.exception():
             for process in found.result():
-                desk.backend.ask_pinned(process, Release(ordered.result()))
+                dispatcher.backend.ask_pinned(process, ReleasePin(ordered.result()))
 
     if not ordered.exception():
-        desk.backend.holders().add_done_callback(known)
+        dispatcher.backend.holders().add_done_callback(send_releases)
 
 
-def _gather(
-    desk: Desk, pin_id: PinId, everybody: set[ProcessId], deadline: _Deadline
-) -> dict[ProcessId, Holding]:
+def _gather_holdings(
+    dispatcher: Dispatcher, pin_id: PinId, contacted: set[ProcessId], deadline: _Deadline
+) -> dict[ProcessId, PinHolding]:
     """Ask all storage processes which ranges they hold, until every range has a replica.
 
     Further replicas get `EXTRA_REPLICAS_S` to reply. Every process that is asked is added to `contacted`.
     """
-    backend = desk.backend
-    holdings: dict[ProcessId, Holding] = {}
+    backend = dispatcher.backend
+    holdings: dict[ProcessId, PinHolding] = {}
     faults: dict[ProcessId, str] = {}
-    asked = {
-        process: backend.ask_pinned(process, Hold(pin_id)) for process in deadline.wait(backend.holders())
+    in_flight = {
+        process: backend.ask_pinned(process, HoldingRequest(pin_id))
+        for process in deadline.wait(backend.holders())
     }
-    everybody.update(asked)
+    contacted.update(in_flight)
     covered_s: float | None = None
     while True:
-        for process, future in list(asked.items()):
+        for process, future in list(in_flight.items()):
             if not future.done():
                 continue
-            del asked[process]
-            answer = _answer_of(future)
-            if isinstance(answer, Kept):
+            del in_flight[process]
+            answer = _response_of(future)
+            if isinstance(answer, PinHeld):
                 holdings[process] = answer.holding
             elif isinstance(answer, PinFault) and answer.kind == "over":
                 raise RefusedError(f"could not pin the tables: {answer.text}")
@@ -260,57 +272,61 @@ def _gather(
                 faults[process] = answer.text if isinstance(answer, PinFault) else str(answer)
         now_s = time.monotonic()
         tables = _tables_of(holdings)
-        is_covered = all(covers(_arcs_of(_storing(holdings, each.id)), (FULL_RING,)) for each in tables)
+        is_covered = all(
+            covers(_ranges_of(_holdings_for(holdings, each.id)), (FULL_RING,)) for each in tables
+        )
         if covered_s is None and holdings and is_covered:
             covered_s = now_s
-        if covered_s is not None and (not asked or now_s > covered_s + STANDINS_S):
+        if covered_s is not None and (not in_flight or now_s > covered_s + EXTRA_REPLICAS_S):
             return holdings
         if not deadline.left_s():
-            told = "; ".join(faults.values()) or "no storage process responded"
-            raise DeadlineError(f"timed out waiting for a replica of every range to confirm the pin: {told}")
-        if asked:
-            _is_done(next(iter(asked.values())), PAUSE_S)
+            reasons = "; ".join(faults.values()) or "no storage process responded"
+            raise DeadlineError(
+                f"timed out waiting for a replica of every range to confirm the pin: {reasons}"
+            )
+        if in_flight:
+            _wait_for(next(iter(in_flight.values())), RETRY_S)
         else:
-            time.sleep(PAUSE_S)
-            again = [process for process in deadline.wait(backend.holders()) if process not in holdings]
-            asked = {process: backend.ask_pinned(process, Hold(pin_id)) for process in again}
-            everybody.update(asked)
+            time.sleep(RETRY_S)
+            missing = [process for process in deadline.wait(backend.holders()) if process not in holdings]
+            in_flight = {process: backend.ask_pinned(process, HoldingRequest(pin_id)) for process in missing}
+            contacted.update(in_flight)
 
 
-def _tables_of(holdings: dict[ProcessId, Holding]) -> tuple[TableSchema, ...]:
+def _tables_of(holdings: dict[ProcessId, PinHolding]) -> tuple[TableSchema, ...]:
     """Return the pinned tables, which are the same in every report."""
     return next((holding.tables for holding in holdings.values()), ())
 
 
-def _storing(holdings: dict[ProcessId, Holding], table: int) -> dict[ProcessId, Holding]:
+def _holdings_for(holdings: dict[ProcessId, PinHolding], table: int) -> dict[ProcessId, PinHolding]:
     """Return the reports of the processes that store `table`."""
     return {process: holding for process, holding in holdings.items() if table not in holding.absent}
 
 
-def _arcs_of(holdings: dict[ProcessId, Holding]) -> tuple[KeyRange, ...]:
-    return merged(tuple(sorted({arc for holding in holdings.values() for arc in holding.arcs})))
+def _ranges_of(holdings: dict[ProcessId, PinHolding]) -> tuple[KeyRange, ...]:
+    return merged(tuple(sorted({key_range for holding in holdings.values() for key_range in holding.ranges})))
 
 
-def _united(holdings: dict[ProcessId, Holding]) -> tuple[Any, list[PinnedArc]]:
+def _merge_holdings(holdings: dict[ProcessId, PinHolding]) -> tuple[Any, list[PinnedRange]]:
     """Return the pin's log position, and every key range with its replicas and size."""
     positions = {holding.position for holding in holdings.values()}
     if len(positions) != 1:
         raise InvariantError(f"a snapshot was pinned at several positions: {sorted(positions)}")
-    arcs: dict[KeyRange, PinnedArc] = {}
+    ranges: dict[KeyRange, PinnedRange] = {}
     for process, holding in sorted(holdings.items()):
-        for place, key_range in enumerate(holding.arcs):
-            known = arcs.get(key_range)
+        for index, key_range in enumerate(holding.ranges):
+            known = ranges.get(key_range)
             if known is not None:
-                arcs[key_range] = known._replace(owners=(*known.owners, process))
+                ranges[key_range] = known._replace(owners=(*known.owners, process))
                 continue
-            n_rows = tuple(of_table[place] for of_table in holding.rows)
-            n_bytes = tuple(of_table[place] for of_table in holding.sizes)
-            arcs[key_range] = PinnedArc(key_range, (process,), n_rows, n_bytes)
-    return positions.pop(), [arcs[key_range] for key_range in sorted(arcs)]
+            n_rows = tuple(of_table[index] for of_table in holding.rows)
+            n_bytes = tuple(of_table[index] for of_table in holding.sizes)
+            ranges[key_range] = PinnedRange(key_range, (process,), n_rows, n_bytes)
+    return positions.pop(), [ranges[key_range] for key_range in sorted(ranges)]
 
 
 def read_pinned(
-    desk: Desk,
+    dispatcher: Dispatcher,
     ticket: PinTicket,
     part: PinnedPart,
     columns: Columns,
@@ -319,8 +335,8 @@ def read_pinned(
     timeout_s: float | None,
 ) -> Iterator[Answer]:
     """Read a part page by page; see `Session.read_pinned`."""
-    desk.check_usable()
-    seconds = checked_timeout(timeout_s, desk.timeout_s)
+    dispatcher.check_usable()
+    seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
     if not isinstance(ticket, PinTicket) or not isinstance(part, PinnedPart):
         raise StatementError(
             "pass the ticket of a pinned snapshot and one of its parts, from pinned.ticket and "
@@ -328,27 +344,27 @@ def read_pinned(
         )
     schema = ticket.schema(part.table)
     prepared = Prepared(
-        read_template(columns, where, schema.column_names), schema, desk.backend.request_bytes_max
+        read_template(columns, where, schema.column_names), schema, dispatcher.backend.request_bytes_max
     )
     request = prepared.request(params)
     if not intersect(request.ranges, (part.key_range,)):
-        return iter((_nothing(ticket, request.shape),))
-    return _Reading(desk, ticket, part, request.shape, request.parameters, seconds).pieces()
+        return iter((_empty_answer(ticket, request.shape),))
+    return _PartReader(dispatcher, ticket, part, request.shape, request.parameters, seconds).pages()
 
 
-class _Reading:
+class _PartReader:
     """One read of one part, with failover. The first of `_owners` is the replica in use."""
 
     def __init__(
         self,
-        desk: Desk,
+        dispatcher: Dispatcher,
         ticket: PinTicket,
         part: PinnedPart,
         shape: Shape,
         parameters: tuple[Any, ...],
         timeout_s: float,
     ) -> None:
-        self._desk = desk
+        self._dispatcher = dispatcher
         self._ticket = ticket
         self._part = part
         self._shape = shape
@@ -361,44 +377,44 @@ class _Reading:
         self._is_busy = False
         """Whether the latest reply was "busy"."""
 
-    def _ask(self, strip: int, offset: int) -> Future[PinAnswer]:
+    def _fetch(self, strip: int, offset: int) -> Future[PinResponse]:
         self._keep_alive()
         part = self._part
-        fetch = Fetch(self._ticket.pin, *self._encoded, part.key_range, part.n_strips, strip, offset)
-        return self._desk.backend.ask_pinned(self._owners[0], fetch)
+        fetch = FetchPinned(self._ticket.pin, *self._encoded, part.key_range, part.n_strips, strip, offset)
+        return self._dispatcher.backend.ask_pinned(self._owners[0], fetch)
 
     def _keep_alive(self) -> None:
         """Renew the lease, if due, on all holders, so that parts that are still unread do not expire."""
         ticket = self._ticket
-        if self._desk.progress.is_due(ticket.pin, ticket.lease_s):
+        if self._dispatcher.renewals.is_due(ticket.pin, ticket.lease_s):
             for holder in ticket.holders:
                 # Replies are ignored: a fetch reports a lost pin anyway.
-                self._desk.backend.ask_pinned(holder, Renew(ticket.pin, ticket.lease_s))
+                self._dispatcher.backend.ask_pinned(holder, RenewPin(ticket.pin, ticket.lease_s))
 
-    def pieces(self) -> Iterator[Answer]:
+    def pages(self) -> Iterator[Answer]:
         """Yield the rows in pages of bounded size, or one empty page if there are none."""
         strip, offset = 0, 0
-        held: list[Answer] = []
-        held_bytes, n_given, is_torn = 0, 0, False
+        buffered: list[Answer] = []
+        n_buffered, n_yielded, is_streaming = 0, 0, False
         progress_s = time.monotonic()
-        asked = self._ask(strip, offset)
+        fetch = self._fetch(strip, offset)
         while strip < self._part.n_strips:
-            answer = self._wait(asked, progress_s, is_torn=is_torn)
-            if not isinstance(answer, Fetched):
-                if is_torn and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
+            answer = self._wait(fetch, progress_s, is_streaming=is_streaming)
+            if not isinstance(answer, PinnedRows):
+                if is_streaming and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
                     # No other replica can resume in the middle of a sub-range.
-                    time.sleep(PAUSE_S)
-                    asked = self._ask(strip, offset)
+                    time.sleep(RETRY_S)
+                    fetch = self._fetch(strip, offset)
                     continue
-                if is_torn:
+                if is_streaming:
                     raise ReadLostError(
                         f"{self._owners[0]} failed after returning part of a sub-range larger than "
-                        f"{TORN_BYTES >> 20} MiB ({self._faults[self._owners[0]]}); "
+                        f"{BUFFER_BYTES >> 20} MiB ({self._faults[self._owners[0]]}); "
                         "discard the rows and read the part again"
                     )
-                self._turn(progress_s)
-                offset, held, held_bytes = 0, [], 0
-                asked = self._ask(strip, offset)
+                self._fail_over(progress_s)
+                offset, buffered, n_buffered = 0, [], 0
+                fetch = self._fetch(strip, offset)
                 continue
             progress_s = time.monotonic()
             if (answer.strip, answer.offset) <= (strip, offset):
@@ -408,32 +424,34 @@ class _Reading:
             strip, offset = answer.strip, answer.offset
             if strip < self._part.n_strips:
                 # Prefetch while the caller consumes this page.
-                asked = self._ask(strip, offset)
-            held.append(Answer.of(self._ticket.position, answer.names, answer.columns))
-            held_bytes += sum(map(column_bytes, answer.columns))
-            is_torn = bool(offset) and (is_torn or held_bytes > TORN_BYTES)
-            if not offset or is_torn:
-                for piece in held:
-                    if len(piece):
-                        n_given += 1
-                        yield piece
-                held, held_bytes = [], 0
+                fetch = self._fetch(strip, offset)
+            buffered.append(Answer.of(self._ticket.position, answer.names, answer.columns))
+            n_buffered += sum(map(column_bytes, answer.columns))
+            is_streaming = bool(offset) and (is_streaming or n_buffered > BUFFER_BYTES)
+            if not offset or is_streaming:
+                for page in buffered:
+                    if len(page):
+                        n_yielded += 1
+                        yield page
+                buffered, n_buffered = [], 0
                 # Time spent in the caller does not count towards the timeout.
                 progress_s = time.monotonic()
-        if not n_given:
-            yield _nothing(self._ticket, self._shape)
+        if not n_yielded:
+            yield _empty_answer(self._ticket, self._shape)
 
-    def _wait(self, asked: Future[PinAnswer], progress_s: float, *, is_torn: bool) -> Fetched | None:
+    def _wait(
+        self, fetch: Future[PinResponse], progress_s: float, *, is_streaming: bool
+    ) -> PinnedRows | None:
         """Return the fetched rows, or record the replica's fault and return None."""
         owner = self._owners[0]
         self._is_busy = False
         left_s = max(0.0, progress_s + self._timeout_s - time.monotonic())
-        patience_s = min(left_s, OWNER_S) if len(self._owners) > 1 and not is_torn else left_s
-        if not _is_done(asked, patience_s):
+        wait_s = min(left_s, REPLICA_TIMEOUT_S) if len(self._owners) > 1 and not is_streaming else left_s
+        if not _wait_for(fetch, wait_s):
             self._faults[owner] = f"{owner} is not responding"
             return None
-        answer = _answer_of(asked)
-        if isinstance(answer, Fetched):
+        answer = _response_of(fetch)
+        if isinstance(answer, PinnedRows):
             return answer
         if isinstance(answer, Exception):
             self._faults[owner] = str(answer)
@@ -450,7 +468,7 @@ class _Reading:
         self._faults[owner] = answer.text
         return None
 
-    def _turn(self, progress_s: float) -> None:
+    def _fail_over(self, progress_s: float) -> None:
         """Switch to the next replica, or raise `SnapshotExpiredError` if none is left or time has run out."""
         left = [owner for owner in self._owners if owner not in self._gone]
         tried = all(owner in self._faults for owner in left)
@@ -460,10 +478,10 @@ class _Reading:
         while self._owners[0] in self._gone:
             self._owners.append(self._owners.pop(0))
         if tried:
-            time.sleep(PAUSE_S)
+            time.sleep(RETRY_S)
 
 
-def _nothing(ticket: PinTicket, shape: Shape) -> Answer:
+def _empty_answer(ticket: PinTicket, shape: Shape) -> Answer:
     """Return an empty answer with the read's columns."""
     outputs = shape.projections
     columns = [Column(each.term.type, np.zeros(0, PHYSICAL[each.term.type]), None) for each in outputs]
@@ -473,8 +491,8 @@ def _nothing(ticket: PinTicket, shape: Shape) -> Answer:
 class _Deadline:
     """The deadline shared by all waits of one call."""
 
-    def __init__(self, desk: Desk, timeout_s: float | None, what: str) -> None:
-        self._seconds = checked_timeout(timeout_s, desk.timeout_s)
+    def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
+        self._seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._end_s = time.monotonic() + self._seconds
         self._what = what
 
@@ -490,7 +508,7 @@ def _result_of(future: Future[T]) -> Steps[T]:
     return future.result()
 
 
-def _is_done(future: Future[Any], timeout_s: float) -> bool:
+def _wait_for(future: Future[Any], timeout_s: float) -> bool:
     """Wait up to `timeout_s` for a future; return whether it is done."""
 
     def steps() -> Steps[None]:
@@ -503,33 +521,33 @@ def _is_done(future: Future[Any], timeout_s: float) -> bool:
     return True
 
 
-def _answer_of(future: Future[PinAnswer]) -> PinAnswer | CrescandoError:
+def _response_of(future: Future[PinResponse]) -> PinResponse | CrescandoError:
     try:
         return future.result()
     except CrescandoError as error:
         return error
 
 
-def _ask_all(
-    desk: Desk,
+def _broadcast(
+    dispatcher: Dispatcher,
     processes: Sequence[ProcessId],
-    question: PinQuestion,
+    command: PinCommand,
     timeout_s: float | None,
-    patience_s: float,
-) -> dict[ProcessId, PinAnswer | CrescandoError]:
+    wait_s: float,
+) -> dict[ProcessId, PinResponse | CrescandoError]:
     """Send a command to all `processes`; return each one's response, or its error or timeout."""
-    end_s = time.monotonic() + min(checked_timeout(timeout_s, desk.timeout_s), patience_s)
-    desk.check_usable()
-    futures = {process: desk.backend.ask_pinned(process, question) for process in processes}
-    answers: dict[ProcessId, PinAnswer | CrescandoError] = {}
+    end_s = time.monotonic() + min(checked_timeout(timeout_s, dispatcher.timeout_s), wait_s)
+    dispatcher.check_usable()
+    futures = {process: dispatcher.backend.ask_pinned(process, command) for process in processes}
+    answers: dict[ProcessId, PinResponse | CrescandoError] = {}
     for process, future in futures.items():
-        if _is_done(future, end_s - time.monotonic()):
-            answers[process] = _answer_of(future)
+        if _wait_for(future, end_s - time.monotonic()):
+            answers[process] = _response_of(future)
         else:
             answers[process] = DeadlineError(f"{process} is not responding")
     return answers
 
 
-def _reasons(answers: dict[ProcessId, PinAnswer | CrescandoError]) -> str:
-    told = [each.text if isinstance(each, PinFault) else str(each) for each in answers.values()]
-    return "; ".join(told)
+def _reasons(answers: dict[ProcessId, PinResponse | CrescandoError]) -> str:
+    reasons = [each.text if isinstance(each, PinFault) else str(each) for each in answers.values()]
+    return "; ".join(reasons)

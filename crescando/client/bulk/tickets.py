@@ -22,7 +22,7 @@ LoadRuleName = Literal["fail", "keep", "replace"]
 
 LEASE_S_MAX = 30 * 24 * 3600.0
 JOB_CHARACTERS_MAX = 200
-NUMBER_MAX = (1 << 31) - 1
+ATTEMPT_NUMBER_MAX = (1 << 31) - 1
 """Largest attempt number that a worker may pass."""
 
 
@@ -181,7 +181,7 @@ class LoadOutcome(msgspec.Struct, frozen=True):
 REPEAT = LoadOutcome(-1, is_repeat=True)
 
 
-def begin_of(
+def make_begin(
     schema: TableSchema,
     *,
     job: str,
@@ -227,23 +227,23 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
         return tuple(name for name in schema.column_names if write != "delete" or name in keys)
     if isinstance(columns, str):
         raise StatementError(f"columns must be a list of names, not {columns!r}")
-    given = list(columns)
-    for name in given:
+    names = list(columns)
+    for name in names:
         schema.column(name)
-        if given.count(name) > 1:
+        if names.count(name) > 1:
             raise StatementError(f"column {name!r} is named twice")
     required = set(keys)
     if write in ("insert", "overwrite"):
         required |= {column.name for column in schema.columns if not column.nullable}
-    missing = [name for name in schema.column_names if name in required and name not in given]
+    missing = [name for name in schema.column_names if name in required and name not in names]
     if missing:
         raise StatementError(f"column {missing[0]!r} of table {schema.name!r} must be among the columns")
-    if write == "delete" and set(given) != keys:
+    if write == "delete" and set(names) != keys:
         raise StatementError(f"a delete takes the key columns only: {', '.join(sorted(keys))}")
-    return tuple(name for name in schema.column_names if name in given)
+    return tuple(name for name in schema.column_names if name in names)
 
 
-def named(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
+def with_job(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
     """Return the ticket with `job` and `epoch` filled in. They require a load begun with ``AT_COMMIT``."""
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
@@ -277,9 +277,12 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
     """Validate the arguments of `Session.stage`."""
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
-    for name, value, most in (("partition", partition, PARTITION_MAX), ("attempt", attempt, NUMBER_MAX)):
-        if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= most:
-            raise StatementError(f"{name} must be an integer from 0 to {most}, not {value!r}")
+    for name, value, limit in (
+        ("partition", partition, PARTITION_MAX),
+        ("attempt", attempt, ATTEMPT_NUMBER_MAX),
+    ):
+        if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= limit:
+            raise StatementError(f"{name} must be an integer from 0 to {limit}, not {value!r}")
     if ticket.is_committed:
         raise StatementError(
             f"{LOAD_REPEAT}: job {ticket.job!r} has nothing to stage; see ticket.is_committed"

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError, counted
-from crescando.protocol.result_block import Piece
+from crescando.protocol.result_block import ResultPage
 from crescando.schema import DataType
 from crescando.types import Position
 
@@ -48,27 +48,27 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     position: Position
     latest: Position
-    _piece: Piece
+    _page: ResultPage
 
     @staticmethod
     def of(
         position: Position, names: tuple[str, ...], columns: Sequence[Column], latest: Position | None = None
     ) -> Answer:
         """Build an answer from columns of equal length, one per name."""
-        piece = Piece.of((), names, tuple(columns))
-        return Answer(position, position if latest is None else latest, piece)
+        page = ResultPage.of((), names, tuple(columns))
+        return Answer(position, position if latest is None else latest, page)
 
     @property
     def names(self) -> tuple[str, ...]:
         """The column names."""
-        return self._piece.block.names
+        return self._page.block.names
 
     def __len__(self) -> int:
-        return len(self._piece)
+        return len(self._page)
 
     @property
     def _columns(self) -> tuple[Column, ...]:
-        return self._piece.columns
+        return self._page.columns
 
     @property
     def types(self) -> tuple[DataType, ...]:
@@ -89,15 +89,15 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     def rows(self) -> list[tuple[Any, ...]]:
         """Return the rows as tuples of Python values."""
-        piece = self._piece
-        return piece.block.rows(piece.start, piece.stop)
+        page = self._page
+        return page.block.rows(page.start, page.stop)
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         return iter(self.rows())
 
     def dicts(self) -> list[dict[str, Any]]:
         """Return the rows as dicts keyed by column name."""
-        names = _unique(self.names)
+        names = _unique_names(self.names)
         return [dict(zip(names, row, strict=True)) for row in self.rows()]
 
     def to_numpy(self) -> dict[str, NDArray[Any]]:
@@ -110,7 +110,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             ``datetime64[D]`` and timestamps ``datetime64[us]`` (UTC). A column that contains NULL is a
             masked array.
         """
-        return dict(zip(_unique(self.names), map(_numpy, self._columns), strict=True))
+        return dict(zip(_unique_names(self.names), map(_to_numpy, self._columns), strict=True))
 
     def to_pandas(self) -> Any:
         """Return a pandas DataFrame.
@@ -145,15 +145,15 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         """
         import polars as pl
 
-        return pl.from_arrow(self.to_arrow().rename_columns(list(_unique(self.names))))
+        return pl.from_arrow(self.to_arrow().rename_columns(list(_unique_names(self.names))))
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.to_arrow().__arrow_c_stream__(requested_schema)
 
     def __repr__(self) -> str:
         head = Answer.of(self.position, self.names, [column.slice(0, ROWS_SHOWN) for column in self._columns])
-        lines = [self.names, *(tuple(map(_shown, row)) for row in head.rows())]
-        widths = [max(map(len, texts)) for texts in zip(*lines, strict=True)]
+        lines = [self.names, *(tuple(map(_format_cell, row)) for row in head.rows())]
+        widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
         table = "\n".join(
             "  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip()
             for line in lines
@@ -181,7 +181,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return f"{counted(len(self), 'row')} at position {self.position}{upto}"
 
 
-def _unique(names: Sequence[str]) -> Sequence[str]:
+def _unique_names(names: Sequence[str]) -> Sequence[str]:
     taken = set(names)
     if len(taken) == len(names):
         return names
@@ -198,16 +198,16 @@ def _unique(names: Sequence[str]) -> Sequence[str]:
 
 
 def _html_row(tag: str, values: Sequence[object]) -> str:
-    cells = ("<i>NULL</i>" if value is None else escape(_shown(value, HTML_WIDTH)) for value in values)
+    cells = ("<i>NULL</i>" if value is None else escape(_format_cell(value, HTML_WIDTH)) for value in values)
     return "<tr>" + "".join(f"<{tag}>{cell}</{tag}>" for cell in cells) + "</tr>"
 
 
-def _shown(value: object, width: int = WIDTH_SHOWN) -> str:
+def _format_cell(value: object, width: int = WIDTH_SHOWN) -> str:
     text = "NULL" if value is None else str(value)
     return text if len(text) <= width else text[: width - 1] + "…"
 
 
-def _numpy(column: Column) -> NDArray[Any]:
+def _to_numpy(column: Column) -> NDArray[Any]:
     values: NDArray[Any]
     if column.type.is_textual:
         values = np.array(column.to_list(), object)

@@ -10,11 +10,17 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import Mask, checked, column_from_array, column_from_list, null_column
+from crescando.client.data.columns import (
+    Mask,
+    check_nullable,
+    column_from_array,
+    column_from_list,
+    null_column,
+)
 from crescando.client.data.decimals import arrow_decimals, units_from_arrow
 from crescando.engine import kernels
-from crescando.engine.columns.string_heap import Texts, narrowed
-from crescando.engine.kernels.coding import NO_MASK, number_texts
+from crescando.engine.columns.string_heap import StringArray, shrink_offsets
+from crescando.engine.kernels.coding import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
@@ -22,7 +28,7 @@ from crescando.schema import ColumnDef, DataType
 _SAMPLE_MIN, _SAMPLE_MAX = 1_024, 2_048
 """Bounds on the sample (one value in 32) that decides whether to deduplicate a string column."""
 
-_ARROW_BYTES = 1 << 31
+_LARGE_BYTES = 1 << 31
 """Size from which strings need Arrow's large types, because the plain ones have 32-bit offsets."""
 
 
@@ -37,24 +43,24 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         return null_column(definition, len(array))
     valid = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
     if target.is_textual and kind == (pa.large_binary() if target is DataType.BYTES else pa.large_string()):
-        return checked(_from_texts(array, definition, valid), definition)
+        return check_nullable(_from_strings(array, definition, valid), definition)
     if types.is_large_string(kind):
-        texts = _from_texts(array, ColumnDef(definition.name, DataType.STRING), valid)
-        return column_from_list(texts.to_list(), definition)
+        strings = _from_strings(array, ColumnDef(definition.name, DataType.STRING), valid)
+        return column_from_list(strings.to_list(), definition)
     if types.is_decimal(kind) and target.is_decimal:
         units = units_from_arrow(pa, array, definition, valid)
         if units is not None:
-            return checked(Column(target, units, valid), definition)
+            return check_nullable(Column(target, units, valid), definition)
     if types.is_decimal(kind):
         return column_from_list(array.to_pylist(), definition)
     if types.is_boolean(kind) or types.is_integer(kind) or types.is_floating(kind):
-        return column_from_array(_filled(pa, array), definition, valid=valid, takes_whole_floats=True)
+        return column_from_array(_fill_nulls(pa, array), definition, valid=valid, takes_whole_floats=True)
     if types.is_date(kind) or types.is_timestamp(kind):
         return _from_temporal(pa, array, definition, valid)
     raise _mismatch(definition, kind, "cast it")
 
 
-def _filled(pa: Any, array: Any) -> Any:
+def _fill_nulls(pa: Any, array: Any) -> Any:
     """Return a primitive array as a NumPy array with 0 for NULL."""
     if array.null_count:
         array = array.fill_null(pa.scalar(0).cast(array.type))
@@ -77,61 +83,63 @@ def _from_temporal(pa: Any, array: Any, definition: ColumnDef, valid: Mask | Non
     if target is DataType.DATE and has_zone:
         raise _mismatch(definition, kind, "extract the date, in pandas with .dt.date")
     unit = "D" if pa.types.is_date32(kind) else getattr(kind, "unit", "ms")
-    ticks = _filled(pa, array.view(pa.int32() if unit == "D" else pa.int64())).astype(np.int64, copy=False)
+    ticks = _fill_nulls(pa, array.view(pa.int32() if unit == "D" else pa.int64())).astype(
+        np.int64, copy=False
+    )
     # NumPy would read the smallest int64 as NaT; its successor is rejected like any value out of range.
-    moments = np.maximum(ticks, np.iinfo(np.int64).min + 1).view(f"datetime64[{unit}]")
-    return column_from_array(moments, definition, valid=valid)
+    datetimes = np.maximum(ticks, np.iinfo(np.int64).min + 1).view(f"datetime64[{unit}]")
+    return column_from_array(datetimes, definition, valid=valid)
 
 
-def _from_texts(array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
-    texts = _texts_of(array, definition.type is DataType.BYTES)
+def _from_strings(array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
+    strings = _strings_of(array, definition.type is DataType.BYTES)
     mask = NO_MASK if valid is None else valid
-    if not _is_mostly_distinct(texts, mask):
-        codes, firsts = kernels.selected(number_texts)(texts.heap, texts.offsets, mask)
-        copied = texts.take(firsts)
+    if not _is_mostly_distinct(strings, mask):
+        codes, first_rows = kernels.selected(factorize_strings)(strings.heap, strings.offsets, mask)
+        copied = strings.take(first_rows)
     elif valid is None:
         # Storage deduplicates the few repeated strings.
         codes = np.arange(len(array), dtype=np.int32)
-        copied = Texts(texts.heap.copy(), texts.offsets, texts.binary)
+        copied = StringArray(strings.heap.copy(), strings.offsets, strings.binary)
     else:
         codes = np.where(valid, np.arange(len(array), dtype=np.int32), 0)
-        copied = texts.take(codes, valid)
-    return Column(definition.type, codes, valid, _sound(copied, definition))
+        copied = strings.take(codes, valid)
+    return Column(definition.type, codes, valid, _check_unicode(copied, definition))
 
 
-def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
+def _is_mostly_distinct(strings: StringArray, valid: Mask) -> bool:
     """Estimate from a sample whether deduplication would save less than a quarter of the strings."""
-    n = len(texts)
+    n = len(strings)
     if n <= _SAMPLE_MIN:
         return False
-    n_looked_at = min(max(n // 32, _SAMPLE_MIN), _SAMPLE_MAX)
-    places = np.arange(0, n, n // n_looked_at)
-    looked_at, present = texts.take(places), valid[places] if len(valid) else NO_MASK
-    n_present = int(np.count_nonzero(present)) if len(valid) else len(places)
-    if 4 * n_present <= len(places):
+    n_sampled = min(max(n // 32, _SAMPLE_MIN), _SAMPLE_MAX)
+    rows = np.arange(0, n, n // n_sampled)
+    sample, present = strings.take(rows), valid[rows] if len(valid) else NO_MASK
+    n_present = int(np.count_nonzero(present)) if len(valid) else len(rows)
+    if 4 * n_present <= len(rows):
         return False
-    _, firsts = kernels.selected(number_texts)(looked_at.heap, looked_at.offsets, present)
-    return 4 * len(firsts) > 3 * n_present
+    _, first_rows = kernels.selected(factorize_strings)(sample.heap, sample.offsets, present)
+    return 4 * len(first_rows) > 3 * n_present
 
 
-def _texts_of(array: Any, binary: bool) -> Texts:
+def _strings_of(array: Any, binary: bool) -> StringArray:
     """Wrap a large string or binary array, sharing its bytes and copying its offsets."""
-    _, borders, data = array.buffers()
-    offsets = np.frombuffer(borders, np.int64, len(array) + 1, array.offset * 8)
+    _, offset_buffer, data = array.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int64, len(array) + 1, array.offset * 8)
     heap = np.zeros(0, np.uint8) if data is None else np.frombuffer(data, np.uint8)
-    return Texts(heap[int(offsets[0]) : int(offsets[-1])], narrowed(offsets - offsets[0]), binary)
+    return StringArray(heap[int(offsets[0]) : int(offsets[-1])], shrink_offsets(offsets - offsets[0]), binary)
 
 
-def _sound(texts: Texts, definition: ColumnDef) -> Texts:
+def _check_unicode(strings: StringArray, definition: ColumnDef) -> StringArray:
     """Return `strings`, or raise `TypeMismatchError` if one is not valid Unicode."""
     try:
-        texts.check()
+        strings.check()
     except TypeMismatchError as error:
         raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
-    return texts
+    return strings
 
 
-_NATURAL = {
+_ARROW_TYPES = {
     DataType.BOOL: "bool_",
     DataType.INT8: "int8",
     DataType.INT16: "int16",
@@ -152,7 +160,7 @@ def arrow_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
 def _array(pa: Any, column: Column) -> Any:
     mask = None if column.valid is None else ~column.valid
     if column.type.is_textual:
-        return _texts(pa, column)
+        return _string_array(pa, column)
     if column.type.is_decimal:
         return arrow_decimals(pa, column)
     if column.type is DataType.DATE:
@@ -160,10 +168,10 @@ def _array(pa: Any, column: Column) -> Any:
     if column.type.is_timestamp:
         zone = "UTC" if column.type is DataType.TIMESTAMP else None
         return pa.array(column.values, pa.int64(), mask=mask).cast(pa.timestamp("us", tz=zone))
-    return pa.array(column.values, getattr(pa, _NATURAL[column.type])(), mask=mask)
+    return pa.array(column.values, getattr(pa, _ARROW_TYPES[column.type])(), mask=mask)
 
 
-def _texts(pa: Any, column: Column) -> Any:
+def _string_array(pa: Any, column: Column) -> Any:
     """Return a string or bytes column as an Arrow array without a dictionary."""
     kind, wide = (
         (pa.binary(), pa.large_binary())
@@ -171,11 +179,13 @@ def _texts(pa: Any, column: Column) -> Any:
         else (pa.string(), pa.large_string())
     )
     n, valid = len(column), column.valid
-    if len(column.texts) == 0:
+    if len(column.strings) == 0:
         return pa.nulls(n, kind)
-    texts = column.texts.take(column.values if valid is None else np.where(valid, column.values, 0), valid)
-    is_wide = len(texts.heap) >= _ARROW_BYTES
-    offsets = texts.offsets.astype(np.int64 if is_wide else np.int32, copy=False)
+    strings = column.strings.take(
+        column.values if valid is None else np.where(valid, column.values, 0), valid
+    )
+    is_wide = len(strings.heap) >= _LARGE_BYTES
+    offsets = strings.offsets.astype(np.int64 if is_wide else np.int32, copy=False)
     present = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
-    buffers = [present, pa.py_buffer(offsets), pa.py_buffer(texts.heap)]
+    buffers = [present, pa.py_buffer(offsets), pa.py_buffer(strings.heap)]
     return pa.Array.from_buffers(wide if is_wide else kind, n, buffers)

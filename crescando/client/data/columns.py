@@ -20,13 +20,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.constant import INTEGER_RANGE, fit, normalise
+from crescando.client.data.constant import INTEGER_RANGE, normalise, to_stored
 from crescando.client.data.decimals import rescaled
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import Texts
-from crescando.engine.kernels.grouping import number_codes
+from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.kernels.grouping import factorize_codes
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -47,9 +47,9 @@ _EXACT_TYPES: dict[DataType, type] = {
 }
 
 
-_NO_YEAR = "is outside the years 1 to 9999"
+_YEAR_ERROR = "is outside the years 1 to 9999"
 
-_REPEATED = 4
+_ROWS_PER_ENTRY = 4
 """`concatenate` deduplicates dictionaries only if there are more than this many rows per entry."""
 
 _SAMPLE = 1_024
@@ -64,7 +64,7 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
     has_null = type(None) in types
     types.discard(type(None))
     is_exact = exact is not None and types <= {exact} and not (exact is float and nan_is_null)
-    stored: list[Any] = list(values) if is_exact else _fitted(values, definition, nan_is_null)
+    stored: list[Any] = list(values) if is_exact else _convert_each(values, definition, nan_is_null)
     if not is_exact:
         has_null = None in stored
     valid: Mask | None = None
@@ -72,26 +72,26 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
         valid = np.fromiter((value is not None for value in stored), np.bool_, len(stored))
     if kind.is_textual:
         try:
-            column = text_column(kind, stored, valid)
+            column = string_column(kind, stored, valid)
         except TypeMismatchError as error:
             raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
-        return checked(column, definition)
+        return check_nullable(column, definition)
     if has_null:
         stored = [0 if value is None else value for value in stored]
     if exact is None and kind.is_timestamp:
         # A UTC offset can move a valid datetime out of range.
         for row, value in enumerate(stored):
             if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
-                raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {_NO_YEAR}")
+                raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {_YEAR_ERROR}")
     if kind.is_integer:
-        return checked(Column(kind, _integers(stored, definition), valid), definition)
-    return checked(Column(kind, np.array(stored, PHYSICAL[kind]), valid), definition)
+        return check_nullable(Column(kind, _integers(stored, definition), valid), definition)
+    return check_nullable(Column(kind, np.array(stored, PHYSICAL[kind]), valid), definition)
 
 
 def null_column(definition: ColumnDef, n: int) -> Column:
     """Return a column of `n` NULLs, or raise `TypeMismatchError` if it is not nullable."""
     values = np.zeros(n, PHYSICAL[definition.type])
-    return checked(Column(definition.type, values, np.zeros(n, np.bool_) if n else None), definition)
+    return check_nullable(Column(definition.type, values, np.zeros(n, np.bool_) if n else None), definition)
 
 
 def is_nan(value: object) -> bool:
@@ -99,30 +99,32 @@ def is_nan(value: object) -> bool:
     return isinstance(value, (float, np.floating)) and bool(value != value)
 
 
-def _fitted(
+def _convert_each(
     values: Sequence[object], definition: ColumnDef, nan_is_null: bool, first_row: int = 0
 ) -> list[Any]:
-    fitted: list[Any] = []
+    converted: list[Any] = []
     for row, value in enumerate(values, first_row):
         try:
-            fitted.append(None if nan_is_null and is_nan(value) else fit(normalise(value), definition.type))
+            converted.append(
+                None if nan_is_null and is_nan(value) else to_stored(normalise(value), definition.type)
+            )
         except TypeMismatchError as error:
             problem = str(error)
             if is_nan(value):
                 problem = f"NaN is not {definition.type.value}; pass nan_is_null=True to store it as NULL"
             raise TypeMismatchError(f"column {definition.name!r}, row {row}: {problem}") from error
-    return fitted
+    return converted
 
 
 def _integers(values: list[Any], definition: ColumnDef) -> NDArray[Any]:
     try:
         wide = np.array(values, np.int64)
     except OverflowError:
-        wide = np.array(_fitted(values, definition, False), np.int64)  # Reports the row.
-    return wide if definition.type is DataType.INT64 else _narrowed(wide, definition)
+        wide = np.array(_convert_each(values, definition, False), np.int64)  # Reports the row.
+    return wide if definition.type is DataType.INT64 else _cast_integers(wide, definition)
 
 
-def _narrowed(wide: NDArray[Any], definition: ColumnDef, valid: Mask | None = None) -> NDArray[Any]:
+def _cast_integers(wide: NDArray[Any], definition: ColumnDef, valid: Mask | None = None) -> NDArray[Any]:
     if np.can_cast(wide.dtype, PHYSICAL[definition.type]):
         return wide.astype(PHYSICAL[definition.type])
     low, high = INTEGER_RANGE[definition.type]
@@ -143,21 +145,21 @@ def _out_of_range(definition: ColumnDef, row: int, value: object) -> TypeMismatc
     )
 
 
-def text_column(kind: DataType, values: Sequence[Any], valid: Mask | None) -> Column:
+def string_column(kind: DataType, values: Sequence[Any], valid: Mask | None) -> Column:
     """Dictionary-encode strings or bytes; NULL gets code 0. A lone surrogate raises `TypeMismatchError`."""
     n = len(values)
-    looked_at = values if n <= _SAMPLE else values[:: n // _SAMPLE]
-    if valid is None and 10 * len(set(looked_at)) > 9 * len(looked_at):
+    sample = values if n <= _SAMPLE else values[:: n // _SAMPLE]
+    if valid is None and 10 * len(set(sample)) > 9 * len(sample):
         # Mostly distinct: leave deduplication to the code that looks them up or stores them.
-        return Column(kind, np.arange(n, dtype=np.int32), None, Texts.of(values))
+        return Column(kind, np.arange(n, dtype=np.int32), None, StringArray.of(values))
     # Built-ins only, so that no Python code runs per value.
     distinct = dict.fromkeys(values)
     distinct.pop(None, None)
     codes: dict[Any, int] = dict(zip(distinct, range(len(distinct)), strict=True))
-    texts = Texts.of(distinct)
+    strings = StringArray.of(distinct)
     codes[None] = 0
     coded = np.fromiter(map(codes.__getitem__, values), np.int32, n)
-    return Column(kind, coded, valid, texts)
+    return Column(kind, coded, valid, strings)
 
 
 def column_from_array(
@@ -196,13 +198,13 @@ def column_from_array(
         return null_column(definition, len(values))
     if valid is not None and valid.all():
         valid = None
-    stored = _stored(values, definition, valid, nan_is_null or takes_whole_floats)
+    stored = _convert_array(values, definition, valid, nan_is_null or takes_whole_floats)
     if valid is not None:
         stored = np.where(valid, stored, stored.dtype.type(0))
-    return checked(Column(definition.type, stored, valid), definition)
+    return check_nullable(Column(definition.type, stored, valid), definition)
 
 
-def _stored(
+def _convert_array(
     values: NDArray[Any], definition: ColumnDef, valid: Mask | None, takes_whole_floats: bool
 ) -> NDArray[Any]:
     """Convert an array to the column's physical type. NULL slots are undefined."""
@@ -211,7 +213,7 @@ def _stored(
         # Every branch copies, because the caller may change the array while the write is in flight.
         return values.copy()
     if kind in "iu" and target.is_integer:
-        return _narrowed(values, definition, valid)
+        return _cast_integers(values, definition, valid)
     if kind in "iu" and target.is_decimal:
         return rescaled(values, 0, definition, valid)
     if kind in "iu" and target.is_float:
@@ -222,7 +224,7 @@ def _stored(
         # A float stands for its shortest decimal form, so 9.99 from a CSV file fits a scale of 2.
         present = values if valid is None else np.where(valid, values, 0)
         numbers = [Decimal(np.format_float_positional(value)) for value in present]
-        return np.array(_fitted(numbers, definition, False), PHYSICAL[target])
+        return np.array(_convert_each(numbers, definition, False), PHYSICAL[target])
     if kind == "f" and target.is_integer and takes_whole_floats:
         return _whole_numbers(values, definition, valid)
     if kind == "M" and target is DataType.DATE:
@@ -247,7 +249,7 @@ def _exact_floats(values: NDArray[Any], definition: ColumnDef, valid: Mask | Non
     if valid is not None:
         large &= valid
     for row in np.flatnonzero(large).tolist():
-        _fitted([int(values[row])], definition, False, row)
+        _convert_each([int(values[row])], definition, False, row)
     return values.astype(PHYSICAL[definition.type])
 
 
@@ -257,7 +259,7 @@ def _narrow_floats(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
     with np.errstate(over="ignore"):
         stored = values.astype(PHYSICAL[definition.type])
     lost = np.isinf(stored) & ~np.isinf(values)
-    _refuse_rows(lost, valid, values, definition, f"is out of range for {definition.type.value}")
+    _reject_rows(lost, valid, values, definition, f"is out of range for {definition.type.value}")
     return stored
 
 
@@ -268,8 +270,8 @@ def _whole_numbers(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
     low, high = INTEGER_RANGE[definition.type]
     # As a float, the int64 maximum rounds up to 2**63, so the upper bound must be exclusive.
     outside = (present < low) | (present >= high + 1)
-    _refuse_rows(outside, valid, values, definition, f"is out of range for {definition.type.value}")
-    _refuse_rows(present != np.trunc(present), valid, values, definition, "is not a whole number")
+    _reject_rows(outside, valid, values, definition, f"is out of range for {definition.type.value}")
+    _reject_rows(present != np.trunc(present), valid, values, definition, "is not a whole number")
     return present.astype(PHYSICAL[definition.type])
 
 
@@ -279,7 +281,7 @@ def _days(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> ND
         _check_years(days, DATE_MIN, DATE_MAX, valid, values, definition)
     else:
         days, rest = np.divmod(_microseconds(values, definition, valid), 86_400_000_000)
-        _refuse_rows(
+        _reject_rows(
             rest != 0, valid, values, definition, "has a time of day; a date column takes whole days"
         )
     return days.astype(np.int32)
@@ -295,7 +297,7 @@ def _microseconds(values: NDArray[Any], definition: ColumnDef, valid: Mask | Non
             _check_years(values.astype(np.int64), low, high, valid, values, definition)
         exact = values.astype("datetime64[us]")
         lost = exact.astype(values.dtype) != values
-        _refuse_rows(lost, valid, values, definition, "is finer than a microsecond; round to microseconds")
+        _reject_rows(lost, valid, values, definition, "is finer than a microsecond; round to microseconds")
     numbers = exact.astype(np.int64)
     _check_years(numbers, TIMESTAMP_MIN, TIMESTAMP_MAX, valid, values, definition)
     return numbers
@@ -305,10 +307,10 @@ def _check_years(
     ticks: I64, low: int, high: int, valid: Mask | None, values: NDArray[Any], definition: ColumnDef
 ) -> None:
     if ticks.min() < low or ticks.max() > high:
-        _refuse_rows((ticks < low) | (ticks > high), valid, values, definition, _NO_YEAR)
+        _reject_rows((ticks < low) | (ticks > high), valid, values, definition, _YEAR_ERROR)
 
 
-def _refuse_rows(
+def _reject_rows(
     faulty: Mask, valid: Mask | None, values: NDArray[Any], definition: ColumnDef, fault: str
 ) -> None:
     if valid is not None:
@@ -318,7 +320,7 @@ def _refuse_rows(
         raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {fault}")
 
 
-def checked(column: Column, definition: ColumnDef) -> Column:
+def check_nullable(column: Column, definition: ColumnDef) -> Column:
     """Return `column`, or raise `TypeMismatchError` if it violates NOT NULL."""
     if not definition.nullable and column.valid is not None and not column.valid.all():
         row = int(column.valid.argmin())
@@ -326,7 +328,7 @@ def checked(column: Column, definition: ColumnDef) -> Column:
     return column
 
 
-class Deal(NamedTuple):
+class RowSplit(NamedTuple):
     """An assignment of rows to at most 256 parts, computed once and applied to each column of an insert.
 
     Attributes
@@ -347,18 +349,18 @@ class Deal(NamedTuple):
     stops: list[int]
 
     @staticmethod
-    def of(rows: I64, part: NDArray[np.uint8], n_parts: int) -> Deal:
+    def of(rows: I64, part: NDArray[np.uint8], n_parts: int) -> RowSplit:
         """Assign ``rows[i]`` to ``part[i]``."""
         # A stable sort of uint8 is a radix sort, which takes linear time.
         order = rows if n_parts == 1 else rows[np.argsort(part, kind="stable")]
-        return Deal(rows, part, order, np.cumsum(np.bincount(part, minlength=n_parts)).tolist())
+        return RowSplit(rows, part, order, np.cumsum(np.bincount(part, minlength=n_parts)).tolist())
 
     @staticmethod
-    def some(part_of: NDArray[Any], first: int, n_parts: int) -> Deal:
+    def of_parts(part_of: NDArray[Any], first: int, n_parts: int) -> RowSplit:
         """Select up to `n_parts` parts, starting at `first`, given the part number of every row."""
         n_parts = min(n_parts, int(part_of.max()) + 1 - first)
         rows = ((part_of >= first) & (part_of < first + n_parts)).nonzero()[0]
-        return Deal.of(rows, (part_of[rows] - first).astype(np.uint8), n_parts)
+        return RowSplit.of(rows, (part_of[rows] - first).astype(np.uint8), n_parts)
 
     def parts(self) -> Iterator[I64]:
         """Yield the row indices of each part."""
@@ -368,65 +370,65 @@ class Deal(NamedTuple):
 
 def take(column: Column, rows: I64) -> Column:
     """Return the given rows of a column, dropping the unused entries of a large dictionary."""
-    return deal(column, Deal.of(rows, np.zeros(len(rows), np.uint8), 1))[0]
+    return split_column(column, RowSplit.of(rows, np.zeros(len(rows), np.uint8), 1))[0]
 
 
-def deal(column: Column, dealt: Deal) -> list[Column]:
+def split_column(column: Column, split: RowSplit) -> list[Column]:
     """Return one column per part, each as `take` would."""
-    kind, texts, order, stops = column.type, column.texts, dealt.order, dealt.stops
-    valid = None if column.valid is None else _rows_of(column.valid, order)
+    kind, strings, order, stops = column.type, column.strings, split.order, split.stops
+    valid = None if column.valid is None else _gather(column.valid, order)
     starts = [0, *stops[:-1]]
     if not kind.is_textual:
-        return list(map(Column(kind, _rows_of(column.values, order), valid).slice, starts, stops))
-    if not len(texts):  # All are NULL.
+        return list(map(Column(kind, _gather(column.values, order), valid).slice, starts, stops))
+    if not len(strings):  # All are NULL.
         return list(map(Column(kind, np.zeros(len(order), np.int32), valid).slice, starts, stops))
-    spread: Texts | None = None
-    values = _rows_of(column.values, order[: stops[0]])
-    if _hardly_repeats(column, values if valid is None else np.where(valid[: stops[0]], values, 0)):
-        present = None if column.valid is None else _rows_of(column.valid, dealt.rows)
-        spread = texts.deal(_rows_of(column.values, dealt.rows), present, dealt.part, len(stops))
+    per_row: StringArray | None = None
+    values = _gather(column.values, order[: stops[0]])
+    if _is_copy_cheaper(column, values if valid is None else np.where(valid[: stops[0]], values, 0)):
+        present = None if column.valid is None else _gather(column.valid, split.rows)
+        per_row = strings.partition(_gather(column.values, split.rows), present, split.part, len(stops))
     else:
-        values = _rows_of(column.values, order)
+        values = _gather(column.values, order)
         if valid is not None:
             values = np.where(valid, values, np.int32(0))
     taken = []
     for start, stop in zip(starts, stops, strict=True):
         mask = None if valid is None else valid[start:stop]
-        if spread is None:
-            codes, used = _cut_down(values[start:stop], texts)
+        if per_row is None:
+            codes, used = _compact(values[start:stop], strings)
         else:
-            codes, used = np.arange(stop - start, dtype=np.int32), spread.slice(start, stop)
+            codes, used = np.arange(stop - start, dtype=np.int32), per_row.slice(start, stop)
         taken.append(Column(kind, codes, mask, used))
     return taken
 
 
-def _rows_of(array: NDArray[Any], rows: I64) -> NDArray[Any]:
+def _gather(array: NDArray[Any], rows: I64) -> NDArray[Any]:
     taken = np.empty(len(rows), array.dtype)
     # With `out` and without bounds checks, this takes half the time.
     np.take(array, rows, out=taken, mode="clip")
     return taken
 
 
-def _cut_down(codes: NDArray[Any], texts: Texts) -> tuple[NDArray[Any], Texts]:
+def _compact(codes: NDArray[Any], strings: StringArray) -> tuple[NDArray[Any], StringArray]:
     """Drop unused dictionary entries and renumber the codes, unless the dictionary is already small."""
-    if 4 * len(texts) <= len(codes) and len(texts.heap) <= 2 * len(codes):
-        return codes, texts
-    used, numbers = kernels.selected(number_codes)(np.ascontiguousarray(codes, np.int32), len(texts))
-    return numbers, texts.take(used)
+    if 4 * len(strings) <= len(codes) and len(strings.heap) <= 2 * len(codes):
+        return codes, strings
+    used, numbers = kernels.selected(factorize_codes)(np.ascontiguousarray(codes, np.int32), len(strings))
+    return numbers, strings.take(used)
 
 
-def _hardly_repeats(column: Column, codes: NDArray[Any]) -> bool:
+def _is_copy_cheaper(column: Column, codes: NDArray[Any]) -> bool:
     """Estimate whether copying one string per row is cheaper than compacting the dictionary for `codes`."""
-    texts = column.texts
-    if 2 * len(texts) <= len(column.values) or len(texts) <= 2 * len(codes):
+    strings = column.strings
+    if 2 * len(strings) <= len(column.values) or len(strings) <= 2 * len(codes):
         return False
-    some = codes[:: max(len(codes) // _SAMPLE, 1)].astype(np.int64)
-    n_bytes = int((texts.offsets[some + 1].astype(np.int64) - texts.offsets[some]).sum())
+    sample = codes[:: max(len(codes) // _SAMPLE, 1)].astype(np.int64)
+    n_bytes = int((strings.offsets[sample + 1].astype(np.int64) - strings.offsets[sample]).sum())
     # Exception: a long string that most rows share should be sent only once.
-    return n_bytes * len(texts) <= 4 * len(texts.heap) * len(some)
+    return n_bytes * len(strings) <= 4 * len(strings.heap) * len(sample)
 
 
-def unite(columns: Sequence[Column]) -> Column:
+def concatenate(columns: Sequence[Column]) -> Column:
     """Concatenate columns of one type.
 
     Dictionaries are deduplicated only if strings repeat often; otherwise that would dominate the cost.
@@ -441,17 +443,17 @@ def unite(columns: Sequence[Column]) -> Column:
         )
     if not first.type.is_textual:
         return Column(first.type, np.concatenate([column.values for column in columns]), valid)
-    texts = Texts.join([column.texts for column in columns])
-    lengths = [len(column.texts) for column in columns]
-    table: NDArray[Any] = np.arange(len(texts), dtype=np.int32)
-    if len(texts) * _REPEATED < sum(map(len, columns)):
-        pool = Pool(binary=texts.binary)
-        table = pool.intern_texts(texts)
-        texts = pool.texts
+    strings = StringArray.join([column.strings for column in columns])
+    lengths = [len(column.strings) for column in columns]
+    new_codes: NDArray[Any] = np.arange(len(strings), dtype=np.int32)
+    if len(strings) * _ROWS_PER_ENTRY < sum(map(len, columns)):
+        dictionary = Dictionary(binary=strings.binary)
+        new_codes = dictionary.intern_array(strings)
+        strings = dictionary.strings
     translated = []
     for column, start in zip(columns, np.cumsum([0, *lengths[:-1]]).tolist(), strict=True):
         # The codes of NULL rows are undefined and may lie outside the dictionary.
-        inside = column.values if column.valid is None else np.where(column.valid, column.values, 0)
-        some = table[start : start + len(column.texts)]
-        translated.append(some[inside] if len(some) else np.zeros(len(column), np.int32))
-    return Column(first.type, np.concatenate(translated), valid, texts)
+        codes = column.values if column.valid is None else np.where(column.valid, column.values, 0)
+        mapping = new_codes[start : start + len(column.strings)]
+        translated.append(mapping[codes] if len(mapping) else np.zeros(len(column), np.int32))
+    return Column(first.type, np.concatenate(translated), valid, strings)

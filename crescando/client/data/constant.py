@@ -29,7 +29,7 @@ from crescando.schema import DIGITS_MAX, DataType
 Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime
 """The types of a literal or bound parameter after `normalise`."""
 
-DIGITS_READ_MAX = 1_000
+INPUT_DIGITS_MAX = 1_000
 """Limit on a Decimal's digits and exponent, checked before any arithmetic on it."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
@@ -37,7 +37,7 @@ INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 INTEGER_BITS_MAX = 4_096
 """Limit on an integer's size; Python refuses to format much larger ones."""
 
-_WIDE = decimal.Context(prec=2 * DIGITS_READ_MAX)
+_WIDE = decimal.Context(prec=2 * INPUT_DIGITS_MAX)
 """Precise enough for every accepted Decimal and every SQL literal, whose length is also limited."""
 
 
@@ -51,7 +51,7 @@ INTEGER_RANGE: dict[DataType, tuple[int, int]] = {
     DataType.INT64: (INT64_MIN, INT64_MAX),
 }
 
-_SUBSTITUTES: tuple[tuple[type, str], ...] = (
+_TYPE_HINTS: tuple[tuple[type, str], ...] = (
     (dt.time, "use a datetime with a zone, or an int"),
     (dt.timedelta, "store a number of seconds; in an expression, write INTERVAL ? SECOND or date_add()"),
     (complex, "use two float columns"),
@@ -77,16 +77,16 @@ class Numeral(float):
     exact: decimal.Decimal
 
     def __new__(cls, exact: decimal.Decimal) -> Numeral:
-        made = super().__new__(cls, exact)
-        made.exact = exact
-        return made
+        numeral = super().__new__(cls, exact)
+        numeral.exact = exact
+        return numeral
 
     def __neg__(self) -> Numeral:
         return Numeral(self.exact.copy_negate())
 
-    def beside(self, near: DataType | None) -> decimal.Decimal | float:
+    def resolve(self, other: DataType | None) -> decimal.Decimal | float:
         """Return the value to use with an operand of the given type."""
-        return self.exact if near is not None and near.is_decimal else float(self)
+        return self.exact if other is not None and other.is_decimal else float(self)
 
 
 class UuidString(str):
@@ -114,7 +114,7 @@ def as_written(value: float) -> decimal.Decimal:
 def adapt(value: Constant, kind: DataType | None) -> Constant:
     """Resolve a constant whose type depends on the type it is used with."""
     if isinstance(value, Numeral):
-        return value.beside(kind)
+        return value.resolve(kind)
     if isinstance(value, UuidString) and kind is DataType.BYTES:
         return uuid.UUID(value).bytes
     if isinstance(value, AssumedUtc) and kind is DataType.TIMESTAMP_NTZ:
@@ -156,7 +156,7 @@ def normalise(value: object) -> Constant:
         return None
     if isinstance(value, np.ndarray) and value.ndim == 0:
         return normalise(value[()])
-    for kind, fix in _SUBSTITUTES:
+    for kind, fix in _TYPE_HINTS:
         if isinstance(value, kind):
             raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")
     raise TypeMismatchError(
@@ -168,7 +168,7 @@ def normalise(value: object) -> Constant:
 def _finite(value: decimal.Decimal) -> decimal.Decimal:
     if not value.is_finite():
         raise TypeMismatchError(f"{value!r} is not a finite decimal; use float({str(value)!r})")
-    if abs(value.adjusted()) > DIGITS_READ_MAX or len(value.as_tuple().digits) > DIGITS_READ_MAX:
+    if abs(value.adjusted()) > INPUT_DIGITS_MAX or len(value.as_tuple().digits) > INPUT_DIGITS_MAX:
         raise TypeMismatchError("a Decimal with thousands of digits does not fit any column type")
     # Converted to the base class, since a subclass may override arithmetic.
     return decimal.Decimal(value)
@@ -186,9 +186,9 @@ def units_of(value: int | float | decimal.Decimal, scale: int) -> int | None:
     elif isinstance(value, int):
         units, rest = value * 10**scale, 0
     else:
-        moved = value.scaleb(scale, _WIDE)
-        units = int(moved)
-        rest = int(moved != units)
+        scaled = value.scaleb(scale, _WIDE)
+        units = int(scaled)
+        rest = int(scaled != units)
     return units if rest == 0 and abs(units) <= UNITS_MAX else None
 
 
@@ -346,8 +346,8 @@ def parse_datetime(text: str) -> dt.datetime:
     if found:
         zone = found["zone"] or ""
         try:
-            moment = dt.datetime.fromisoformat(f"{found['day']}T{found['clock'] or '00:00'}{zone}")
-            return moment.astimezone(dt.UTC) if zone else moment
+            parsed = dt.datetime.fromisoformat(f"{found['day']}T{found['clock'] or '00:00'}{zone}")
+            return parsed.astimezone(dt.UTC) if zone else parsed
         except (ValueError, OverflowError):
             pass  # Reported below.
     raise TypeMismatchError(
@@ -357,15 +357,15 @@ def parse_datetime(text: str) -> dt.datetime:
 
 def parse_timestamp(text: str, kind: DataType = DataType.TIMESTAMP) -> dt.datetime:
     """Like `parse_datetime`, but require a zone for ``timestamp`` and forbid one for ``timestamp_ntz``."""
-    moment = parse_datetime(text)
-    if type_of(moment) is kind:
-        return moment
-    if moment.tzinfo is None:
+    parsed = parse_datetime(text)
+    if type_of(parsed) is kind:
+        return parsed
+    if parsed.tzinfo is None:
         raise TypeMismatchError(f"the timestamp {text!r} is naive; end it with Z or an offset such as +02:00")
     raise TypeMismatchError(f"the timestamp {text!r} has a zone, but timestamp_ntz has none; remove it")
 
 
-def fit(value: Constant, kind: DataType) -> Scalar:
+def to_stored(value: Constant, kind: DataType) -> Scalar:
     """Return the physical value that a column of type `kind` stores for a constant.
 
     Integers and Decimals fit any numeric type that holds them exactly, and floats fit decimals that hold
@@ -378,7 +378,7 @@ def fit(value: Constant, kind: DataType) -> Scalar:
     if isinstance(value, float) and kind.is_decimal and math.isfinite(value):
         value = as_written(value)
     if isinstance(value, decimal.Decimal) and kind.is_number and not kind.is_decimal:
-        value = _plain_number(value, kind)
+        value = _from_decimal(value, kind)
     if kind.is_decimal and isinstance(value, (int, decimal.Decimal)) and not isinstance(value, bool):
         return _fit_decimal(value, kind)
     if isinstance(value, str) and kind is DataType.DATE:
@@ -392,15 +392,15 @@ def fit(value: Constant, kind: DataType) -> Scalar:
                 return value
             raise TypeMismatchError(f"{value} is out of range for {kind.value} ({low} to {high})")
         if kind.is_float:
-            return whole_as_float(value, kind)
-    own = type_of(value)
+            return exact_float(value, kind)
+    own_type = type_of(value)
     if isinstance(value, float) and kind is DataType.FLOAT32:
         with np.errstate(over="ignore"):
             narrow = float(np.float32(value))
         if np.isinf(narrow) and not np.isinf(value):
             raise TypeMismatchError(f"{value} is out of range for float32")
         return narrow
-    if own is kind:
+    if own_type is kind:
         return physical(value)
     raise TypeMismatchError(f"{value!r} is {describe(value)}, not {kind.value}{conversion_hint(value, kind)}")
 
@@ -418,7 +418,7 @@ def _fit_decimal(value: int | decimal.Decimal, kind: DataType) -> int:
     raise TypeMismatchError(f"{value} is out of range for {kind.value}")
 
 
-def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
+def _from_decimal(value: decimal.Decimal, kind: DataType) -> int | float:
     """Convert a Decimal to an int or float exactly, or raise `TypeMismatchError`."""
     if kind.is_integer and value == value.to_integral_value():
         return int(value)
@@ -430,7 +430,7 @@ def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
     )
 
 
-def whole_as_float(value: int, kind: DataType) -> float:
+def exact_float(value: int, kind: DataType) -> float:
     """Convert an integer to a float of type `kind` exactly, or raise `TypeMismatchError`."""
     try:
         wide = float(value)

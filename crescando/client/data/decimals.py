@@ -12,8 +12,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.scaled import floor_to, grow_to
-from crescando.engine.expressions.decimals import beyond, write
+from crescando.engine.columns.scaled import floor_to, scale_up
+from crescando.engine.expressions.decimals import exceeds_precision, format_decimal
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef
@@ -25,24 +25,26 @@ def rescaled(units: NDArray[Any], scale: int, definition: ColumnDef, valid: Mask
     """Convert `units` from `scale` to the column's scale. NULL slots are undefined."""
     kind = definition.type
     if units.dtype == np.uint64:
-        _refuse(units > np.uint64(np.iinfo(np.int64).max), valid, units, scale, definition)
+        _reject_rows(units > np.uint64(np.iinfo(np.int64).max), valid, units, scale, definition)
     units = units.astype(np.int64)
     if scale > kind.scale:
-        grown, lost = floor_to(units, scale, kind.scale)
+        scaled, lost = floor_to(units, scale, kind.scale)
     else:
-        grown, too_low, too_high = grow_to(units, scale, kind.scale)
+        scaled, too_low, too_high = scale_up(units, scale, kind.scale)
         lost = too_low | too_high
-    _refuse(lost | beyond(grown, kind), valid, units, scale, definition)
-    return grown.astype(PHYSICAL[kind])
+    _reject_rows(lost | exceeds_precision(scaled, kind), valid, units, scale, definition)
+    return scaled.astype(PHYSICAL[kind])
 
 
-def _refuse(faulty: Mask, valid: Mask | None, units: NDArray[Any], scale: int, definition: ColumnDef) -> None:
+def _reject_rows(
+    faulty: Mask, valid: Mask | None, units: NDArray[Any], scale: int, definition: ColumnDef
+) -> None:
     if valid is not None:
         faulty = faulty & valid
     if faulty.any():
         row = int(faulty.argmax())
         raise TypeMismatchError(
-            f"column {definition.name!r}, row {row}: {write(int(units[row]), scale)} "
+            f"column {definition.name!r}, row {row}: {format_decimal(int(units[row]), scale)} "
             f"has more digits than {definition.type.value}"
         )
 

@@ -136,7 +136,7 @@ def _from_arrow(name: str, array: Any) -> DataType:
         precision = max(kind.precision, kind.scale)
         if kind.scale >= 0 and precision <= DIGITS_MAX:
             return DataType.decimal(precision, kind.scale)
-        return _narrowed_decimal(name, array.drop_null().unique().to_pylist(), kind.scale)
+        return _reduced_decimal(name, array.drop_null().unique().to_pylist(), kind.scale)
     found = _NUMPY.get({"float": "float32", "double": "float64"}.get(str(kind), str(kind)))
     if found is None:
         raise _unsupported(name, kind)
@@ -175,14 +175,14 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
         scale = max(map(scale_of, numbers))
         if scale + _whole_digits(numbers) <= DIGITS_MAX:
             return DataType.decimal(DIGITS_MAX, scale)
-        return _narrowed_decimal(name, numbers, scale)
+        return _reduced_decimal(name, numbers, scale)
     if len(found) > 1:
         seen = ", ".join(sorted(each.value for each in found))
         raise TypeMismatchError(f"column {name!r} mixes {seen}; convert its values to one type")
     return found.pop() if found else DataType.STRING
 
 
-def _narrowed_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
+def _reduced_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
     """Return an 18-digit decimal type that holds `numbers`, whose declared precision is larger."""
     whole = _whole_digits(numbers)
     fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)

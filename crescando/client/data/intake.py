@@ -22,7 +22,7 @@ _ITERTUPLES = "if the rows come from itertuples(), call it with index=False, nam
 
 
 @dataclass(frozen=True, slots=True)
-class Intake:
+class TypedRows:
     """Rows ready to insert: the definition and the values of each supplied column, in table order."""
 
     n_rows: int
@@ -30,9 +30,9 @@ class Intake:
     columns: tuple[Column, ...]
 
 
-def take_in(
+def convert_rows(
     schema: TableSchema, rows: object, *, fills_missing: bool = True, nan_is_null: bool | None = None
-) -> Intake:
+) -> TypedRows:
     """Convert any container that `split_columns` accepts to typed columns of a table.
 
     Parameters
@@ -68,13 +68,15 @@ def take_in(
             f"column {missing[0]!r} of table {schema.name!r} is not nullable and is missing from the rows"
         )
     definitions = tuple(column for column in schema.columns if column.name in raw)
-    columns = tuple(_typed(raw[definition.name], definition, nan_is_null) for definition in definitions)
+    columns = tuple(
+        _convert_column(raw[definition.name], definition, nan_is_null) for definition in definitions
+    )
     _check_lengths(definitions, columns)
     _check_partition_key(schema, definitions, columns)
-    return Intake(len(columns[0]), definitions, columns)
+    return TypedRows(len(columns[0]), definitions, columns)
 
 
-def _typed(values: object, definition: ColumnDef, nan_is_null: bool | None) -> Column:
+def _convert_column(values: object, definition: ColumnDef, nan_is_null: bool | None) -> Column:
     if not isinstance(values, list):
         keeps_nan = definition.type.is_float and (nan_is_null is not None or not definition.nullable)
         values = normalise_column(definition.name, values, keeps_nan=keeps_nan)

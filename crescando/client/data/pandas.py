@@ -27,9 +27,9 @@ def _array(pd: Any, column: Column) -> Any:
     has_null = column.valid is not None and not column.valid.all()
     missing = ~column.valid if column.valid is not None and has_null else None
     if column.type is DataType.STRING:
-        texts, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
+        strings, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
         # Before pandas 3, "str" is NumPy's dtype, which would turn None into a string.
-        return texts if isinstance(kind, np.dtype) else pd.array(texts, dtype=kind)
+        return strings if isinstance(kind, np.dtype) else pd.array(strings, dtype=kind)
     if column.type.is_decimal or column.type is DataType.BYTES:
         return np.array(python_values(column), object)
     if column.type is DataType.DATE:

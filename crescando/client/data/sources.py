@@ -50,10 +50,10 @@ def split_columns(
         )
     if _is_from(rows, "polars", "DataFrame"):
         return {series.name: series for series in rows.get_columns()}
-    if _speaks_arrow(rows):
+    if _exports_arrow(rows):
         import pyarrow as pa
 
-        with _reading(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
+        with _conversion_errors(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
             # pa.table() would re-export a table, which crashes pyarrow 18 on some string views.
             table = rows if isinstance(rows, (pa.Table, pa.RecordBatch)) else pa.table(rows)
         return _unique(zip(table.column_names, table.columns, strict=True))
@@ -63,7 +63,7 @@ def split_columns(
             "pass dicts, tuples, a dict of columns, a structured array, a DataFrame or an Arrow table"
         )
     return _split_rows(
-        (_captured(row, index, schema) for index, row in enumerate(rows)), schema, fills_missing
+        (_copy_row(row, index, schema) for index, row in enumerate(rows)), schema, fills_missing
     )
 
 
@@ -74,7 +74,7 @@ def sample_columns(rows: Any) -> Mapping[str, Any]:
     elif hasattr(rows, "__arrow_c_stream__") and not isinstance(rows, Sized):
         import pyarrow as pa
 
-        with _reading(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
+        with _conversion_errors(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
             # Exporting a one-shot stream can close it, so a declared schema comes first.
             declared = rows if hasattr(rows, "__arrow_c_schema__") else getattr(rows, "schema", None)
             if not hasattr(declared, "__arrow_c_schema__"):
@@ -103,12 +103,12 @@ def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:
     if _is_from(values, "pandas", "DataFrame"):
         raise TypeMismatchError(f"column {name!r} is a DataFrame; pass one of its columns")
     is_pandas = _is_from(values, "pandas", "Series", "Index", "ExtensionArray")
-    if not is_pandas and not _speaks_arrow(values):
+    if not is_pandas and not _exports_arrow(values):
         try:
             return list(values)
         except TypeError as error:
             raise TypeMismatchError(f"column {name!r} cannot be read: {error}; pass a list") from error
-    with _reading(f"column {name!r}", "convert it to a supported type"):
+    with _conversion_errors(f"column {name!r}", "convert it to a supported type"):
         if is_pandas:
             values = _from_pandas(values, keeps_nan)
         elif _is_from(values, "polars", "Series"):
@@ -143,9 +143,11 @@ def _is_columnar(value: object) -> bool:
 
 
 def _split_rows(
-    given: Iterable[Any], schema: TableSchema | None, fills_missing: bool
+    source: Iterable[Any], schema: TableSchema | None, fills_missing: bool
 ) -> Mapping[str, object]:
-    rows = [row if type(row) is dict else _named(row, index, schema) for index, row in enumerate(given)]
+    rows = [
+        row if type(row) is dict else _row_as_dict(row, index, schema) for index, row in enumerate(source)
+    ]
     if not rows:
         return {} if schema is None else {name: [] for name in schema.column_names}
     names: dict[str, object] = {}
@@ -166,7 +168,7 @@ def _split_rows(
     return {name: [row.get(name) for row in rows] for name in names}
 
 
-def _named(row: Any, index: int, schema: TableSchema | None) -> dict[str, Any]:
+def _row_as_dict(row: Any, index: int, schema: TableSchema | None) -> dict[str, Any]:
     """Return a row as a new dict."""
     if isinstance(row, (dict, Mapping)):
         return dict(row)
@@ -191,9 +193,9 @@ def _named(row: Any, index: int, schema: TableSchema | None) -> dict[str, Any]:
     return {column.name: value for column, value in zip(schema.columns, row, strict=True)}
 
 
-def _captured(row: object, index: int, schema: TableSchema | None) -> dict[str, Any]:
+def _copy_row(row: object, index: int, schema: TableSchema | None) -> dict[str, Any]:
     """Copy a row of an iterator, which may reuse the row and its buffers for the next one."""
-    named = _named(row, index, schema)
+    named = _row_as_dict(row, index, schema)
     if _BUFFERS.isdisjoint(map(type, named.values())):
         return named
     return {name: bytes(value) if type(value) in _BUFFERS else value for name, value in named.items()}
@@ -296,7 +298,7 @@ def _decoded(array: Any) -> Any:
 
 
 @contextmanager
-def _reading(what: str, fix: str) -> Iterator[None]:
+def _conversion_errors(what: str, fix: str) -> Iterator[None]:
     """Report a conversion error of another library as a `TypeMismatchError`."""
     try:
         yield
@@ -306,7 +308,7 @@ def _reading(what: str, fix: str) -> Iterator[None]:
         raise TypeMismatchError(f"{what} cannot be read: {error}; {fix}") from error
 
 
-def _speaks_arrow(value: object) -> bool:
+def _exports_arrow(value: object) -> bool:
     return hasattr(value, "__arrow_c_stream__") or hasattr(value, "__arrow_c_array__")
 
 

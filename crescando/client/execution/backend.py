@@ -8,20 +8,20 @@ from typing import Any, Protocol
 
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
+from crescando.protocol.pins import PinCommand, PinId, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
 
 
-class Flight(Protocol):
+class OperationFuture(Protocol):
     """What a handle waits for: a submitted operation, or one write of a write batch or transaction."""
 
     @property
     def number(self) -> int:
         """The sequence number in its session."""
 
-    def taken(self) -> Any:
+    def peek(self) -> Any:
         """Return the outcome if the first attempt has succeeded, otherwise None."""
 
     def is_done(self) -> bool:
@@ -72,7 +72,7 @@ class Backend(Protocol):
         """
         ...
 
-    def make_room(self) -> None:
+    def throttle(self) -> None:
         """Apply backpressure between batches: block a thread that is far ahead of the store's loop.
 
         In an event loop, which must not block, it does nothing.
@@ -83,7 +83,7 @@ class Backend(Protocol):
         """Run a callback after a delay; safe to call from a finalizer."""
         ...
 
-    def hurry(self, number: int = 0) -> None:
+    def flush(self, number: int = 0) -> None:
         """Send queued operations now, unless operation `number`, which the caller awaits, has been sent."""
         ...
 
@@ -155,7 +155,7 @@ class Backend(Protocol):
         """Fetch the list of storage processes from the leader."""
         ...
 
-    def ask_pinned(self, process: ProcessId, question: PinQuestion) -> Future[PinAnswer]:
+    def ask_pinned(self, process: ProcessId, request: PinCommand) -> Future[PinResponse]:
         """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
         ...
 

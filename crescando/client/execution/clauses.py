@@ -31,7 +31,7 @@ from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, TableSchema
 
 
-def ordered(
+def sort_and_slice(
     columns: Sequence[Column], keys: Sequence[tuple[Column, bool]], limit: int | None, offset: int = 0
 ) -> tuple[Column, ...]:
     """Sort rows, skip `offset` of them and return at most `limit`.
@@ -106,11 +106,11 @@ class Clauses:
 
     def apply(self, names: Sequence[str], columns: Sequence[Column]) -> tuple[Column, ...]:
         """Filter, sort and slice the groups; raise `ReadFailedError` if an expression fails on one."""
-        rows = Rows(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
-        keys = [(rows.computed(term), is_descending) for term, is_descending in self._orderings]
+        rows = RowEvaluator(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
+        keys = [(rows.compute(term), is_descending) for term, is_descending in self._orderings]
         if keys or self._limit is not None or self._offset:
             keys.extend((column, False) for column in rows.columns[: self._n_keys])
-        return ordered(rows.columns, keys, self._limit, self._offset)
+        return sort_and_slice(rows.columns, keys, self._limit, self._offset)
 
 
 def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Binder:
@@ -124,7 +124,7 @@ BoundTerms = dict[Hashable, tuple[Term, Sequence[Slot]]]
 """A plan's bound expressions. The keys hold their identities, so the plan must keep the expressions alive."""
 
 
-class Rows:
+class RowEvaluator:
     """Evaluates expressions on the rows of a result; a `ReadFailedError` names `clause`."""
 
     def __init__(
@@ -147,33 +147,33 @@ class Rows:
             self._values[column_id] = from_column(self.columns[column_id])
         return self._values[column_id]
 
-    def where(self, predicate: Expr | None) -> Rows:
+    def where(self, predicate: Expr | None) -> RowEvaluator:
         """Return the rows on which a predicate is true."""
         if predicate is None:
             return self
         rows = self.matching(predicate)
         columns = [take(column, rows) for column in self.columns]
-        return Rows(self._names, columns, self._clause, self._parameters, self._bound)
+        return RowEvaluator(self._names, columns, self._clause, self._parameters, self._bound)
 
     def matching(self, predicate: Expr) -> np.ndarray:
         """Return the numbers of the rows on which a predicate is true."""
-        held, error = matches(self._value(predicate, is_predicate=True), self.n_rows)
-        self._refuse(error)
-        return held.nonzero()[0]
+        mask, error = matches(self._value(predicate, is_predicate=True), self.n_rows)
+        self._raise_if_failed(error)
+        return mask.nonzero()[0]
 
-    def computed(self, expression: Expr) -> Column:
+    def compute(self, expression: Expr) -> Column:
         """Return an expression's value on every row."""
         if isinstance(expression, ColumnName) and expression.name in self._names:
             return self.columns[self._names.index(expression.name)]
         value = self._value(expression, is_predicate=False)
-        self._refuse(value.error)
+        self._raise_if_failed(value.error)
         return to_column(value)
 
     def _value(self, expression: Expr, *, is_predicate: bool) -> Value:
         term, stored = self._term(expression, is_predicate)
         with np.errstate(all="ignore"):
             value = evaluate(term, Frame(self, Constants([[stored]]), None, 0, Evaluator()))
-        return value.spread(self.n_rows)
+        return value.broadcast(self.n_rows)
 
     def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
         """Return a bound expression and its parameters."""
@@ -187,11 +187,11 @@ class Rows:
         ]
         binder = _binder(definitions, self._parameters)
         term: Term = binder.predicate(expression) if is_predicate else binder.projection(expression)
-        is_reusable = binder.is_general and not any(slot.source is NOW for slot in binder.slots)
+        is_reusable = binder.is_reusable and not any(slot.source is NOW for slot in binder.slots)
         if bound is not None and is_reusable and len(bound) < BOUND_MAX:
             bound[key] = term, binder.slots
         return term, tuple(slot.stored for slot in binder.slots)
 
-    def _refuse(self, error: np.ndarray | None) -> None:
+    def _raise_if_failed(self, error: np.ndarray | None) -> None:
         if error is not None and error.any():
-            raise ReadFailedError(f"{Cause(int(error[error > 0].min())).text}, in {self._clause}")
+            raise ReadFailedError(f"{Cause(int(error[error > 0].min())).message}, in {self._clause}")

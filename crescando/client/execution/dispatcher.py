@@ -26,26 +26,26 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
-from crescando.client.execution.backend import Backend, Flight
+from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.execution.merge import Finish, Resent
-from crescando.client.execution.together import Together
+from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
-from crescando.client.futures.slices import stretches
+from crescando.client.futures.slices import yielding_slices
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.errors import ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
-PER_LEASE = 3
+RENEWALS_PER_LEASE = 3
 """Renewals per lease period, so that one late or lost renewal does not let the lease expire."""
 
-KEPT_MAX = 4096
+LEASES_MAX = 4096
 """The number of leases tracked; more than can be open at once."""
 
 
-class Progress:
+class LeaseRenewals:
     """Limits how often a session renews the leases of loads and pins.
 
     Leases are renewed by staging or reading rows instead of by a timer, so abandoned ones expire.
@@ -56,15 +56,15 @@ class Progress:
         self._due_s: OrderedDict[Hashable, float] = OrderedDict()
         """When each lease is next due, least recently renewed first."""
 
-    def is_due(self, what: Hashable, lease_s: float) -> bool:
+    def is_due(self, lease: Hashable, lease_s: float) -> bool:
         """Return whether the caller should renew a lease now, and if so record the renewal."""
         now_s = time.monotonic()
         with self._lock:
-            if now_s < self._due_s.get(what, now_s):
+            if now_s < self._due_s.get(lease, now_s):
                 return False
-            self._due_s[what] = now_s + lease_s / PER_LEASE
-            self._due_s.move_to_end(what)
-            if len(self._due_s) > KEPT_MAX:
+            self._due_s[lease] = now_s + lease_s / RENEWALS_PER_LEASE
+            self._due_s.move_to_end(lease)
+            if len(self._due_s) > LEASES_MAX:
                 self._due_s.popitem(last=False)
             return True
 
@@ -72,7 +72,7 @@ class Progress:
 Catalog = Mapping[str, TableSchema]
 
 
-class Source(Protocol):
+class Rebindable(Protocol):
     """The statement that an operation came from, bound to `schemas`."""
 
     @property
@@ -87,7 +87,7 @@ class Source(Protocol):
 class _Rebound:
     """The `Rebindable` of a resent operation, which may meet a further schema change."""
 
-    origin: Source
+    origin: Rebindable
     schemas: Sequence[TableSchema]
     count: int
 
@@ -104,7 +104,7 @@ STATEMENTS_MAX = 2048
 V = TypeVar("V")
 
 
-class _Process:
+class _ForkCounter:
     """Detects forks without a `getpid` system call for each operation."""
 
     generation = 0
@@ -114,12 +114,12 @@ class _Process:
         self.generation += 1
 
 
-_process = _Process()
+_forks = _ForkCounter()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_process.forked)
+    os.register_at_fork(after_in_child=_forks.forked)
 
 
-class Desk:
+class Dispatcher:
     """Submits a session's operations, and holds the state that its tables and handles share.
 
     `timeout_s` is the default timeout of the session's calls.
@@ -128,9 +128,9 @@ class Desk:
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend
         self.timeout_s = timeout_s
-        self.progress = Progress()
+        self.renewals = LeaseRenewals()
         self.unread = UnreadWrites(backend)
-        self._generation = _process.generation
+        self._generation = _forks.generation
         self.lock = threading.Lock()
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
@@ -139,7 +139,7 @@ class Desk:
         """The `feeds.tap.Tap` of each table that has had a subscription."""
 
     @property
-    def home(self) -> Desk:
+    def home(self) -> Dispatcher:
         """The session's own dispatcher; subclasses return the one that they wrap."""
         return self
 
@@ -160,7 +160,7 @@ class Desk:
     @property
     def is_forked(self) -> bool:
         """Whether this process is a child of the one that opened the session."""
-        return _process.generation != self._generation
+        return _forks.generation != self._generation
 
     def check_usable(self) -> None:
         """Raise `ClosedError` if the session is closed or this is a forked child."""
@@ -170,7 +170,7 @@ class Desk:
 
     def check_process(self) -> None:
         """Raise `ClosedError` in a forked child."""
-        if _process.generation != self._generation:
+        if _forks.generation != self._generation:
             raise ClosedError(
                 "a store and its handles cannot be used in a forked process; "
                 "open a new store or connection after the fork"
@@ -198,7 +198,7 @@ class Desk:
             with suppress(ClosedError):
                 self.backend.refresh_catalog()
 
-    def remember(self, key: Hashable, entry: object) -> None:
+    def cache(self, key: Hashable, entry: object) -> None:
         """Add an entry to the statement cache, evicting the oldest if it is full."""
         with self.home.lock:
             self.statements[key] = entry
@@ -206,8 +206,8 @@ class Desk:
                 self.statements.popitem(last=False)
 
     def send(
-        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
-    ) -> Sequence[Flight]:
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> Sequence[OperationFuture]:
         """Submit requests in order; raise `ClosedError` if the session is closed.
 
         After a schema change, request ``i`` is rebuilt by ``sources[i].rebind(inputs[i], catalog)``.
@@ -215,39 +215,39 @@ class Desk:
         if len(requests) == 1:
             return (self.send_one(requests[0], sources[0], inputs[0]),)
         self.check_usable()
-        flights: list[Flight] = []
-        for some in stretches(len(requests)):
-            sent = list(map(Sent, sources[some], inputs[some], repeat(self)))
-            if flights:
-                self.backend.make_room()
+        operations: list[OperationFuture] = []
+        for span in yielding_slices(len(requests)):
+            sent = list(map(SentOperation, sources[span], inputs[span], repeat(self)))
+            if operations:
+                self.backend.throttle()
             try:
-                self.backend.submit_batch(requests[some], sent)
+                self.backend.submit_batch(requests[span], sent)
             except ClosedError as error:
-                if not flights:
+                if not operations:
                     raise
                 # Some are in flight; the caller learns which from the handles.
                 for each in sent:
                     each.set_exception(error)
-            flights += sent
-        return flights
+            operations += sent
+        return operations
 
-    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
         """Like `send` for one operation, which may wait briefly to share a message with others.
 
         Skipping the slicing in `send` saves about 10% of a pipelined statement's CPU time.
         """
-        if self._is_closed or self._generation != _process.generation:
+        if self._is_closed or self._generation != _forks.generation:
             self.check_usable()
-        sent = Sent(source, inputs, self)
+        sent = SentOperation(source, inputs, self)
         self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
 
     def send_together(self, requests: Sequence[Request]) -> Any:
         """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
         self.check_usable()
-        return Together(self.backend, requests)
+        return ConsistentReads(self.backend, requests)
 
-    def hand_out(self, handle: V) -> V:
+    def track(self, handle: V) -> V:
         """Return a new handle unchanged; write batches and transactions also record it."""
         return handle
 
@@ -269,7 +269,7 @@ class Desk:
         return fetch.at_one_position(self)
 
 
-class Sent(Pending, gc=False, eq=False):
+class SentOperation(Pending, gc=False, eq=False):
     """The `OperationFuture` of one operation, which resends it after a schema change.
 
     The object itself is the promise of the first attempt. `_retry` yields the next attempt and, for a read,
@@ -279,41 +279,41 @@ class Sent(Pending, gc=False, eq=False):
     # Redeclared to make them positional, for `map`.
     source: Any
     inputs: Any
-    _desk: Desk
-    _second: Promise[tuple[Sent, Finish[Any] | None]] | None = None
+    _dispatcher: Dispatcher
+    _retry: Promise[tuple[SentOperation, Finish[Any] | None]] | None = None
 
-    def taken(self) -> Any:
+    def peek(self) -> Any:
         return self._value
 
-    def failed(self) -> None:
+    def on_failure(self) -> None:
         if _is_refused(self):
-            self._send_again()
+            self._resend()
         else:
             self.source = self.inputs = None
 
     def is_done(self) -> bool:
-        if not self._is_kept:
+        if not self._is_done:
             return False
-        second = self._second
-        if second is None:
+        retry = self._retry
+        if retry is None:
             return not _is_refused(self)
-        return second.done() and (second.exception() is not None or second.result()[0].is_done())
+        return retry.done() and (retry.exception() is not None or retry.result()[0].is_done())
 
     def cancel(self) -> None:
         """Cancel the operation if it is a read."""
-        second = self._second
-        if second is not None and second.done() and second.exception() is None:
-            second.result()[0].cancel()
+        retry = self._retry
+        if retry is not None and retry.done() and retry.exception() is None:
+            retry.result()[0].cancel()
         else:
-            self._desk.backend.cancel((self,))
+            self._dispatcher.backend.cancel((self,))
 
     def outcome_steps(self) -> Steps[Any]:
         yield self
         if not _is_refused(self):
             return self.result()
-        second = self._send_again()
-        yield second
-        pending, finish = second.result()
+        retry = self._resend()
+        yield retry
+        pending, finish = retry.result()
         outcome = yield from pending.outcome_steps()
         return outcome if finish is None or isinstance(outcome, Resent) else Resent(outcome, finish)
 
@@ -325,50 +325,52 @@ class Sent(Pending, gc=False, eq=False):
         if error is None and not (self.done() and _is_refused(self)):
             return
         # The first attempt was refused, even if it became stable, so wait for the next one.
-        second = self._send_again()
-        yield second
-        pending, _ = second.result()
+        retry = self._resend()
+        yield retry
+        pending, _ = retry.result()
         yield from pending.stable_steps()
 
-    def _send_again(self) -> Promise[tuple[Sent, Finish[Any] | None]]:
+    def _resend(self) -> Promise[tuple[SentOperation, Finish[Any] | None]]:
         """Rebind and resend once, in the first thread that sees the refusal."""
-        with self._desk.lock:
-            if self._second is not None:
-                return self._second
-            second = self._second = Promise()
+        with self._dispatcher.lock:
+            if self._retry is not None:
+                return self._retry
+            retry = self._retry = Promise()
         resend = partial(self._on_catalog, self.source, self.inputs)
         self.source = self.inputs = None
         try:
-            self._desk.backend.refresh_catalog().add_done_callback(resend)
+            self._dispatcher.backend.refresh_catalog().add_done_callback(resend)
         except Exception as error:  # noqa: BLE001  # The waiter receives any error.
-            second.set_exception(self._error if isinstance(self._error, RefusedError) else error)
-        return second
+            retry.set_exception(self._error if isinstance(self._error, RefusedError) else error)
+        return retry
 
-    def _on_catalog(self, source: Source, inputs: Any, refreshed: Future[Catalog]) -> None:
-        second, refusal = self._second, self._error
-        assert second is not None
+    def _on_catalog(self, source: Rebindable, inputs: Any, refreshed: Future[Catalog]) -> None:
+        retry, refusal = self._retry, self._error
+        assert retry is not None
         try:
             catalog = refreshed.result()
             known = {(schema.id, schema.version) for schema in catalog.values()}
             is_unchanged = all((schema.id, schema.version) in known for schema in source.schemas)
             if isinstance(refusal, RefusedError) and is_unchanged:
-                second.set_exception(refusal)
+                retry.set_exception(refusal)
                 return
             count = source.count if isinstance(source, _Rebound) else 0
             if count and (is_unchanged or count == RESENDS_MAX):
-                text = f"the table changed twice or more while the operation was in flight: {refusal}; retry"
-                second.set_exception(RefusedError(text))
+                message = (
+                    f"the table changed twice or more while the operation was in flight: {refusal}; retry"
+                )
+                retry.set_exception(RefusedError(message))
                 return
             request, finish = source.rebind(inputs, catalog)
             schemas = [catalog[schema.name] for schema in source.schemas]
-            pending = Sent(_Rebound(source, schemas, count + 1), inputs, self._desk)
-            self._desk.backend.submit_batch((request,), (pending,), may_defer=True)
-            second.set_result((pending, finish))
+            pending = SentOperation(_Rebound(source, schemas, count + 1), inputs, self._dispatcher)
+            self._dispatcher.backend.submit_batch((request,), (pending,), may_defer=True)
+            retry.set_result((pending, finish))
         except (StatementError, PluginError) as error:
-            second.set_exception(error)
+            retry.set_exception(error)
         except Exception as error:  # noqa: BLE001  # The waiter receives any error.
             # The refusal is more useful than a failure to fetch the catalog.
-            second.set_exception(refusal if isinstance(refusal, RefusedError) else error)
+            retry.set_exception(refusal if isinstance(refusal, RefusedError) else error)
 
 
 _REFUSALS = (SchemaChanged, RefusedError)

@@ -15,12 +15,20 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from crescando.client.execution.backend import Flight
-from crescando.client.execution.dispatcher import Desk, Sent
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.client.execution.unread import failure
-from crescando.client.futures.eventloop import waits_here
-from crescando.client.futures.waiting import Awaited, Steps, block, checked_timeout, passed, wait, wait_async
+from crescando.client.execution.unread import describe_failure
+from crescando.client.futures.eventloop import current_waits
+from crescando.client.futures.waiting import (
+    Awaited,
+    Steps,
+    block,
+    checked_timeout,
+    timeout_error,
+    wait,
+    wait_async,
+)
 from crescando.engine.statement.shape import Returned
 from crescando.errors import (
     DeadlineError,
@@ -42,7 +50,7 @@ class _Handle(Generic[T]):
 
     __slots__ = ()
 
-    _desk: Desk
+    _dispatcher: Dispatcher
 
     def _steps(self) -> Steps[T]:
         raise NotImplementedError
@@ -69,26 +77,26 @@ class _Handle(Generic[T]):
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
-        self._desk.check_process()
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        self._desk.backend.hurry()
-        return wait(self._steps(), seconds, what=self._name(), hurry=self._desk.backend.hurry)
+        self._dispatcher.check_process()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        self._dispatcher.backend.flush()
+        return wait(self._steps(), seconds, what=self._name(), flush=self._dispatcher.backend.flush)
 
-    def _block_on(self, flight: Sent, timeout_s: float | None) -> float:
+    def _block_on(self, operation: SentOperation, timeout_s: float | None) -> float:
         """Wait for the first attempt of an operation, and return the time left for a second one."""
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        if flight.done():
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        if operation.done():
             return seconds
         end_s = time.monotonic() + seconds
-        self._desk.backend.hurry(flight.number)
-        if not block(flight, seconds) and not flight.done():
-            raise passed(self._name(), seconds)
+        self._dispatcher.backend.flush(operation.number)
+        if not block(operation, seconds) and not operation.done():
+            raise timeout_error(self._name(), seconds)
         return max(0.0, end_s - time.monotonic())
 
     async def wait(self, timeout_s: float | None = None) -> T:
         """Like `result`, but awaitable."""
-        self._desk.check_process()
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        self._dispatcher.check_process()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         try:
             return await Awaited(wait_async(self._steps(), seconds, what=self._name))
         except asyncio.CancelledError:
@@ -108,20 +116,20 @@ class _Handle(Generic[T]):
 class ControlHandle(_Handle[T]):
     """A pending catalog or control request. Call `result` or await the handle."""
 
-    __slots__ = ("_desk", "_finish", "_future", "_what")
+    __slots__ = ("_description", "_dispatcher", "_finish", "_future")
 
-    def __init__(self, desk: Desk, future: Future[Any], finish: Callable[[Any], T], what: str) -> None:
-        self._desk = desk
+    def __init__(self, desk: Dispatcher, future: Future[Any], finish: Callable[[Any], T], what: str) -> None:
+        self._dispatcher = desk
         self._future = future
         self._finish = finish
-        self._what = what
+        self._description = what
 
     def _steps(self) -> Steps[T]:
         yield self._future
         return self._finish(self._future.result())
 
     def _name(self) -> str:
-        return self._what
+        return self._description
 
     def done(self) -> bool:
         return self._future.done()
@@ -133,26 +141,26 @@ class StepsHandle(_Handle[T]):
     `steps` is called again for each wait, and must not repeat requests that it has already sent.
     """
 
-    __slots__ = ("_again", "_desk", "_first", "_what")
+    __slots__ = ("_description", "_dispatcher", "_first", "_make_steps")
 
-    def __init__(self, desk: Desk, steps: Callable[[], Steps[T]], what: str) -> None:
-        self._desk = desk
-        self._again = steps
-        self._what = what
+    def __init__(self, dispatcher: Dispatcher, steps: Callable[[], Steps[T]], what: str) -> None:
+        self._dispatcher = dispatcher
+        self._make_steps = steps
+        self._description = what
         self._first: Any = None
 
     def begin(self) -> None:
         """Start the first step without waiting for it."""
         try:
-            self._first = next(self._again())
+            self._first = next(self._make_steps())
         except StopIteration:
             self._first = None
 
     def _steps(self) -> Steps[T]:
-        return self._again()
+        return self._make_steps()
 
     def _name(self) -> str:
-        return self._what
+        return self._description
 
     def done(self) -> bool:
         """Return whether the first step is done; later steps start only during a wait."""
@@ -162,36 +170,36 @@ class StepsHandle(_Handle[T]):
 class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
     """A submitted read. Call `result` or await the handle."""
 
-    _desk: Desk
+    _dispatcher: Dispatcher
     _finish: Callable[[ReadOutcome], T]
-    _flight: Sent
+    _operation: SentOperation
 
     @property
     def number(self) -> int:
         """The operation's sequence number in its session."""
-        return self._flight.number
+        return self._operation.number
 
     def result(self, timeout_s: float | None = None) -> T:
-        self._desk.check_process()
-        flight = self._flight
-        if flight._value is None or timeout_s is not None:
-            timeout_s = self._block_on(flight, timeout_s)
-        return super().result(timeout_s) if flight._value is None else self._finish(flight._value)
+        self._dispatcher.check_process()
+        operation = self._operation
+        if operation._value is None or timeout_s is not None:
+            timeout_s = self._block_on(operation, timeout_s)
+        return super().result(timeout_s) if operation._value is None else self._finish(operation._value)
 
     def __await__(self) -> Generator[Any, None, T]:
         # An inlined `wait` for the common case, since many thousands of reads are awaited per second.
-        self._desk.check_process()
-        flight, began_s, timeout_s = self._flight, time.monotonic(), self._desk.timeout_s
-        if not flight.done():
-            waits = waits_here()
-            waiter = waits.begin(flight, timeout_s)
+        self._dispatcher.check_process()
+        operation, began_s, timeout_s = self._operation, time.monotonic(), self._dispatcher.timeout_s
+        if not operation.done():
+            waits = current_waits()
+            waiter = waits.begin(operation, timeout_s)
             try:
-                is_known = yield from waiter
+                is_done = yield from waiter
             finally:
                 waits.end(waiter, timeout_s)
-            if not is_known and not flight.done():
-                raise passed(self._name(), timeout_s)
-        outcome = flight.taken()
+            if not is_done and not operation.done():
+                raise timeout_error(self._name(), timeout_s)
+        outcome = operation.peek()
         if outcome is not None:
             return self._finish(outcome)
         left_s = max(0.0, timeout_s - (time.monotonic() - began_s))
@@ -202,7 +210,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
 
         Storage processes skip the read, or stop it at the next block if it has started.
         """
-        self._flight.cancel()
+        self._operation.cancel()
 
     def only_result(self, timeout_s: float | None = None) -> T:
         """Like `result`, but cancel the read if the timeout expires."""
@@ -213,23 +221,23 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
             raise
 
     def _steps(self) -> Steps[T]:
-        outcome = yield from self._flight.outcome_steps()
+        outcome = yield from self._operation.outcome_steps()
         return self._finish(outcome)
 
     def _name(self) -> str:
         return f"read {self.number}"
 
     def done(self) -> bool:
-        return self._flight.is_done()
+        return self._operation.is_done()
 
 
-def read_together(desk: Desk, requests: Sequence[Request]) -> ReadHandle[list[ReadOutcome]]:
+def read_together(dispatcher: Dispatcher, requests: Sequence[Request]) -> ReadHandle[list[ReadOutcome]]:
     """Return the handle of reads that see one state. It raises `TableChangedError` instead of rebinding."""
     finish: Any = list
-    return ReadHandle(desk.home, finish, desk.send_together(requests))
+    return ReadHandle(dispatcher.home, finish, dispatcher.send_together(requests))
 
 
-class _Durable(_Handle[T]):
+class _WriteHandleBase(_Handle[T]):
     """Adds waits for stability, and tracks whether the caller has seen the outcome; see `unread`."""
 
     __slots__ = ()
@@ -266,55 +274,57 @@ class _Durable(_Handle[T]):
         RefusedError, LostError
             If the write will never become stable.
         """
-        self._desk.check_process()
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        self._desk.backend.hurry()
+        self._dispatcher.check_process()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        self._dispatcher.backend.flush()
         wait(self._raising_to_caller(self._stable_steps()), seconds, what=self._name())
 
     async def wait_stable(self, timeout_s: float | None = None) -> None:
         """Like `stable`, but awaitable."""
-        self._desk.check_process()
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        self._dispatcher.check_process()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         await Awaited(wait_async(self._raising_to_caller(self._stable_steps()), seconds, what=self._name))
 
 
-class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
+class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=False):
     """A submitted write. Call `result` or await the handle.
 
     The write proceeds whether or not the caller waits. One handle covers all operations of a large
     insert.
     """
 
-    _desk: Desk
+    _dispatcher: Dispatcher
     _schema: TableSchema
     _returning: Sequence[Returned]
-    _flights: Sequence[Flight]
+    _operations: Sequence[OperationFuture]
 
     def __post_init__(self) -> None:
-        self._desk.unread.held[id(self)] = (self._schema.name, self._flights)
+        self._dispatcher.unread.held[id(self)] = (self._schema.name, self._operations)
 
     def __del__(self) -> None:
-        write = self._desk.unread.held.pop(id(self), None)
-        if write is not None and not self._desk.is_forked:
-            self._desk.unread.discard(write)
+        write = self._dispatcher.unread.held.pop(id(self), None)
+        if write is not None and not self._dispatcher.is_forked:
+            self._dispatcher.unread.discard(write)
 
     def _mark_read(self) -> None:
-        self._desk.unread.held.pop(id(self), None)
+        self._dispatcher.unread.held.pop(id(self), None)
 
     def __repr__(self) -> str:
         # A notebook displays a cell's last handle and keeps it alive.
-        state = (failure(self._flights) or "done") if self.done() else "in flight"
+        state = (describe_failure(self._operations) or "done") if self.done() else "in flight"
         return f"<WriteHandle of {self._name()}, {state}>"
 
     @staticmethod
-    def of_one(desk: Desk, schema: TableSchema, returning: Sequence[Returned], flight: Flight) -> WriteHandle:
+    def of_one(
+        desk: Dispatcher, schema: TableSchema, returning: Sequence[Returned], flight: OperationFuture
+    ) -> WriteHandle:
         """Create the handle of a write that consists of one operation."""
         return WriteHandle(desk, schema, returning, (flight,))
 
     @property
     def number(self) -> int:
         """The sequence number, in its session, of the write's last operation."""
-        return self._flights[-1].number
+        return self._operations[-1].number
 
     @property
     def position(self) -> int | None:
@@ -335,27 +345,29 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
 
     def _withdraw(self, *, is_abandoned: bool) -> None:
         # A transaction's write is one statement, so its first operation suffices. SQL may have wrapped it.
-        for each in self._flights[:1]:
+        for each in self._operations[:1]:
             if withdraw := getattr(getattr(each, "flight", each), "withdraw", None):
                 withdraw(is_abandoned=is_abandoned)
 
     def _result_steps(self) -> Steps[WriteResult]:
-        outcomes: list[WriteOutcome] = yield from _all_parts(each.outcome_steps() for each in self._flights)
+        outcomes: list[WriteOutcome] = yield from _all_parts(
+            each.outcome_steps() for each in self._operations
+        )
         return summarise(self._schema, outcomes, self._returning)
 
     def _stable_steps(self) -> Steps[None]:
         try:
-            yield from _all_parts(each.stable_steps() for each in self._flights)
+            yield from _all_parts(each.stable_steps() for each in self._operations)
         except MemoryFullError:
             yield from self._result_steps()  # Raises it with the rows that other parts wrote.
             raise
 
     def _name(self) -> str:
-        first = self._flights[0].number
+        first = self._operations[0].number
         return f"write {first}" if first == self.number else f"writes {first} to {self.number}"
 
     def done(self) -> bool:
-        return all(flight.is_done() for flight in self._flights)
+        return all(operation.is_done() for operation in self._operations)
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
         """Block until the write is executed and return its `WriteResult`.
@@ -376,14 +388,14 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
-        flight = self._flights[0]
-        if len(self._flights) == 1 and type(flight) is Sent:
-            self._desk.check_process()
-            if flight._value is None or timeout_s is not None:
-                timeout_s = self._block_on(flight, timeout_s)
-            if flight._value is not None:
-                self._desk.unread.held.pop(id(self), None)
-                result = summarise(self._schema, (flight._value,), self._returning)
+        operation = self._operations[0]
+        if len(self._operations) == 1 and type(operation) is SentOperation:
+            self._dispatcher.check_process()
+            if operation._value is None or timeout_s is not None:
+                timeout_s = self._block_on(operation, timeout_s)
+            if operation._value is not None:
+                self._dispatcher.unread.held.pop(id(self), None)
+                result = summarise(self._schema, (operation._value,), self._returning)
                 return _checked(result, check) if result.rejected else result
         return _checked(super().result(timeout_s), check)
 
@@ -392,23 +404,25 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         return _checked(await super().wait(timeout_s), check)
 
 
-class WriteBatchHandle(_Durable[tuple[WriteResult, ...]]):
+class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
     """A submitted write batch, from `WriteBatch.handle`. Call `result` or await the handle.
 
     ``TransactionHandle`` is an alias of this class.
     """
 
-    __slots__ = ("_desk", "_flight", "_writes")
+    __slots__ = ("_dispatcher", "_operation", "_writes")
 
-    def __init__(self, desk: Desk, flight: Flight | None, writes: Sequence[WriteHandle]) -> None:
-        self._desk = desk
-        self._flight = flight
+    def __init__(
+        self, dispatcher: Dispatcher, operation: OperationFuture | None, writes: Sequence[WriteHandle]
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._operation = operation
         self._writes = tuple(writes)
 
     @property
     def number(self) -> int:
         """The write batch's sequence number in its session, or 0 if nothing was sent."""
-        return 0 if self._flight is None else self._flight.number
+        return 0 if self._operation is None else self._operation.number
 
     @property
     def position(self) -> int | None:
@@ -426,14 +440,14 @@ class WriteBatchHandle(_Durable[tuple[WriteResult, ...]]):
         return tuple(results)
 
     def _stable_steps(self) -> Steps[None]:
-        if self._flight is not None:
-            yield from self._flight.stable_steps()
+        if self._operation is not None:
+            yield from self._operation.stable_steps()
 
     def _name(self) -> str:
         return f"write batch {self.number}"
 
     def done(self) -> bool:
-        return self._flight is None or self._flight.is_done()
+        return self._operation is None or self._operation.is_done()
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
         """Block until the write batch is executed and return one `WriteResult` per write.
@@ -483,14 +497,14 @@ def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
     if len(effects) == 1:
         raise invalid or errors[0]
     # Other operations may share the error object.
-    whole = copy.copy(min(errors, key=lambda each: (each.applied != "unknown", each.applied == "yes")))
-    if isinstance(whole, MemoryFullError):
+    combined = copy.copy(min(errors, key=lambda each: (each.applied != "unknown", each.applied == "yes")))
+    if isinstance(combined, MemoryFullError):
         written = (each for each in results if isinstance(each, WriteOutcome))
-        whole = MemoryFullError(
-            whole.reason, sum(count.affected for each in written for count in each.counts)
+        combined = MemoryFullError(
+            combined.reason, sum(count.affected for each in written for count in each.counts)
         )
-    whole.applied = "unknown" if "unknown" in effects else "partial"
-    raise whole
+    combined.applied = "unknown" if "unknown" in effects else "partial"
+    raise combined
 
 
 def _checked(result: WriteResult, check: bool) -> WriteResult:

@@ -16,13 +16,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.client.binder.arguments import Returning, returning_of
-from crescando.client.binder.fast_bind import AS_GIVEN
+from crescando.client.binder.fast_bind import PHYSICAL_TYPES
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
-from crescando.client.data.columns import Deal, deal, take
+from crescando.client.data.columns import RowSplit, split_column, take
 from crescando.client.data.constant import INTEGER_RANGE, normalise
-from crescando.client.data.intake import Intake, take_in
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.data.intake import TypedRows, convert_rows
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
 from crescando.engine.statement.functions import TIMESTAMP_MAX, TIMESTAMP_MIN
@@ -34,7 +34,7 @@ from crescando.engine.statement.partition import (
 )
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Row, Shape
-from crescando.engine.validate import with_names
+from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, TableSchema
@@ -43,10 +43,10 @@ from crescando.types import KeyRange
 ROWS_MAX = 8_192
 """Rows per operation: a few hundred KiB, so that other work can run between the parts of a large insert."""
 
-PIECE_BYTES = 8 << 20
+PART_BYTES = 8 << 20
 """Approximate size limit of each operation of a split insert."""
 
-PARTS = 40
+PARTS_PER_PASS = 40
 """Operations extracted in one pass over each column, while that column is in the CPU cache."""
 
 _BUCKET_BITS = 16
@@ -54,29 +54,39 @@ _BUCKET_BITS = 16
 
 
 def submit_rows(
-    desk: Desk, kind: Kind, table: str, rows: object, nan_is_null: bool | None, returning: Returning
+    dispatcher: Dispatcher,
+    kind: Kind,
+    table: str,
+    rows: object,
+    nan_is_null: bool | None,
+    returning: Returning,
 ) -> WriteHandle:
     """Submit an insert or upsert; see `Table.insert`."""
-    desk.check_usable()
-    schema = desk.schema(table)
+    dispatcher.check_usable()
+    schema = dispatcher.schema(table)
     returned = returning_of(returning, schema, is_delete=False)
     row, key = _single_row(rows), None
     if row is not None:
         key = (id(schema), kind, returned, tuple(row) if type(row) is dict else len(row))
-        plan = desk.statements.get(key)
+        plan = dispatcher.statements.get(key)
         if plan is not None and (request := plan.request(row)) is not None:
-            flight = desk.send_one(request, plan.source, request.parameters)
-            return desk.hand_out(WriteHandle(desk.home, schema, request.shape.returning, (flight,)))
+            operation = dispatcher.send_one(request, plan.source, request.parameters)
+            return dispatcher.track(
+                WriteHandle(dispatcher.home, schema, request.shape.returning, (operation,))
+            )
     rows, by_position = _peek_positional(rows)
-    intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
-    bytes_max = desk.backend.request_bytes_max
+    intake = convert_rows(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+    bytes_max = dispatcher.backend.request_bytes_max
     requests = list(load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position))
-    source, shape = _Insert(kind, (schema,), intake.definitions, returned, by_position), requests[0].shape
-    if key is not None and key not in desk.statements and not carries_positions(schema):
+    source, shape = (
+        _InsertSource(kind, (schema,), intake.definitions, returned, by_position),
+        requests[0].shape,
+    )
+    if key is not None and key not in dispatcher.statements and not carries_positions(schema):
         # The column names are now known to be valid.
-        desk.remember(key, _RowPlan(source, shape, bytes_max))
-    flights = desk.send(requests, [source] * len(requests), [each.parameters for each in requests])
-    return desk.hand_out(WriteHandle(desk.home, schema, shape.returning, flights))
+        dispatcher.cache(key, _RowPlan(source, shape, bytes_max))
+    operations = dispatcher.send(requests, [source] * len(requests), [each.parameters for each in requests])
+    return dispatcher.track(WriteHandle(dispatcher.home, schema, shape.returning, operations))
 
 
 def _peek_positional(rows: Any) -> tuple[Any, bool]:
@@ -102,14 +112,14 @@ def _single_row(rows: Any) -> Any:
 class _RowPlan:
     """Converts single rows with the same columns to requests, without building arrays."""
 
-    def __init__(self, source: _Insert, shape: Shape, bytes_max: int) -> None:
+    def __init__(self, source: _InsertSource, shape: Shape, bytes_max: int) -> None:
         (schema,), columns = source.schemas, source.definitions
         self.source, self._schema, self._shape = source, schema, shape
         self._names = [column.name for column in columns]
         self._types = tuple(column.type for column in columns)
         self._checks: list[tuple[int, Any, int, int]] = [
-            (place, AS_GIVEN.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
-            for place, kind in enumerate(self._types)
+            (index, PHYSICAL_TYPES.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
+            for index, kind in enumerate(self._types)
         ]
         self._key = self._names.index(schema.partition_key)
         self._position = position_function(schema)
@@ -120,8 +130,8 @@ class _RowPlan:
         """Return the request, or None if `take_in` must convert the row or report its error."""
         values = list(map(row.__getitem__, self._names) if type(row) is dict else row)
         length_max = self._length_max
-        for place, exact, low, high in self._checks:
-            value = values[place]
+        for index, exact, low, high in self._checks:
+            value = values[index]
             if type(value) is exact:
                 if exact is int:
                     if low <= value <= high:
@@ -131,9 +141,9 @@ class _RowPlan:
                         continue
                 elif exact is not bytes and value == value:
                     continue
-            column = self.source.definitions[place]
+            column = self.source.definitions[index]
             try:
-                value = values[place] = fit_column(normalise(value), column)
+                value = values[index] = fit_column(normalise(value), column)
             except TypeMismatchError:
                 return None
             if value != value or (isinstance(value, (str, bytes)) and len(value) > length_max):
@@ -141,15 +151,17 @@ class _RowPlan:
             if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
                 return None
         key = values[self._key]
-        at = 0 if key is None else self._position(key)
-        return Request(self._shape, Row(self._types, tuple(values)), (KeyRange(at, at),), schema=self._schema)
+        position = 0 if key is None else self._position(key)
+        return Request(
+            self._shape, Row(self._types, tuple(values)), (KeyRange(position, position),), schema=self._schema
+        )
 
 
 def row_plan(
     shape: Shape, schema: TableSchema, columns: tuple[ColumnDef, ...], bytes_max: int
 ) -> _RowPlan | None:
     """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`."""
-    source = _Insert(shape.kind, (schema,), columns, (), False)
+    source = _InsertSource(shape.kind, (schema,), columns, (), False)
     return None if carries_positions(schema) else _RowPlan(source, shape, bytes_max)
 
 
@@ -171,39 +183,43 @@ def place_rows(schema: TableSchema, names: Sequence[str], columns: Sequence[Colu
 def load_requests(
     kind: Kind,
     schema: TableSchema,
-    intake: Intake,
+    intake: TypedRows,
     returning: tuple[ReturnedColumn, ...] = (),
     bytes_max: int = REQUEST_BYTES_MAX,
     *,
     by_position: bool = False,
 ) -> Iterator[Request]:
     """Yield the requests that insert or upsert rows; raise `StatementError` if a row exceeds `bytes_max`."""
-    shape, positions = _bound(kind, schema, intake, returning, by_position)
+    shape, positions = _bind(kind, schema, intake, returning, by_position)
     columns = with_positions(schema, intake.columns, positions)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
     if n_rows <= ROWS_MAX and n_bytes <= bytes_max:
         yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
-    rows_max = max(1, min(ROWS_MAX, min(PIECE_BYTES, bytes_max) * n_rows // n_bytes))
+    rows_max = max(1, min(ROWS_MAX, min(PART_BYTES, bytes_max) * n_rows // n_bytes))
     part_of = _parts_along_ring(positions, rows_max)
-    for first in range(0, int(part_of.max()) + 1, PARTS):
-        dealt = Deal.some(part_of, first, PARTS)
-        taken = [deal(column, dealt) for column in columns]
-        for parameters, rows in zip(zip(*taken, strict=True), dealt.parts(), strict=True):
-            yield from _fitting(schema, shape, parameters, positions[rows], bytes_max)
+    for first in range(0, int(part_of.max()) + 1, PARTS_PER_PASS):
+        split = RowSplit.of_parts(part_of, first, PARTS_PER_PASS)
+        parts = [split_column(column, split) for column in columns]
+        for parameters, rows in zip(zip(*parts, strict=True), split.parts(), strict=True):
+            yield from _split_to_fit(schema, shape, parameters, positions[rows], bytes_max)
 
 
-def _bound(
-    kind: Kind, schema: TableSchema, intake: Intake, returning: tuple[ReturnedColumn, ...], by_position: bool
+def _bind(
+    kind: Kind,
+    schema: TableSchema,
+    intake: TypedRows,
+    returning: tuple[ReturnedColumn, ...],
+    by_position: bool,
 ) -> tuple[Shape, NDArray[np.uint64]]:
     """Return the statement's shape and the rows' ring positions."""
     shape = insert_shape(kind, schema, intake.definitions, returning)
     if returning or not by_position:
-        shape = with_names(shape, schema)
+        shape = with_name_check(shape, schema)
     return shape, place_rows(schema, [definition.name for definition in intake.definitions], intake.columns)
 
 
-def _fitting(
+def _split_to_fit(
     schema: TableSchema,
     shape: Shape,
     columns: tuple[Column, ...],
@@ -217,7 +233,7 @@ def _fitting(
         return
     rows = np.arange(n_rows)
     for half in (rows[: n_rows // 2], rows[n_rows // 2 :]):
-        yield from _fitting(
+        yield from _split_to_fit(
             schema, shape, tuple(take(column, half) for column in columns), positions[half], bytes_max
         )
 
@@ -246,7 +262,7 @@ def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[A
 
 
 @dataclass(frozen=True, slots=True)
-class _Insert:
+class _InsertSource:
     """The `Rebindable` of inserts and upserts."""
 
     kind: Kind
@@ -269,16 +285,16 @@ class _Insert:
                 f"table {table!r} now has different returning columns; nothing was written, retry"
             )
         if is_altered and self.by_position and len(schema.columns) >= len(self.definitions):
-            renewed = schema.columns[: len(self.definitions)]
+            definitions = schema.columns[: len(self.definitions)]
         else:
-            renewed = tuple(schema.column(definition.name) for definition in self.definitions)
-        for old, new in zip(self.definitions, renewed, strict=True):
+            definitions = tuple(schema.column(definition.name) for definition in self.definitions)
+        for old, new in zip(self.definitions, definitions, strict=True):
             if old.type is not new.type:
                 raise TypeMismatchError(
                     f"column {old.name!r} changed from {old.type.value} to {new.type.value}"
                 )
-        columns = tuple(inputs)[: len(renewed)]  # A recreated table may have another partitioner.
-        intake = Intake(len(columns[0]), renewed, columns)
-        shape, positions = _bound(self.kind, schema, intake, self.returning, self.by_position)
+        columns = tuple(inputs)[: len(definitions)]  # A recreated table may have another partitioner.
+        intake = TypedRows(len(columns[0]), definitions, columns)
+        shape, positions = _bind(self.kind, schema, intake, self.returning, self.by_position)
         columns = with_positions(schema, columns, positions)
         return Request(shape, columns, ranges_of_positions(positions), schema=schema), None

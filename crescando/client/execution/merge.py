@@ -14,14 +14,14 @@ from typing import Any, TypeVar
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import unite
-from crescando.client.execution.clauses import Clauses, ordered
+from crescando.client.data.columns import concatenate
+from crescando.client.execution.clauses import Clauses, sort_and_slice
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
-from crescando.protocol.requests import Block, Groups, Piece, ReadAtOnce, ReadOutcome
-from crescando.protocol.result_block import ROWS_TOGETHER
+from crescando.protocol.requests import GroupsPage, ReadOutcome, ResultBlock, ResultPage, SinglePageRead
+from crescando.protocol.result_block import SLICE_ROWS
 from crescando.schema import DataType
 
 T = TypeVar("T")
@@ -63,23 +63,23 @@ def rows_answer(
     is_plain = not order and not offset and limit is None
 
     def finished(outcome: ReadOutcome) -> Answer:
-        if is_plain and type(outcome) is ReadAtOnce:
+        if is_plain and type(outcome) is SinglePageRead:
             return Answer(outcome.position, outcome.position, outcome)
         if isinstance(outcome, Resent):
             return outcome.answer()
-        pieces = _pieces(outcome)
-        names = pieces[0].names
+        pages = _pages(outcome)
+        names = pages[0].names
         # Small results are concatenated only if their columns are requested. Large ones release their pages.
-        if is_plain and (n := sum(map(len, pieces))) <= ROWS_TOGETHER:
-            return Answer(outcome.position, outcome.latest, Piece((), _Joined(pieces), 0, n))
-        columns = _united(pieces)
-        keys = [(columns[place], is_descending) for place, is_descending in order]
+        if is_plain and (n := sum(map(len, pages))) <= SLICE_ROWS:
+            return Answer(outcome.position, outcome.latest, ResultPage((), _ConcatenatedPages(pages), 0, n))
+        columns = _concatenate(pages)
+        keys = [(columns[index], is_descending) for index, is_descending in order]
         if limit is not None or offset:
             # The selected rows must not depend on which process holds them.
             keys.extend((column, False) for column in columns)
-        shown = columns[:n_outputs]
+        outputs = columns[:n_outputs]
         return Answer.of(
-            outcome.position, names[:n_outputs], ordered(shown, keys, limit, offset), outcome.latest
+            outcome.position, names[:n_outputs], sort_and_slice(outputs, keys, limit, offset), outcome.latest
         )
 
     return finished
@@ -111,36 +111,38 @@ def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:
     """Like `count_answer`, as a result of one row."""
     if isinstance(outcome, Resent):
         return outcome.answer()
-    return Answer(outcome.position, outcome.latest, Piece((), _Count(names, count_answer(outcome)), 0, 1))
+    return Answer(
+        outcome.position, outcome.latest, ResultPage((), _Count(names, count_answer(outcome)), 0, 1)
+    )
 
 
 def count_answer(outcome: ReadOutcome) -> int:
     """Return the result of a read whose only output is count(*)."""
-    if type(outcome) is Groups:
+    if type(outcome) is GroupsPage:
         return outcome.block.count(outcome.index)
     return sum(map(count_answer, _groups(outcome.outcome if isinstance(outcome, Resent) else outcome)))
 
 
-def _groups(outcome: ReadOutcome) -> tuple[Groups, ...]:
+def _groups(outcome: ReadOutcome) -> tuple[GroupsPage, ...]:
     if not outcome.groups:
         raise InvariantError("a grouped read returned no result page")
     return outcome.groups
 
 
-def _pieces(outcome: ReadOutcome) -> Sequence[Piece]:
-    if not outcome.pieces:
+def _pages(outcome: ReadOutcome) -> Sequence[ResultPage]:
+    if not outcome.pages:
         raise InvariantError("a read returned no result page")
     # Skip empty pages, which may still carry a dictionary. One is kept for the column names and types.
-    return [piece for piece in outcome.pieces if piece.stop > piece.start] or outcome.pieces[:1]
+    return [page for page in outcome.pages if page.stop > page.start] or outcome.pages[:1]
 
 
-def _united(pieces: Sequence[Piece]) -> tuple[Column, ...]:
-    if len(pieces) == 1:
-        return pieces[0].columns
-    return tuple(map(unite, zip(*[piece.columns for piece in pieces], strict=True)))
+def _concatenate(pages: Sequence[ResultPage]) -> tuple[Column, ...]:
+    if len(pages) == 1:
+        return pages[0].columns
+    return tuple(map(concatenate, zip(*[page.columns for page in pages], strict=True)))
 
 
-class _Count(Block):
+class _Count(ResultBlock):
     """One integer, which becomes an array only if its column is requested."""
 
     __slots__ = ("_count",)
@@ -158,22 +160,22 @@ class _Count(Block):
         return [(self._count,)] * (stop - start)
 
 
-class _Joined(Block):
+class _ConcatenatedPages(ResultBlock):
     """The lazily concatenated pages of one read. Rows come from the pages' blocks, which many reads share."""
 
-    __slots__ = ("_pieces",)
+    __slots__ = ("_pages",)
 
-    def __init__(self, pieces: Sequence[Piece]) -> None:
-        super().__init__(pieces[0].names, ())
-        self._pieces = pieces
+    def __init__(self, pages: Sequence[ResultPage]) -> None:
+        super().__init__(pages[0].names, ())
+        self._pages = pages
 
     def __len__(self) -> int:
-        return sum(map(len, self._pieces))
+        return sum(map(len, self._pages))
 
     def slice(self, start: int, stop: int) -> tuple[Column, ...]:
-        whole = Piece.of((), self.names, _united(self._pieces))
-        self._pieces = (whole,)
+        whole = ResultPage.of((), self.names, _concatenate(self._pages))
+        self._pages = (whole,)
         return whole.block.slice(start, stop)
 
     def rows(self, start: int, stop: int) -> list[tuple[Any, ...]]:
-        return list(chain.from_iterable(map(Piece.rows, self._pieces)))[start:stop]
+        return list(chain.from_iterable(map(ResultPage.rows, self._pages)))[start:stop]

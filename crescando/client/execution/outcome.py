@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import unite
+from crescando.client.data.columns import concatenate
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.returning import RETURNED_MAX
@@ -74,9 +74,9 @@ def summarise(
     Raises `ReturnedLostError` if RETURNING produced more rows than storage processes retain.
     """
     if len(outcomes) == 1 and len(outcomes[0].counts) == 1 and not returning:
-        at, (count,) = outcomes[0].position, outcomes[0].counts
+        position, (count,) = outcomes[0].position, outcomes[0].counts
         if count.rejection is None:
-            return WriteResult(at, count.affected, count.rejected, None, (at,))
+            return WriteResult(position, count.affected, count.rejected, None, (position,))
     counts = [count for outcome in outcomes for count in outcome.counts]
     rejections = [count.rejection for count in counts if count.rejection is not None]
     smallest = min(rejections, key=rank_of, default=None)
@@ -91,17 +91,17 @@ def summarise(
     )
 
 
-def _returned(at: int, counts: Sequence[Count], returning: Sequence[Returned]) -> Answer:
-    pieces = [count.returned for count in counts if count.affected]
-    if not all(pieces):
+def _returned(position: int, counts: Sequence[Count], returning: Sequence[Returned]) -> Answer:
+    parts = [count.returned for count in counts if count.affected]
+    if not all(parts):
         raise ReturnedLostError(sum(count.affected for count in counts), RETURNED_MAX)
     columns = [
-        unite([piece[place] for piece in pieces])
-        if pieces
+        concatenate([part[index] for part in parts])
+        if parts
         else Column(each.column.type, np.zeros(0, PHYSICAL[each.column.type]))
-        for place, each in enumerate(returning)
+        for index, each in enumerate(returning)
     ]
-    return Answer.of(Position(at), tuple(each.name for each in returning), columns)
+    return Answer.of(Position(position), tuple(each.name for each in returning), columns)
 
 
 def rank_of(rejection: Rejection) -> tuple[tuple[int, Any], ...]:

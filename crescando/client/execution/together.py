@@ -35,7 +35,7 @@ def are_consecutive(positions: Sequence[int]) -> bool:
     return max(positions) - min(positions) < len(positions)
 
 
-class Together:
+class ConsistentReads:
     """Takes the place of a `SentOperation` in a `ReadHandle` of several reads. Each wait sends them anew."""
 
     number = 0

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from crescando.client.execution.backend import Backend, Flight
+from crescando.client.execution.backend import Backend, OperationFuture
 from crescando.client.futures.waiting import wait
 from crescando.errors import ClosedError
 from crescando.protocol.requests import WriteOutcome
@@ -25,7 +25,7 @@ POLL_S = 0.05
 _log = logging.getLogger(__name__)
 
 
-Write = tuple[str, Sequence[Flight]]
+UnreadWrite = tuple[str, Sequence[OperationFuture]]
 """A table name and the operations of one write."""
 
 
@@ -39,22 +39,22 @@ class UnreadWrites:
     """
 
     def __init__(self, backend: Backend) -> None:
-        self.held: dict[int, Write] = {}
+        self.held: dict[int, UnreadWrite] = {}
         self._backend = backend
-        self._discarded: deque[Write] = deque()
+        self._discarded: deque[UnreadWrite] = deque()
         self._is_polling = False
 
-    def discard(self, write: Write) -> None:
+    def discard(self, write: UnreadWrite) -> None:
         """Take over a write whose handle was discarded unread."""
         table, operations = write
-        outcomes = [operation.taken() for operation in operations]
+        outcomes = [operation.peek() for operation in operations]
         if None in outcomes:
             self._discarded.append(write)
             self._poll_later()
         else:
             _report(table, _rejections(outcomes))
 
-    def in_flight(self) -> list[Flight]:
+    def in_flight(self) -> list[OperationFuture]:
         """Return the operations that have not completed; called in the store's thread, like `_poll`."""
         writes = [*self.held.copy().values(), *self._discarded.copy()]
         # The writes of a batch that is still open have no number, and may never be sent.
@@ -69,7 +69,7 @@ class UnreadWrites:
         with suppress(IndexError):
             while True:
                 table, operations = self._discarded.popleft()
-                _report(table, failure(operations))
+                _report(table, describe_failure(operations))
 
     def _poll_later(self) -> None:
         if not self._is_polling:
@@ -87,14 +87,14 @@ class UnreadWrites:
                     self._discarded.appendleft(write)
                     self._poll_later()
                     return
-                _report(table, failure(operations))
+                _report(table, describe_failure(operations))
 
 
-def failure(operations: Sequence[Flight]) -> str:
+def describe_failure(operations: Sequence[OperationFuture]) -> str:
     """Describe how a completed write failed, without row values; empty if it succeeded."""
     try:
         return _rejections(
-            [each.taken() or wait(each.outcome_steps(), 0.0, what="a write") for each in operations]
+            [each.peek() or wait(each.outcome_steps(), 0.0, what="a write") for each in operations]
         )
     except Exception as error:  # noqa: BLE001  # Whatever `result` would raise.
         applied = getattr(error, "applied", "no")

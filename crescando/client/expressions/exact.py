@@ -84,5 +84,5 @@ def ratio_part(index: int, value: Constant) -> float:
     """Return a literal's numerator (0) or denominator (1); itself over 1 if floats cannot hold them."""
     assert isinstance(value, Numeral)
     ratio = value.exact.as_integer_ratio()
-    is_held = ratio[0] != 0 and max(map(abs, ratio)) < _FLOAT_INTEGER_MAX
-    return float(ratio[index] if is_held else (value, 1)[index])
+    is_exact = ratio[0] != 0 and max(map(abs, ratio)) < _FLOAT_INTEGER_MAX
+    return float(ratio[index] if is_exact else (value, 1)[index])

@@ -178,7 +178,7 @@ class Expr:
             raise TypeMismatchError(
                 f"isin() takes a list of values, not {values!r}; write isin([{values!r}])"
             )
-        return Membership(self, tuple(_listed(value) for value in values))
+        return Membership(self, tuple(_list_item(value) for value in values))
 
     def between(self, low: Operand, high: Operand) -> Expr:
         """Test ``low <= self <= high``, both ends included."""
@@ -360,9 +360,9 @@ class Call(Expr):
             if arg.depth > depth:
                 depth = arg.depth
             size += arg.size
-        self._measured(depth + 1, size)
+        self._set_measures(depth + 1, size)
 
-    def _measured(self, depth: int, size: int) -> None:
+    def _set_measures(self, depth: int, size: int) -> None:
         if depth > DEPTH_MAX:
             raise PredicateError(f"an expression is nested more than {DEPTH_MAX} levels deep")
         if size > SIZE_MAX:
@@ -377,11 +377,11 @@ class Call(Expr):
 
     def __repr__(self) -> str:
         if self.op in _INFIX:
-            return f" {_INFIX[self.op]} ".join(_wrapped(arg) for arg in self.args)
+            return f" {_INFIX[self.op]} ".join(_parenthesized(arg) for arg in self.args)
         if self.op in _PREFIX:
-            return f"{_PREFIX[self.op]}{_wrapped(self.args[0])}"
+            return f"{_PREFIX[self.op]}{_parenthesized(self.args[0])}"
         if self.op == "cast" and self.target is not None:
-            return f"{_wrapped(self.args[0])}.cast({self.target.value!r})"
+            return f"{_parenthesized(self.args[0])}.cast({self.target.value!r})"
         return f"{self.op}({', '.join(map(repr, self.args))})"
 
 
@@ -401,7 +401,7 @@ class Membership(Expr):
 
     def __repr__(self) -> str:
         shown = repr(self.values) if isinstance(self.values, Placeholder) else repr(list(self.values))
-        return f"{_wrapped(self.term)}.isin({shown})"
+        return f"{_parenthesized(self.term)}.isin({shown})"
 
 
 class Aliased(Expr):
@@ -421,7 +421,7 @@ class Aliased(Expr):
         return (self.term,)
 
     def __repr__(self) -> str:
-        return f"{_wrapped(self.term)}.alias({self.name!r})"
+        return f"{_parenthesized(self.term)}.alias({self.name!r})"
 
 
 class Ordering:
@@ -449,7 +449,7 @@ class Ordering:
         return [key] if is_default else [(term.is_null(), self.is_descending), key]
 
     def __repr__(self) -> str:
-        text = f"{_wrapped(self.term)}.{'desc' if self.is_descending else 'asc'}()"
+        text = f"{_parenthesized(self.term)}.{'desc' if self.is_descending else 'asc'}()"
         if self.are_nulls_first == self.is_descending:
             text += ".nulls_first()" if self.are_nulls_first else ".nulls_last()"
         return text
@@ -474,12 +474,12 @@ _INFIX = {
 _PREFIX = {"not": "~", "neg": "-"}
 
 
-def _wrapped(expression: Expr) -> str:
+def _parenthesized(expression: Expr) -> str:
     text = repr(expression)
     return f"({text})" if isinstance(expression, Call) and expression.op in {**_INFIX, **_PREFIX} else text
 
 
-def _listed(value: object) -> Constant | Placeholder:
+def _list_item(value: object) -> Constant | Placeholder:
     if isinstance(value, Placeholder):
         return value
     if isinstance(value, Expr):
@@ -539,7 +539,7 @@ def connect(op: str, *args: Operand) -> Expr:
         return flat[0]
     chain = Call.__new__(Call)
     chain.op, chain.args, chain.target = op, tuple(flat), None
-    chain._measured(depth + 1, size)
+    chain._set_measures(depth + 1, size)
     return chain
 
 

@@ -40,11 +40,11 @@ def date_diff(date: Operand, other: Operand) -> Expr:
     return call("date_diff", date, other)
 
 
-def concat(*texts: Operand) -> Expr:
+def concat(*strings: Operand) -> Expr:
     """Concatenate strings."""
-    if not texts:
+    if not strings:
         raise PredicateError("concat() takes at least one string")
-    return reduce(lambda left, right: call("concat", left, right), map(lit, texts))
+    return reduce(lambda left, right: call("concat", left, right), map(lit, strings))
 
 
 def like(string: Operand, pattern: Operand, escape: Operand = None) -> Expr:

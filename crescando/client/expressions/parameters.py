@@ -26,12 +26,12 @@ from crescando.client.data.constant import (
     Constant,
     adapt,
     describe,
-    fit,
     normalise,
     parse_date,
     parse_datetime,
     parse_timestamp,
     physical,
+    to_stored,
     type_of,
     units_of,
 )
@@ -86,7 +86,7 @@ class Slot:
     """
 
     kind: DataType
-    near: DataType | None
+    peer_type: DataType | None
     target: ColumnDef | None
     source: Any
     many: bool
@@ -108,33 +108,38 @@ def literal_type(kind: DataType) -> DataType:
     return DataType.FLOAT64 if kind.is_float else kind
 
 
-def settle(value: Constant | Unbound, near: DataType | None) -> tuple[DataType, Any]:
+def type_constant(value: Constant | Unbound, peer_type: DataType | None) -> tuple[DataType, Any]:
     """Return the type and physical value of a constant that is combined with an operand of `peer_type`.
 
     A malformed date or timestamp, an integer beyond int64 or a Decimal beyond 18 digits raises
     `TypeMismatchError`.
     """
     if value is None or isinstance(value, Unbound):
-        return (DataType.INT64 if near is None else literal_type(near)), None
-    value = adapt(value, near)
-    if type(value) is dt.date and near is not None and near.is_timestamp:
-        return near, physical(dt.datetime.combine(value, dt.time()))
+        return (DataType.INT64 if peer_type is None else literal_type(peer_type)), None
+    value = adapt(value, peer_type)
+    if type(value) is dt.date and peer_type is not None and peer_type.is_timestamp:
+        return peer_type, physical(dt.datetime.combine(value, dt.time()))
     if isinstance(value, str):
-        if near is DataType.DATE:
-            return near, physical(parse_date(value))
-        if near is DataType.TIMESTAMP:
-            return near, physical(parse_datetime(value))
-        if near is DataType.TIMESTAMP_NTZ:
-            return near, physical(parse_timestamp(value, near))
+        if peer_type is DataType.DATE:
+            return peer_type, physical(parse_date(value))
+        if peer_type is DataType.TIMESTAMP:
+            return peer_type, physical(parse_datetime(value))
+        if peer_type is DataType.TIMESTAMP_NTZ:
+            return peer_type, physical(parse_timestamp(value, peer_type))
         return DataType.STRING, physical(value)
-    if near is not None and (
-        (near.is_decimal and (type(value) is int or isinstance(value, Decimal)))
-        or (near.is_integer and isinstance(value, Decimal))
+    if peer_type is not None and (
+        (peer_type.is_decimal and (type(value) is int or isinstance(value, Decimal)))
+        or (peer_type.is_integer and isinstance(value, Decimal))
     ):
-        units = units_of(value, near.scale)
+        units = units_of(value, peer_type.scale)
         if units is not None:
-            return literal_type(near), units
-    if near is not None and near.is_float and isinstance(value, int) and not isinstance(value, bool):
+            return literal_type(peer_type), units
+    if (
+        peer_type is not None
+        and peer_type.is_float
+        and isinstance(value, int)
+        and not isinstance(value, bool)
+    ):
         exact = exact_float(value)
         if exact is not None:
             return DataType.FLOAT64, exact
@@ -143,12 +148,12 @@ def settle(value: Constant | Unbound, near: DataType | None) -> tuple[DataType, 
     return kind, physical(value)
 
 
-def settle_list(values: Iterable[Constant], near: DataType) -> tuple[tuple[Any, ...], bool]:
+def type_list(values: Iterable[Constant], peer_type: DataType) -> tuple[tuple[Any, ...], bool]:
     """Return the physical values of an IN list, and whether any was dropped because it cannot match.
 
     A value that cannot be compared with `peer_type` raises `TypeMismatchError`.
     """
-    kind = literal_type(near)
+    kind = literal_type(peer_type)
     listed: list[Any] = []
     dropped = False
     for given in values:
@@ -161,24 +166,24 @@ def settle_list(values: Iterable[Constant], near: DataType) -> tuple[tuple[Any, 
             if kind.is_float:
                 number = exact_float(value)
             else:
-                number = _whole(value) if kind is DataType.INT64 else units_of(value, kind.scale)
+                number = _as_int64(value) if kind is DataType.INT64 else units_of(value, kind.scale)
             if number is None:
                 dropped = True
             else:
                 listed.append(number)
             continue
-        own, stored = settle(value, near)
+        own, stored = type_constant(value, peer_type)
         if own is not kind:
             is_nan = isinstance(value, float) and value != value
             hint = "; remove missing values first, in pandas with .dropna()" if is_nan else ""
             raise TypeMismatchError(
-                f"IN cannot compare {near.value} with {value!r}, which is {describe(value)}{hint}"
+                f"IN cannot compare {peer_type.value} with {value!r}, which is {describe(value)}{hint}"
             )
         listed.append(stored)
     return tuple(listed), dropped
 
 
-def _whole(value: int | float | Decimal) -> int | None:
+def _as_int64(value: int | float | Decimal) -> int | None:
     if isinstance(value, float) and not value.is_integer():  # Also NaN and the infinities.
         return None
     if isinstance(value, Decimal) and value != value.to_integral_value():
@@ -201,12 +206,12 @@ def fit_column(value: Constant, column: ColumnDef) -> Any:
     if value is None and not column.nullable:
         raise TypeMismatchError(f"column {column.name!r} is not nullable and cannot take NULL")
     try:
-        return fit(value, column.type)
+        return to_stored(value, column.type)
     except TypeMismatchError as error:
         raise TypeMismatchError(f"column {column.name!r}: {error}") from error
 
 
-def gather(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ...]:
+def list_values(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ...]:
     """Return the constants of an IN list, with its placeholders replaced by `values`."""
     if isinstance(source, Placeholder):
         value = values.get(source.key, UNBOUND)
@@ -231,13 +236,13 @@ def gather(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ..
 
 def fill(slots: Sequence[Slot], values: Mapping[int | str, Value]) -> tuple[Any, ...]:
     """Return an operation's parameters for a bound shape, or raise `Rebind` or `TypeMismatchError`."""
-    return tuple(slot.stored if slot.is_fixed else _filled(slot, values) for slot in slots)
+    return tuple(slot.stored if slot.is_fixed else _fill_slot(slot, values) for slot in slots)
 
 
-def _filled(slot: Slot, values: Mapping[int | str, Value]) -> Any:
+def _fill_slot(slot: Slot, values: Mapping[int | str, Value]) -> Any:
     if slot.many:
-        assert slot.near is not None
-        stored, dropped = settle_list(gather(slot.source, values), slot.near)
+        assert slot.peer_type is not None
+        stored, dropped = type_list(list_values(slot.source, values), slot.peer_type)
         if dropped and not stored:
             raise Rebind
         return stored
@@ -250,15 +255,15 @@ def _filled(slot: Slot, values: Mapping[int | str, Value]) -> Any:
         return fit_column(value, slot.target) if not isinstance(value, Unbound) else None
     if type(value) is int and not INT64_MIN <= value <= INT64_MAX:
         raise Rebind
-    kind, stored = settle(value, slot.near)
+    kind, stored = type_constant(value, slot.peer_type)
     if kind is not slot.kind:
         raise Rebind
     return stored
 
 
-def filled(slot: Slot, value: object) -> Any:
+def fill_slot(slot: Slot, value: object) -> Any:
     """Like `fill`, for one slot whose source is a placeholder."""
-    return _filled(slot, {slot.source.key: _bound_value(value)})
+    return _fill_slot(slot, {slot.source.key: _bound_value(value)})
 
 
 def bindings(
@@ -272,7 +277,7 @@ def bindings(
     if given.keys() != set(keys):
         missing = [key for key in keys if key not in given]
         extra = [key for key in given if key not in set(keys)]
-        said = (
+        problem = (
             f"no value for parameter {missing[0]!r}"
             if missing
             else f"{extra[0]!r} is not a parameter of the statement"
@@ -281,7 +286,7 @@ def bindings(
         )
         raise PredicateError(
             f"the statement has {counted(len(keys), 'parameter')} and was given "
-            f"{counted(len(given), 'value')}: {said}"
+            f"{counted(len(given), 'value')}: {problem}"
         )
     return {key: _bound_value(given[key]) for key in keys}
 

@@ -34,9 +34,9 @@ def rewritten(tokens: Sequence[Token]) -> list[Token]:
             _trim(result, at)
         elif word in _SEPARATORS and result[at + 1].text == "(":
             expected = list(_SEPARATORS[word])
-            for place in _top_level(result, at + 1):
-                if result[place].is_word(*expected[:1]) and ends_operand(result[place - 1]):
-                    result[place] = Token("operator", ",", result[place].start)
+            for index in _top_level(result, at + 1):
+                if result[index].is_word(*expected[:1]) and ends_operand(result[index - 1]):
+                    result[index] = Token("operator", ",", result[index].start)
                     del expected[0]
         at += 1
     return result
@@ -60,14 +60,14 @@ def _is_keyword(tokens: Sequence[Token], at: int) -> bool:
 
 def _top_level(tokens: Sequence[Token], opening: int) -> list[int]:
     """Return the indexes from a parenthesis to its match, without nested contents."""
-    places, depth = [], 0
+    indexes, depth = [], 0
     for at in range(opening, len(tokens)):
         depth += (tokens[at].text == "(") - (tokens[at].text == ")")
         if depth <= 1:
-            places.append(at)
+            indexes.append(at)
         if depth == 0:
             break
-    return places
+    return indexes
 
 
 def _interval(tokens: list[Token], at: int) -> None:
@@ -89,14 +89,14 @@ def _interval(tokens: list[Token], at: int) -> None:
 
 def _trim(tokens: list[Token], at: int) -> None:
     """Rewrite ``trim(LEADING x FROM s)`` as ``ltrim_from(x, s)``, which keeps parameters in order."""
-    place = next((each for each in _top_level(tokens, at + 1) if tokens[each].is_word("from")), None)
-    if place is None:
+    index = next((each for each in _top_level(tokens, at + 1) if tokens[each].is_word("from")), None)
+    if index is None:
         return
     side = _TRIMS.get(tokens[at + 2].text.lower())
     start = tokens[at].start
-    characters = tokens[at + (3 if side else 2) : place]
+    characters = tokens[at + (3 if side else 2) : index]
     name = side or "trim"
     if characters:
         name += "_from"
         characters.append(Token("operator", ",", start))
-    tokens[at : place + 1] = [Token("word", name, start), tokens[at + 1], *characters]
+    tokens[at : index + 1] = [Token("word", name, start), tokens[at + 1], *characters]

@@ -133,7 +133,7 @@ _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
 }
 
 
-def only(parsed: Parsed, node: Node, *understood: str) -> None:
+def check_args(parsed: Parsed, node: Node, *understood: str) -> None:
     """Refuse, by name, any argument of `node` that the caller does not handle."""
     for name, value in node.args.items():
         if name not in understood and value:
@@ -165,7 +165,7 @@ class Translator:
         name = node.key
         if name in _BINARY:
             # sqlglot sets "typed" and "safe" from its own dialect, not from the input.
-            self._only(node, "this", "expression", "typed", "safe")
+            self._check_args(node, "this", "expression", "typed", "safe")
             if name in COMPARISONS and node.this.key == "tuple":
                 return self._row_comparison(COMPARISONS[name], node.this, node.expression)
             op, left, right = _BINARY[name], self.expression(node.this), self.expression(node.expression)
@@ -176,7 +176,7 @@ class Translator:
             return call(op, left, right)
         handler = _HANDLERS.get(name)
         if handler is None:
-            raise self._refusal(node, f"{name.upper()} is not supported in an expression")
+            raise self._error(node, f"{name.upper()} is not supported in an expression")
         return handler(self, node)
 
     # Logic.
@@ -185,24 +185,24 @@ class Translator:
         key = node.key
         terms: list[Expr] = []
         while node.key == key:
-            self._only(node, "this", "expression")
+            self._check_args(node, "this", "expression")
             terms.append(self.expression(node.expression))
             node = node.this
         terms.append(self.expression(node))
         return connect(key, *reversed(terms))
 
     def _not(self, node: Node) -> Expr:
-        self._only(node, "this")
+        self._check_args(node, "this")
         return ~self.expression(node.this)
 
     def _paren(self, node: Node) -> Expr:
-        self._only(node, "this")
+        self._check_args(node, "this")
         return self.expression(node.this)
 
     # Predicates.
     def _row_comparison(self, op: str, left: Node, right: Node) -> Expr:
         if right.key != "tuple" or not 0 < len(left.expressions) == len(right.expressions):
-            raise self._refusal(right, "a row can only be compared with a row of as many values")
+            raise self._error(right, "a row can only be compared with a row of as many values")
         pairs = list(zip(*(map(self.expression, row.expressions) for row in (left, right)), strict=True))
         if op in ("=", "<>"):
             return connect("and" if op == "=" else "or", *(call(op, *pair) for pair in pairs))
@@ -212,46 +212,46 @@ class Translator:
         return result
 
     def _is(self, node: Node) -> Expr:
-        self._only(node, "this", "expression")
+        self._check_args(node, "this", "expression")
         tested, what = self.expression(node.this), node.expression
         if what.key == "null":
             return tested.is_null()
         if what.key == "boolean":
             return tested.is_true() if what.this else tested.is_false()
-        raise self._refusal(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
+        raise self._error(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
 
     def _between(self, node: Node) -> Expr:
-        self._only(node, "this", "low", "high")
+        self._check_args(node, "this", "low", "high")
         tested = self.expression(node.this)
         return tested.between(self.expression(node.args["low"]), self.expression(node.args["high"]))
 
     def _distinct(self, node: Node) -> Expr:
-        self._only(node, "this", "expression")
+        self._check_args(node, "this", "expression")
         same = self.expression(node.this).is_not_distinct_from(self.expression(node.expression))
         return same if node.key == "nullsafeeq" else ~same
 
     def _escape(self, node: Node) -> Expr:
-        self._only(node, "this", "expression")
+        self._check_args(node, "this", "expression")
         if node.this.key not in ("like", "ilike") or node.expression is None:
-            raise self._refusal(node, "write LIKE pattern ESCAPE 'character'")
+            raise self._error(node, "write LIKE pattern ESCAPE 'character'")
         return self._like(node.this, self.expression(node.expression))
 
     def _like(self, node: Node, *escape: Expr) -> Expr:
-        self._only(node, "this", "expression", "negate")
+        self._check_args(node, "this", "expression", "negate")
         matched = call(node.key, self.expression(node.this), self.expression(node.expression), *escape)
         return ~matched if node.args.get("negate") else matched
 
     def _in(self, node: Node) -> Expr:
         if node.this.key == "tuple" and node.expressions:
-            self._only(node, "this", "expressions")
+            self._check_args(node, "this", "expressions")
             return connect("or", *(self._row_comparison("=", node.this, row) for row in node.expressions))
-        self._only(node, "this", "expressions", "field")
+        self._check_args(node, "this", "expressions", "field")
         tested = self.expression(node.this)
         field = node.args.get("field")
         if field is not None:
             listed = self.expression(field)
             if not isinstance(listed, Placeholder):
-                raise self._refusal(field, "IN takes a list in parentheses, or one parameter bound to a list")
+                raise self._error(field, "IN takes a list in parentheses, or one parameter bound to a list")
             return Membership(tested, listed)
         items: list[Node] = list(node.args.get("expressions") or ())
         if len(items) == 1 and isinstance(items[0].meta.get("value"), tuple):
@@ -269,7 +269,7 @@ class Translator:
 
     # Values.
     def _column(self, node: Node) -> Expr:
-        self._only(node, "this")
+        self._check_args(node, "this")
         return name_of(self.parsed, node.this)
 
     def _literal(self, node: Node) -> Expr:
@@ -287,15 +287,15 @@ class Translator:
         return Placeholder(self.parsed.keys[int(node.this)])
 
     def _neg(self, node: Node) -> Expr:
-        self._only(node, "this")
+        self._check_args(node, "this")
         return -self.expression(node.this)
 
     def _case(self, node: Node) -> Expr:
-        self._only(node, "this", "ifs", "default")
+        self._check_args(node, "this", "ifs", "default")
         subject = None if node.this is None else self.expression(node.this)
         branches: list[Expr] = []
         for branch in node.args["ifs"]:
-            self._only(branch, "this", "true")
+            self._check_args(branch, "this", "true")
             condition = self.expression(branch.this)
             branches.append(condition if subject is None else call("=", subject, condition))
             branches.append(self.expression(branch.args["true"]))
@@ -303,30 +303,30 @@ class Translator:
         return Call("case", (*branches, Literal(None) if default is None else self.expression(default)))
 
     def _cast(self, node: Node) -> Expr:
-        self._only(node, "this", "to", "_type")
+        self._check_args(node, "this", "to", "_type")
         kind = node.args["to"].args.get("kind")
         if not isinstance(kind, DataType):
-            raise self._refusal(node, "write CAST(value AS type)")
+            raise self._error(node, "write CAST(value AS type)")
         return self.expression(node.this).cast(kind)
 
     def _extract(self, node: Node) -> Expr:
-        self._only(node, "this", "expression")
+        self._check_args(node, "this", "expression")
         operand = self.expression(node.expression)
         return self._located(node, operand.extract, node.this.name)
 
     def _function(self, node: Node) -> Expr:
-        self._only(node, "this", "expressions")
+        self._check_args(node, "this", "expressions")
         name = node.this
         if name in AGGREGATES:
-            raise self._refusal(node, self._misplaced_aggregate.format(name))
+            raise self._error(node, self._misplaced_aggregate.format(name))
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
         if name not in _FUNCTIONS:
             known = ", ".join(sorted(each for each in _FUNCTIONS if not each.endswith("_from")))
-            raise self._refusal(node, f"there is no function {name}(); the functions are {known}")
-        least, most, build = _FUNCTIONS[name]
-        if not least <= len(args) <= most:
-            wanted = str(least) if least == most else f"{least} to {most}"
-            raise self._refusal(
+            raise self._error(node, f"there is no function {name}(); the functions are {known}")
+        min_args, max_args, build = _FUNCTIONS[name]
+        if not min_args <= len(args) <= max_args:
+            wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"
+            raise self._error(
                 node, f"wrong number of arguments for {name}(): expected {wanted}, got {len(args)}"
             )
         return self._located(node, build, *args)
@@ -335,12 +335,12 @@ class Translator:
         try:
             return build(*args)
         except PredicateError as error:
-            raise self._refusal(node, error.message) from error
+            raise self._error(node, error.message) from error
 
-    def _only(self, node: Node, *understood: str) -> None:
-        only(self.parsed, node, *understood)
+    def _check_args(self, node: Node, *understood: str) -> None:
+        check_args(self.parsed, node, *understood)
 
-    def _refusal(self, node: Node, message: str) -> PredicateError:
+    def _error(self, node: Node, message: str) -> PredicateError:
         return self.parsed.error(node, message)
 
 

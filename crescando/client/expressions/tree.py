@@ -22,7 +22,7 @@ from crescando.client.expressions.lexer import KEYWORDS, Cursor, Lexer, Token, s
 from crescando.client.expressions.precedence import grouped
 from crescando.client.expressions.syntax import rewritten
 from crescando.client.expressions.type_names import read_type
-from crescando.client.futures.promise import lock_of_process
+from crescando.client.futures.promise import fork_safe_lock
 from crescando.errors import NotSupportedError, SqlError
 from crescando.schema import DataType
 
@@ -41,7 +41,7 @@ _PHRASES = {"group": "by", "order": "by", "partition": "by", "grouping": "sets",
 _MASK = "\0"
 """Prefix that hides a name from sqlglot, which has its own syntax and meaning for many functions."""
 
-_import_lock = lock_of_process()
+_import_lock = fork_safe_lock()
 
 
 @cache
@@ -84,9 +84,9 @@ def _token_types() -> dict[str, Any]:
     """Return sqlglot's token types for the keywords and operators of our dialect."""
     from sqlglot.tokens import Tokenizer
 
-    ours = {*RESERVED, *UNRESERVED, *map(" ".join, _PHRASES.items())}
+    keywords = {*RESERVED, *UNRESERVED, *map(" ".join, _PHRASES.items())}
     known = {word.lower(): kind for word, kind in {**Tokenizer.SINGLE_TOKENS, **Tokenizer.KEYWORDS}.items()}
-    return {word: kind for word, kind in known.items() if word in ours or not word[0].isalpha()}
+    return {word: kind for word, kind in known.items() if word in keywords or not word[0].isalpha()}
 
 
 class TreeBuilder:
@@ -95,8 +95,8 @@ class TreeBuilder:
     def __init__(self, lexer: Lexer, tokens: list[Token], *, is_statement: bool) -> None:
         self._text, self._values, self._keys = lexer.text, lexer.values, lexer.keys
         self._is_statement = is_statement
-        self._lists = check(self._text, tokens, is_statement=is_statement)
-        self._written = {token.start: token for token in tokens}
+        self._item_sources = check(self._text, tokens, is_statement=is_statement)
+        self._token_at = {token.start: token for token in tokens}
         self._cursor = Cursor(self._text, grouped(self._text, rewritten(tokens), is_statement=is_statement))
 
     def tree(self) -> Node:
@@ -127,7 +127,7 @@ class TreeBuilder:
         description = str(details.get("description", "Maximum"))
         if description.startswith("Maximum"):
             return nesting_error(self._text, 0, "too deeply; simplify it", is_statement=self._is_statement)
-        token = self._written.get(details["col"], self._cursor.peek())
+        token = self._token_at.get(details["col"], self._cursor.peek())
         if self._is_statement:
             return unexpected(self._text, token)
         # `check` leaves missing operands and parentheses of an expression string for sqlglot to find.
@@ -207,7 +207,7 @@ class TreeBuilder:
 
     def _restore(self, node: Node) -> None:
         if node.key == "identifier":
-            token = self._written.get(node.meta.get("start"))
+            token = self._token_at.get(node.meta.get("start"))
             is_reserved = self._is_statement and not node.quoted and node.this.lower() in RESERVED
             kinds = ("word", "quoted", "string") if node.parent.key == "alias" else ("word", "quoted")
             if token is not None and (is_reserved or token.kind not in kinds):
@@ -222,8 +222,10 @@ class TreeBuilder:
         elif node.key in ("select", "returning"):
             starts = [int(each) for each in node.pop_comments()]
             if node.key == "returning":
-                starts = [at for at in self._lists if self._written[at].is_word("returning")]
-            for item, source in zip(node.expressions, self._lists[starts[0]] if starts else (), strict=False):
+                starts = [at for at in self._item_sources if self._token_at[at].is_word("returning")]
+            for item, source in zip(
+                node.expressions, self._item_sources[starts[0]] if starts else (), strict=False
+            ):
                 item.meta["source"] = source
 
     def _restore_value(self, node: Node, start: int) -> None:
@@ -244,13 +246,13 @@ class TreeBuilder:
         elif isinstance(value, tuple) and parent.key != "in":
             # In position(x IN ('a')), the lexer took the operand for an IN list.
             if len(value) > 1:
-                raise unexpected(self._text, self._written[start])
+                raise unexpected(self._text, self._token_at[start])
             node.meta["value"] = value[0]
         elif value is None or isinstance(value, (list, DataType)):
             # DEFAULT and the rows of an INSERT are valid in these places only.
             is_assigned = _is_below(node, "eq", "update") or _is_below(node, "eq", "onconflict")
             if not _is_below(node, "tuple", "values", "insert") and not (is_assigned and value is None):
-                raise unexpected(self._text, self._written[start])
+                raise unexpected(self._text, self._token_at[start])
             node.meta["value"] = value
         else:
             node.meta["value"] = value

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.feeds.subscription import ChangeBatch, Subscription
 from crescando.client.feeds.tap import Tap
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
@@ -27,7 +27,7 @@ class Feed:
 
     def __init__(
         self,
-        desk: Desk,
+        desk: Dispatcher,
         table: str,
         bind: Callable[[TableSchema], Request],
         keep: str,
@@ -44,12 +44,17 @@ class Feed:
         request = bind(desk.schema(table))
         with desk.lock:
             tap: Tap = desk.taps.get(table) or desk.taps.setdefault(table, Tap(desk, table))
-        own = Subscription(bind, request, keep == "all", float(retain_s), tap.lock)
-        own.rename()
+        sub = Subscription(bind, request, keep == "all", float(retain_s), tap.lock)
+        sub.update_prefix()
         if after is not None:
-            own.resume(after)
-        self._desk, self._tap, self._own, self._what = desk, tap, own, f"the subscription to table {table!r}"
-        tap.add(own)
+            sub.resume(after)
+        self._dispatcher, self._tap, self._subscription, self._label = (
+            desk,
+            tap,
+            sub,
+            f"the subscription to table {table!r}",
+        )
+        tap.add(sub)
 
     @property
     def token(self) -> str | None:
@@ -57,7 +62,7 @@ class Feed:
 
         Unlike the token of the last batch, it stays fresh while no matching row changes.
         """
-        return self._own.token()
+        return self._subscription.token()
 
     def poll(self, timeout_s: float = 0.0) -> ChangeBatch | None:
         """Return the next batch, or None if there is none within `timeout_s` seconds or the feed is closed.
@@ -72,56 +77,56 @@ class Feed:
             If the session is closed.
         """
         with suppress(DeadlineError):
-            return wait(self._next(), checked_timeout(timeout_s, 0.0), what=self._what)
+            return wait(self._next(), checked_timeout(timeout_s, 0.0), what=self._label)
         return None
 
     async def poll_async(self, timeout_s: float = 0.0) -> ChangeBatch | None:
         """Like `poll`, but awaitable."""
         with suppress(DeadlineError):
             return await Awaited(
-                wait_async(self._next(), checked_timeout(timeout_s, 0.0), what=self._what.__str__)
+                wait_async(self._next(), checked_timeout(timeout_s, 0.0), what=self._label.__str__)
             )
         return None
 
     def close(self) -> None:
         """End the subscription. Any thread may call this; a blocked iteration then ends."""
-        own = self._own
-        with own.lock:
-            own.is_closed, waiters = True, own.woken()
+        sub = self._subscription
+        with sub.lock:
+            sub.is_closed, waiters = True, sub.take_waiters()
         for waiter in waiters:
-            waiter.tell()
+            waiter.notify()
         self._tap.wake()
 
     def _next(self) -> Steps[ChangeBatch | None]:
-        own = self._own
-        self._desk.check_process()
+        sub = self._subscription
+        self._dispatcher.check_process()
         while True:
-            with own.lock:
-                if own.is_closed:
+            with sub.lock:
+                if sub.is_closed:
                     return None
-                if (batch := own.pop()) is not None:
+                if (batch := sub.pop()) is not None:
                     return batch
-                if own.error is not None:
-                    raise own.error
-                waiter, needs_snapshot = own.waiter(), not (own.lease or own.is_wanted)
-                own.is_wanted = True
+                if sub.error is not None:
+                    raise sub.error
+                waiter, needs_snapshot = sub.waiter(), not (sub.lease or sub.wants_snapshot)
+                sub.wants_snapshot = True
             if needs_snapshot:
                 self._tap.wake()
-            yield from own.wait(waiter)
+            yield from sub.wait(waiter)
 
     def _started(self) -> Steps[Self]:
-        own = self._own
+        sub = self._subscription
         try:
             while True:
-                with own.lock:
-                    if own.is_started or own.is_closed:
+                with sub.lock:
+                    if sub.is_started or sub.is_closed:
                         return self
-                    if own.error is not None:
-                        raise own.error
-                    waiter = own.waiter()
-                yield from own.wait(waiter)
+                    if sub.error is not None:
+                        raise sub.error
+                    waiter = sub.waiter()
+                yield from sub.wait(waiter)
         except GeneratorExit:
-            own.is_closed = True
+            sub.is_closed = True
             raise
 
     def __iter__(self) -> Self:
@@ -129,7 +134,7 @@ class Feed:
 
     def __next__(self) -> ChangeBatch:
         while (batch := self.poll(TIMEOUT_S_MAX)) is None:
-            if self._own.is_closed:
+            if self._subscription.is_closed:
                 raise StopIteration
         return batch
 
@@ -138,26 +143,28 @@ class Feed:
 
     async def __anext__(self) -> ChangeBatch:
         while (batch := await self.poll_async(TIMEOUT_S_MAX)) is None:
-            if self._own.is_closed:
+            if self._subscription.is_closed:
                 raise StopAsyncIteration
         return batch
 
     def __enter__(self) -> Self:
-        return wait(self._started(), self._desk.timeout_s, what=self._what)
+        return wait(self._started(), self._dispatcher.timeout_s, what=self._label)
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     async def __aenter__(self) -> Self:
-        return await Awaited(wait_async(self._started(), self._desk.timeout_s, what=self._what.__str__))
+        return await Awaited(
+            wait_async(self._started(), self._dispatcher.timeout_s, what=self._label.__str__)
+        )
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
     def __del__(self) -> None:
         # A finalizer must not take locks. The tap sees the flag in its next full round.
-        if hasattr(self, "_own"):
-            self._own.is_closed = True
+        if hasattr(self, "_subscription"):
+            self._subscription.is_closed = True
 
     def __repr__(self) -> str:
-        return f"<feed: {self._what}{', closed' if self._own.is_closed else ''}>"
+        return f"<feed: {self._label}{', closed' if self._subscription.is_closed else ''}>"

@@ -24,7 +24,7 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.plan import make_plan
-from crescando.protocol.requests import Block, Piece
+from crescando.protocol.requests import ResultBlock, ResultPage
 from crescando.schema import TableSchema
 
 PAIRS_MAX = 1 << 20
@@ -36,7 +36,7 @@ _Pairs = tuple[I64, I64]
 _NONE: I64 = np.zeros(0, np.int64)
 
 
-class _Image:
+class _EventRows:
     """The old or the new rows of a set of events, as input for the expression evaluator."""
 
     def __init__(self, events: Events, side: int, schema: TableSchema) -> None:
@@ -50,21 +50,24 @@ class _Image:
         return self._values[column_id]
 
 
-class Changes:
+class TableChanges:
     """The events returned by one cut, with the cut's log position and the tap's current lease."""
 
     def __init__(self, events: Events, schema: TableSchema, position: int, lease: bytes) -> None:
         self.events, self.schema, self.position, self.lease = events, schema, position, lease
-        self.before, self.after = _Image(events, HAS_BEFORE, schema), _Image(events, HAS_AFTER, schema)
+        self.before, self.after = (
+            _EventRows(events, HAS_BEFORE, schema),
+            _EventRows(events, HAS_AFTER, schema),
+        )
         self.row_bytes = 1 + events.n_bytes // (2 * len(events))
 
     @cached_property
-    def rows(self) -> I64:
+    def key_ids(self) -> I64:
         """An id per event, equal for events with the same primary key."""
         return self.events.row_numbers(self.schema)
 
 
-class Group:
+class SubscriptionGroup:
     """Subscriptions with the same predicate shape and delivery mode.
 
     If the predicate has a suitable ``=`` or ``IN`` condition, a hash index maps its values to the members.
@@ -73,106 +76,122 @@ class Group:
     def __init__(self, members: Sequence[Subscription]) -> None:
         self.members = members
         first = members[0]
-        self._where, self._is_by_write = first.request.shape.where, first.is_by_write
+        self._where, self._is_per_write = first.request.shape.where, first.is_per_write
         parameters = [each.request.parameters for each in members]
         self._constants = Constants([parameters])
         self._column, self._index = -1, dict[object, list[int]]()
-        for access in make_plan(first.request.shape, first.schema).accesses if len(members) > 1 else ():
-            (op, given), column = access.comparisons[0], first.schema.column_by_id(access.column)
+        for access in make_plan(first.request.shape, first.schema).column_paths if len(members) > 1 else ():
+            (op, parameter), column = access.comparisons[0], first.schema.column_by_id(access.column)
             assert column is not None
-            is_exact = column.type.is_integer and given.type.is_integer
-            if op in ("=", "in") and (is_exact or (column.type is given.type and not given.type.is_float)):
+            is_exact = column.type.is_integer and parameter.type.is_integer
+            if op in ("=", "in") and (
+                is_exact or (column.type is parameter.type and not parameter.type.is_float)
+            ):
                 self._column = column.id
                 for number, values in enumerate(parameters):
-                    for value in dict.fromkeys(values[given.index] if given.many else (values[given.index],)):
+                    for value in dict.fromkeys(
+                        values[parameter.index] if parameter.many else (values[parameter.index],)
+                    ):
                         self._index.setdefault(value, []).append(number)
                 break
 
     def match(
-        self, changes: Changes, since: I64
+        self, changes: TableChanges, since: I64
     ) -> tuple[list[tuple[Subscription, Delta]], list[Subscription]]:
         """Return each member's changes after its position in `since`, and the members to resynchronise."""
         events, is_keyed = changes.events, bool(changes.schema.primary_key)
         upserts, failed = self._matching(changes.after, events, since)
         removed, _ = self._matching(changes.before, events, since)
-        lost = set(failed.tolist())
+        resync = set(failed.tolist())
         # A member that missed a purged event holds an older row than the event's old row. It gets a removal
         # whether or not that row matches, or a snapshot if it needs every write or the pairs are too many.
         lagging, unsure = (since < events.purged.max()).nonzero()[0], (events.purged >= 0).nonzero()[0]
-        if self._is_by_write or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
-            lost.update(lagging.tolist())
+        if self._is_per_write or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
+            resync.update(lagging.tolist())
         elif len(lagging) and self._where is not None:
-            who, what = lagging.repeat(len(unsure)), np.tile(unsure, len(lagging))
-            is_unsure = events.purged[what] > since[who]
-            removed = np.append(removed[0], who[is_unsure]), np.append(removed[1], what[is_unsure])
-        who, what = np.append(removed[0], upserts[0]), np.append(removed[1], upserts[1])
-        is_upsert = np.arange(len(who)) >= len(removed[0])
-        order = np.lexsort((is_upsert, what, events.position[what], who))
+            subs, evts = lagging.repeat(len(unsure)), np.tile(unsure, len(lagging))
+            is_unsure = events.purged[evts] > since[subs]
+            removed = np.append(removed[0], subs[is_unsure]), np.append(removed[1], evts[is_unsure])
+        subs, evts = np.append(removed[0], upserts[0]), np.append(removed[1], upserts[1])
+        is_upsert = np.arange(len(subs)) >= len(removed[0])
+        order = np.lexsort((is_upsert, evts, events.position[evts], subs))
         # Keep only the last change per member and key, or per member, key and write.
         if is_keyed and len(order):
             order = order[::-1]
-            identity = [who[order], changes.rows[what[order]]]
-            first = factorise([*identity, events.position[what[order]]] if self._is_by_write else identity)[0]
+            identity = [subs[order], changes.key_ids[evts[order]]]
+            first = factorise([*identity, events.position[evts[order]]] if self._is_per_write else identity)[
+                0
+            ]
             order = order[np.sort(first)[::-1]]
-        who, what, is_upsert = who[order], what[order], is_upsert[order]
-        sides = (who[is_upsert], what[is_upsert]), (who[~is_upsert], what[~is_upsert])
-        deltas = self._deltas(changes, *sides, np.unique(who).tolist()) if len(who) else ()
-        return [(self.members[n], x) for n, x in deltas if n not in lost], [
-            self.members[n] for n in sorted(lost)
+        subs, evts, is_upsert = subs[order], evts[order], is_upsert[order]
+        sides = (subs[is_upsert], evts[is_upsert]), (subs[~is_upsert], evts[~is_upsert])
+        deltas = self._deltas(changes, *sides, np.unique(subs).tolist()) if len(subs) else ()
+        return [(self.members[n], x) for n, x in deltas if n not in resync], [
+            self.members[n] for n in sorted(resync)
         ]
 
-    def _matching(self, image: _Image, events: Events, since: I64) -> tuple[_Pairs, I64]:
+    def _matching(self, side_rows: _EventRows, events: Events, since: I64) -> tuple[_Pairs, I64]:
         """Return the matching pairs after `since`, and the members whose predicate raises an error."""
         found, failed = [(_NONE, _NONE)], [_NONE]
-        for who, what in self._candidates(image):
-            is_new = events.position[what] > since[who]
-            who, what = who[is_new], what[is_new]
-            if self._where is not None and len(who):
+        for subs, evts in self._candidates(side_rows):
+            is_new = events.position[evts] > since[subs]
+            subs, evts = subs[is_new], evts[is_new]
+            if self._where is not None and len(subs):
                 with np.errstate(all="ignore"):
-                    value = evaluate(self._where, Frame(image, self._constants, what, who, Evaluator()))
-                holds, errors = matches(value, len(who))
+                    value = evaluate(self._where, Frame(side_rows, self._constants, evts, subs, Evaluator()))
+                holds, errors = matches(value, len(subs))
                 if errors is not None:
-                    failed.append(who[errors != 0])
-                who, what = who[holds], what[holds]
-            found.append((who, what))
+                    failed.append(subs[errors != 0])
+                subs, evts = subs[holds], evts[holds]
+            found.append((subs, evts))
         members, rows = map(np.concatenate, zip(*found, strict=True))
         return (members, rows), np.concatenate(failed)
 
-    def _candidates(self, image: _Image) -> Iterator[_Pairs]:
-        rows, n = image.exists.nonzero()[0], len(self.members)
+    def _candidates(self, side_rows: _EventRows) -> Iterator[_Pairs]:
+        rows, n = side_rows.exists.nonzero()[0], len(self.members)
         if self._column >= 0:
-            values, index = take(image.columns[self._column], rows).to_list(), self._index
+            values, index = take(side_rows.columns[self._column], rows).to_list(), self._index
             lists = [index.get(value, ()) for value in values]
             yield np.fromiter(chain.from_iterable(lists), np.int64), rows.repeat(list(map(len, lists)) or 0)
             return
         step = max(1, PAIRS_MAX // n)
         for start in range(0, len(rows), step):
-            some = rows[start : start + step]
-            yield np.arange(n).repeat(len(some)), np.tile(some, n)
+            batch = rows[start : start + step]
+            yield np.arange(n).repeat(len(batch)), np.tile(batch, n)
 
     def _deltas(
-        self, changes: Changes, upserts: _Pairs, removed: _Pairs, members: list[int]
+        self, changes: TableChanges, upserts: _Pairs, removed: _Pairs, members: list[int]
     ) -> Iterator[tuple[int, Delta]]:
         """Yield each member's delta, as slices of one shared block of upserts and one of removals."""
         schema, sides = changes.schema, []
-        for names, image, (who, what) in (
+        for names, side_rows, (subs, evts) in (
             (schema.column_names, changes.after, upserts),
             (schema.primary_key or schema.column_names, changes.before, removed),
         ):
-            block = Block(names, tuple(take(image.columns[schema.column(name).id], what) for name in names))
-            bounds = who.searchsorted(np.arange(len(self.members) + 1)).tolist()
-            sides.append((block, bounds, changes.events.position[what]))
+            block = ResultBlock(
+                names, tuple(take(side_rows.columns[schema.column(name).id], evts) for name in names)
+            )
+            bounds = subs.searchsorted(np.arange(len(self.members) + 1)).tolist()
+            sides.append((block, bounds, changes.events.position[evts]))
         (rows, row_bounds, rows_at), (keys, key_bounds, keys_at) = sides
         for n in members:
-            new, gone = Piece((), rows, *row_bounds[n : n + 2]), Piece((), keys, *key_bounds[n : n + 2])
-            at = (
-                (rows_at[new.start : new.stop], keys_at[gone.start : gone.stop])
-                if self._is_by_write
+            new, removals = (
+                ResultPage((), rows, *row_bounds[n : n + 2]),
+                ResultPage((), keys, *key_bounds[n : n + 2]),
+            )
+            positions = (
+                (rows_at[new.start : new.stop], keys_at[removals.start : removals.stop])
+                if self._is_per_write
                 else None
             )
             yield (
                 n,
                 Delta(
-                    changes.position, changes.lease, new, gone, changes.row_bytes * (len(new) + len(gone)), at
+                    changes.position,
+                    changes.lease,
+                    new,
+                    removals,
+                    changes.row_bytes * (len(new) + len(removals)),
+                    positions,
                 ),
             )

@@ -13,14 +13,14 @@ import msgspec
 import numpy as np
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import take, unite
+from crescando.client.data.columns import concatenate, take
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.changes import key_numbers
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
-from crescando.protocol.requests import Piece, Request
+from crescando.protocol.requests import Request, ResultPage
 from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
@@ -30,7 +30,7 @@ BUFFER_BYTES = 64 << 20
 MERGE_AT = 16
 """Number of unread deltas above which they are merged by key."""
 
-_DELTA_BYTES = 1024
+_OVERHEAD_BYTES = 1024
 
 
 class ChangeBatch(msgspec.Struct, frozen=True, gc=False):
@@ -66,10 +66,10 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
 
     position: int
     lease: bytes
-    upserts: Piece
-    removed: Piece
+    upserts: ResultPage
+    removed: ResultPage
     n_bytes: int
-    at: tuple[I64, I64] | None = None
+    positions: tuple[I64, I64] | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -95,12 +95,12 @@ class Subscription:
     lock: threading.Lock
     position: int = -1
     lease: bytes = b""
-    is_wanted: bool = True
+    wants_snapshot: bool = True
     is_started: bool = False
     is_closed: bool = False
     error: Exception | None = None
-    _name: str = ""
-    _first: ChangeBatch | None = None
+    _prefix: str = ""
+    _snapshot: ChangeBatch | None = None
     _deltas: deque[Delta] | None = None
     _n_bytes: int = 0
     _token: str | None = None
@@ -114,35 +114,35 @@ class Subscription:
         return self.request.schema
 
     @property
-    def is_by_write(self) -> bool:
+    def is_per_write(self) -> bool:
         """Whether each write is delivered as its own batch, so that deltas cannot be merged."""
         return self.keeps_all or not self.schema.primary_key
 
-    def rename(self) -> None:
+    def update_prefix(self) -> None:
         """Compute the token prefix, which identifies the table, its schema and the predicate."""
         described = self.request.shape.encode() + msgspec.msgpack.encode(self.request.parameters)
-        self._name = blake2b(described, digest_size=8).hexdigest()
+        self._prefix = blake2b(described, digest_size=8).hexdigest()
 
     def resume(self, token: str) -> None:
         """Resume after a token. A token of another table, schema or predicate leads to a snapshot."""
         try:
-            name, lease, position = token.split(":")
+            prefix, lease, position = token.split(":")
             resumed = int(position), bytes.fromhex(lease)
             if not (0 <= resumed[0] < 1 << 63 and 0 < len(resumed[1]) <= 16):
                 raise ValueError
         except (AttributeError, TypeError, ValueError):
             raise StatementError(f"after must be the token of a batch or a feed, not {token!r:.80}") from None
-        if name == self._name:
+        if prefix == self._prefix:
             (self.position, self.lease), self._token = resumed, token
 
     def token(self) -> str | None:
         """Return the token for everything that the application has received."""
         with self.lock:
-            is_current = self.lease and self._first is None and not self._deltas
+            is_current = self.lease and self._snapshot is None and not self._deltas
             return self._token_at(self.lease, self.position) if is_current else self._token
 
     def _token_at(self, lease: bytes, position: int) -> str:
-        return f"{self._name}:{lease.hex()}:{position}"
+        return f"{self._prefix}:{lease.hex()}:{position}"
 
     # Called by the tap, with the lock held.
 
@@ -153,35 +153,35 @@ class Subscription:
         nothing = np.zeros(0, np.int64)
         none = [take(snapshot._columns[snapshot.names.index(name)], nothing) for name in names]
         removed, token = Answer.of(snapshot.position, names, none), self._token_at(lease, snapshot.position)
-        self._first = ChangeBatch(snapshot.position, snapshot, removed, True, token)
+        self._snapshot = ChangeBatch(snapshot.position, snapshot, removed, True, token)
         self._deltas, self._n_bytes = None, 0
 
     def push(self, delta: Delta) -> None:
         """Queue changes. On overflow, drop the whole queue unless a reader is already waiting for it."""
         deltas = self._deltas = self._deltas or deque()
         deltas.append(delta)
-        self._n_bytes += delta.n_bytes + _DELTA_BYTES
+        self._n_bytes += delta.n_bytes + _OVERHEAD_BYTES
         if (
-            not self.is_by_write
+            not self.is_per_write
             and len(deltas) > 1
             and (len(deltas) > MERGE_AT or self._n_bytes > BUFFER_BYTES)
         ):
             self._merge()
         if self._n_bytes > BUFFER_BYTES and not self._is_awaited:
-            self._first = self._deltas = None
-            self.lose()
+            self._snapshot = self._deltas = None
+            self.resync()
 
-    def lose(self) -> None:
+    def resync(self) -> None:
         """Resynchronise with a snapshot once the application has read the queued batches."""
-        self.lease, self.is_wanted = b"", self._is_awaited or not self.is_started
+        self.lease, self.wants_snapshot = b"", self._is_awaited or not self.is_started
 
-    def woken(self) -> list[Promise[None]]:
+    def take_waiters(self) -> list[Promise[None]]:
         """Resolve and return the waiters. The caller must run their callbacks after releasing the lock."""
         waiters, self._is_awaited = [], False
         with suppress(KeyError):
             while True:
                 waiters.append(self._waiters.pop())
-                waiters[-1].keep(None)
+                waiters[-1].fulfil(None)
         return waiters
 
     # Called by the feed, with the lock held.
@@ -201,9 +201,9 @@ class Subscription:
 
     def pop(self) -> ChangeBatch | None:
         """Return the next batch, if there is one."""
-        batch, self._first = self._first, None
+        batch, self._snapshot = self._snapshot, None
         while batch is None and self._deltas:
-            batch = self._pop_write() if self._deltas[0].at else self._pop_all()
+            batch = self._pop_write() if self._deltas[0].positions else self._pop_all()
         if batch is not None:
             self._token = batch.token
         return batch
@@ -219,25 +219,25 @@ class Subscription:
         """Pop the changes of the oldest write; return None if they cancel out."""
         assert self._deltas
         delta = self._deltas.popleft()
-        assert delta.at is not None
-        position = min(each.item(0) for each in delta.at if len(each))
+        assert delta.positions is not None
+        position = min(each.item(0) for each in delta.positions if len(each))
         heads, tails, rest = [], [], []
-        for piece, at in zip((delta.upserts, delta.removed), delta.at, strict=True):
-            n = int(at.searchsorted(position, "right"))
-            heads.append(Piece((), piece.block, piece.start, piece.start + n))
-            tails.append(Piece((), piece.block, piece.start + n, piece.stop))
-            rest.append(at[n:])
+        for page, positions in zip((delta.upserts, delta.removed), delta.positions, strict=True):
+            n = int(positions.searchsorted(position, "right"))
+            heads.append(ResultPage((), page.block, page.start, page.start + n))
+            tails.append(ResultPage((), page.block, page.start + n, page.stop))
+            rest.append(positions[n:])
         if any(map(len, rest)):
             self._deltas.appendleft(
                 Delta(delta.position, delta.lease, tails[0], tails[1], delta.n_bytes, (rest[0], rest[1]))
             )
         else:
-            self._n_bytes -= delta.n_bytes + _DELTA_BYTES
+            self._n_bytes -= delta.n_bytes + _OVERHEAD_BYTES
         if not self.schema.primary_key and all(map(len, heads)):
-            heads = _cancelled(*heads)
+            heads = _net_changes(*heads)
         return self._batch(delta, position, *heads) if any(map(len, heads)) else None
 
-    def _batch(self, delta: Delta, position: int, upserts: Piece, removed: Piece) -> ChangeBatch:
+    def _batch(self, delta: Delta, position: int, upserts: ResultPage, removed: ResultPage) -> ChangeBatch:
         at = Position(position)
         return ChangeBatch(
             at, Answer(at, at, upserts), Answer(at, at, removed), False, self._token_at(delta.lease, at)
@@ -247,51 +247,51 @@ class Subscription:
         """Keep only the last change of each key."""
         assert self._deltas
         deltas, last = list(self._deltas), self._deltas[-1]
-        upserts = tuple(map(unite, zip(*[each.upserts.columns for each in deltas], strict=True)))
-        removed = tuple(map(unite, zip(*[each.removed.columns for each in deltas], strict=True)))
+        upserts = tuple(map(concatenate, zip(*[each.upserts.columns for each in deltas], strict=True)))
+        removed = tuple(map(concatenate, zip(*[each.removed.columns for each in deltas], strict=True)))
         keys = [upserts[last.upserts.names.index(name)] for name in last.removed.names]
-        numbers = key_numbers(list(map(unite, zip(keys, removed, strict=True))))
+        numbers = key_numbers(list(map(concatenate, zip(keys, removed, strict=True))))
         lengths = [len(each.upserts) for each in deltas] + [len(each.removed) for each in deltas]
-        age = np.repeat(np.tile(np.arange(len(deltas)), 2), lengths)
+        sequence = np.repeat(np.tile(np.arange(len(deltas)), 2), lengths)
         newest = np.zeros(len(numbers), np.int64)
-        np.maximum.at(newest, numbers, age)
-        is_kept, n = age == newest[numbers], len(upserts[0])
-        pieces = [
-            Piece.of((), names, tuple(take(column, mask.nonzero()[0]) for column in columns))
+        np.maximum.at(newest, numbers, sequence)
+        is_kept, n = sequence == newest[numbers], len(upserts[0])
+        pages = [
+            ResultPage.of((), names, tuple(take(column, mask.nonzero()[0]) for column in columns))
             for names, columns, mask in (
                 (last.upserts.names, upserts, is_kept[:n]),
                 (last.removed.names, removed, is_kept[n:]),
             )
         ]
-        n_bytes = sum(x.values.nbytes + x.texts.n_bytes for piece in pieces for x in piece.columns)
+        n_bytes = sum(x.values.nbytes + x.strings.n_bytes for page in pages for x in page.columns)
         self._deltas, self._n_bytes = (
-            deque([Delta(last.position, last.lease, pieces[0], pieces[1], n_bytes)]),
+            deque([Delta(last.position, last.lease, pages[0], pages[1], n_bytes)]),
             n_bytes,
         )
 
 
-def _as_stored(column: Column) -> Column:
+def _float_bits(column: Column) -> Column:
     """Return floats as their bits, because 0.0 and -0.0 compare equal but are different values."""
     if not column.type.is_float:
         return column
     return Column(DataType.INT64, column.values.astype(np.float64).view(np.int64), column.valid)
 
 
-def _cancelled(upserts: Piece, removed: Piece) -> list[Piece]:
+def _net_changes(upserts: ResultPage, removed: ResultPage) -> list[ResultPage]:
     """Drop the keyless rows that one write both adds and removes, so that their order does not matter."""
-    pieces = upserts, removed
-    columns = map(unite, zip(upserts.columns, removed.columns, strict=True))
-    rows = key_numbers(list(map(_as_stored, columns))).tolist()
+    pages = upserts, removed
+    columns = map(concatenate, zip(upserts.columns, removed.columns, strict=True))
+    rows = key_numbers(list(map(_float_bits, columns))).tolist()
     sides = rows[: len(upserts)], rows[len(upserts) :]
     found = []
-    for piece, own, other in zip(pieces, sides, sides[::-1], strict=True):
+    for page, own, other in zip(pages, sides, sides[::-1], strict=True):
         surplus = Counter(other)
         kept = []
-        for place, row in enumerate(own):
+        for index, row in enumerate(own):
             surplus[row] -= 1
             if surplus[row] < 0:
-                kept.append(place)
+                kept.append(index)
         found.append(
-            Piece.of((), piece.names, tuple(take(x, np.array(kept, np.int64)) for x in piece.columns))
+            ResultPage.of((), page.names, tuple(take(x, np.array(kept, np.int64)) for x in page.columns))
         )
     return found

@@ -14,9 +14,9 @@ from functools import partial
 
 import numpy as np
 
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import rows_answer
-from crescando.client.feeds.matching import Changes, Group
+from crescando.client.feeds.matching import SubscriptionGroup, TableChanges
 from crescando.client.feeds.subscription import Subscription
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -30,7 +30,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.feeds import Cut, encode_cut
+from crescando.protocol.feeds import FeedCut, encode_cut
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
@@ -38,12 +38,12 @@ from crescando.types import FULL_RING
 POLL_S = 1.0
 """Maximum interval between cuts, in case a failure or a move has lost a change signal."""
 
-REST_SHARE = 3.0
+PAUSE_FACTOR = 3.0
 """Pause after a cut, as a multiple of its processing time, so that busy tables yield larger batches."""
 
 RETRY_S = 0.1
 
-_EARLY_S = 0.001
+_TIMER_SLACK_S = 0.001
 
 _SNAPSHOT = rows_answer()
 
@@ -51,15 +51,15 @@ _SNAPSHOT = rows_answer()
 class Tap:
     """Serves one session's subscriptions to one table. `Dispatcher.spawn` runs `steps` while any is open."""
 
-    def __init__(self, desk: Desk, table: str) -> None:
+    def __init__(self, dispatcher: Dispatcher, table: str) -> None:
         self.lock = threading.Lock()
-        self._desk, self._table = desk, table
+        self._dispatcher, self._table = dispatcher, table
         self._members: dict[Subscription, None] = {}
-        self._groups: list[Group] | None = None
+        self._groups: list[SubscriptionGroup] | None = None
         self._joining: list[Subscription] = []
-        self._is_running = self._is_woken = self._is_armed = False
-        self._alarm: Promise[None] = Promise()
-        self._lease, self._renew_at_s, self._terms = b"", 0.0, (0.0, False)
+        self._is_running = self._is_woken = self._expects_signal = False
+        self._wakeup: Promise[None] = Promise()
+        self._lease, self._renew_at_s, self._retention = b"", 0.0, (0.0, False)
         self._table_id = -1
 
     # Called from any thread.
@@ -71,14 +71,14 @@ class Tap:
             self._joining.append(subscription)
             was_running, self._is_running = self._is_running, True
         if was_running:
-            self._alarm.set_result(None)
+            self._wakeup.set_result(None)
         else:
-            self._desk.spawn(self.steps(), f"crescando-feed-{self._table}")
+            self._dispatcher.spawn(self.steps(), f"crescando-feed-{self._table}")
 
     def wake(self) -> None:
         """Request a round for all members as soon as the current pause ends."""
         self._is_woken = True
-        self._alarm.set_result(None)
+        self._wakeup.set_result(None)
 
     def close(self) -> None:
         """End all subscriptions, because the session is closed."""
@@ -93,9 +93,9 @@ class Tap:
 
     def _notify(self, members: Iterable[Subscription]) -> None:
         with self.lock:
-            waiters = [waiter for each in members for waiter in each.woken()]
+            waiters = [waiter for each in members for waiter in each.take_waiters()]
         for waiter in waiters:
-            waiter.tell()
+            waiter.notify()
 
     # Run in the tap's own thread.
 
@@ -106,33 +106,37 @@ class Tap:
         on
         the others.
         """
-        rested_s = poll_s = 0.0
+        resume_s = poll_s = 0.0
         while True:
-            alarm = self._alarm = Promise()
-            left_s = (rested_s if self._is_woken else poll_s) - time.monotonic()
+            wakeup = self._wakeup = Promise()
+            left_s = (resume_s if self._is_woken else poll_s) - time.monotonic()
             with self.lock:
                 members, self._joining = self._joining, []
             # Storage signals the next change only after a cut, so a full round must follow a mere snapshot.
-            if is_full := left_s <= _EARLY_S or self._desk.is_closed or bool(members and not self._is_armed):
-                self._is_woken = self._is_armed = False
+            if (
+                is_full := left_s <= _TIMER_SLACK_S
+                or self._dispatcher.is_closed
+                or bool(members and not self._expects_signal)
+            ):
+                self._is_woken = self._expects_signal = False
                 if not (members := self._open_members()):
                     return
             try:
                 if not members:
-                    self._desk.backend.call_later(left_s, partial(alarm.set_result, None))
-                    yield alarm
+                    self._dispatcher.backend.call_later(left_s, partial(wakeup.set_result, None))
+                    yield wakeup
                     continue
                 try:
-                    rest_s = yield from self._round(members, is_full)
+                    pause_s = yield from self._round(members, is_full)
                 except (SchemaChanged, OperationError):
-                    rest_s, is_full, self._is_woken = RETRY_S, True, True
-                    yield self._desk.backend.refresh_catalog()
+                    pause_s, is_full, self._is_woken = RETRY_S, True, True
+                    yield self._dispatcher.backend.refresh_catalog()
                 if is_full:
-                    rested_s = time.monotonic() + min(rest_s, POLL_S)
-                    poll_s = rested_s + min(POLL_S, self._terms[0] / 4)
+                    resume_s = time.monotonic() + min(pause_s, POLL_S)
+                    poll_s = resume_s + min(POLL_S, self._retention[0] / 4)
             except Exception as error:  # noqa: BLE001  # The readers receive it.
                 self._fail(members, error)
-                self._is_woken, rested_s = True, 0.0
+                self._is_woken, resume_s = True, 0.0
 
     def _open_members(self) -> list[Subscription]:
         with self.lock:
@@ -141,54 +145,54 @@ class Tap:
                 self._members, self._groups = dict.fromkeys(members), None
             if not members:
                 self._is_running = False
-                self._desk.backend.on_change.pop(self._table_id, None)
+                self._dispatcher.backend.on_change.pop(self._table_id, None)
             return members
 
     def _round(self, members: list[Subscription], is_full: bool) -> Steps[float]:
         """Renew the lease, take snapshots and fetch changes for `members`; return the pause in seconds."""
-        catalog = self._desk.backend.catalog()
+        catalog = self._dispatcher.backend.catalog()
         if (schema := catalog.get(self._table)) is None:
             raise UnknownTableError(self._table, tuple(catalog))
         yield from self._renew(schema, members, is_full)
         self._rebind([each for each in members if each.request.schema is not schema], schema)
-        yield from self._snapshots([x for x in members if x.is_wanted and not (x.lease or x.error)])
+        yield from self._snapshots([x for x in members if x.wants_snapshot and not (x.lease or x.error)])
         # One cut per lease, so that an expired resume token cannot make established members resynchronise.
         by_lease: dict[tuple[bytes, bool], list[Subscription]] = {}
         for each in members:
             if each.lease and (is_full or not each.is_started):
                 by_lease.setdefault((each.lease, each.is_started), []).append(each)
         worked_s = 0.0
-        for some in by_lease.values():
-            worked_s += yield from self._cut(schema, some)
-        return REST_SHARE * worked_s
+        for group in by_lease.values():
+            worked_s += yield from self._fetch_changes(schema, group)
+        return PAUSE_FACTOR * worked_s
 
     def _renew(self, schema: TableSchema, members: list[Subscription], is_full: bool) -> Steps[None]:
         """Take a new lease if the current one is due, or the members need another retention or mode."""
-        terms = max(each.retain_s for each in members), any(each.keeps_all for each in members)
+        retention = max(each.retain_s for each in members), any(each.keeps_all for each in members)
         if not is_full:
-            terms = max(terms[0], self._terms[0]), terms[1] or self._terms[1]
-        now_s, backend = time.monotonic(), self._desk.backend
-        if now_s < self._renew_at_s and (terms, schema.id) == (self._terms, self._table_id):
+            retention = max(retention[0], self._retention[0]), retention[1] or self._retention[1]
+        now_s, backend = time.monotonic(), self._dispatcher.backend
+        if now_s < self._renew_at_s and (retention, schema.id) == (self._retention, self._table_id):
             return
         backend.on_change.pop(self._table_id, None)
         backend.on_change[schema.id], self._table_id = self.wake, schema.id
-        lease, self._renew_at_s = self._desk.nonce(), 0.0
+        lease, self._renew_at_s = self._dispatcher.nonce(), 0.0
         # A token issued just before the next renewal must still last for retain_s.
-        yield (followed := backend.follow(schema.id, lease, 1.5 * terms[0], terms[1]))
+        yield (followed := backend.follow(schema.id, lease, 1.5 * retention[0], retention[1]))
         followed.result()
-        self._lease, self._renew_at_s, self._terms = lease, now_s + terms[0] / 2, terms
+        self._lease, self._renew_at_s, self._retention = lease, now_s + retention[0] / 2, retention
 
     def _rebind(self, members: list[Subscription], schema: TableSchema) -> None:
         for each in members:
             if each.schema == schema:
                 continue
             with self.lock:
-                each.lose()
-            if not each.is_wanted:
+                each.resync()
+            if not each.wants_snapshot:
                 continue  # Its unread batches still have the old schema.
             try:
                 each.request, self._groups = each.bind(schema), None
-                each.rename()
+                each.update_prefix()
             except StatementError as error:
                 self._fail([each], error)
 
@@ -196,7 +200,7 @@ class Tap:
         if not members:
             return
         sent = [Pending() for _ in members]
-        self._desk.backend.submit_batch([each.request for each in members], sent)
+        self._dispatcher.backend.submit_batch([each.request for each in members], sent)
         for each, pending in zip(members, sent, strict=True):
             yield pending
             try:
@@ -208,13 +212,13 @@ class Tap:
                 each.start(snapshot, self._lease)
             self._notify([each])
 
-    def _cut(self, schema: TableSchema, members: list[Subscription]) -> Steps[float]:
+    def _fetch_changes(self, schema: TableSchema, members: list[Subscription]) -> Steps[float]:
         """Fetch and distribute the changes for members that share a lease; return the processing time."""
-        cut = encode_cut(Cut(schema.version, members[0].lease, min(each.position for each in members)))
+        cut = encode_cut(FeedCut(schema.version, members[0].lease, min(each.position for each in members)))
         request = Request(
-            Shape(Kind.READ, schema.id, schema.version), (), (FULL_RING,), order=cut, schema=schema
+            Shape(Kind.READ, schema.id, schema.version), (), (FULL_RING,), entry=cut, schema=schema
         )
-        self._desk.backend.submit_batch([request], [pending := Pending()])
+        self._dispatcher.backend.submit_batch([request], [pending := Pending()])
         yield pending
         try:
             outcome: ReadOutcome = pending.result()
@@ -222,43 +226,43 @@ class Tap:
             self._renew_at_s = 0.0
             with self.lock:
                 for each in members:
-                    each.lose()
+                    each.resync()
             raise
-        began_s, self._is_armed = time.monotonic(), True
-        parts = [Events(piece.columns) for piece in outcome.pieces if len(piece)]
+        began_s, self._expects_signal = time.monotonic(), True
+        parts = [Events(page.columns) for page in outcome.pages if len(page)]
         self._distribute(Events.join(parts) if parts else None, schema, outcome.position, members)
         return time.monotonic() - began_s
 
     def _distribute(
         self, events: Events | None, schema: TableSchema, position: int, members: Sequence[Subscription]
     ) -> None:
-        deltas, lost = [], []
+        deltas, resync = [], []
         if events is not None:
-            changes, served = Changes(events, schema, position, self._lease), set(members)
+            changes, served = TableChanges(events, schema, position, self._lease), set(members)
             for group in self._grouped():
                 since = np.array([each.position if each in served else position for each in group.members])
                 if since.min() < position:
                     found, failed = group.match(changes, since)
                     deltas += found
-                    lost += failed
+                    resync += failed
         with self.lock:
             resumed = [each for each in members if not each.is_started]
-            for each in lost:
-                each.lose()
+            for each in resync:
+                each.resync()
             for each in members:
                 if each.lease:
                     each.position, each.lease, each.is_started = position, self._lease, True
             for each, delta in deltas:
                 each.push(delta)
         self._notify([*resumed, *(each for each, _ in deltas)])
-        if lost:
+        if resync:
             self.wake()
 
-    def _grouped(self) -> list[Group]:
+    def _grouped(self) -> list[SubscriptionGroup]:
         with self.lock:
             if self._groups is None:
-                alike: dict[tuple[Shape, bool], list[Subscription]] = {}
+                by_shape: dict[tuple[Shape, bool], list[Subscription]] = {}
                 for each in self._members:
-                    alike.setdefault((each.request.shape, each.is_by_write), []).append(each)
-                self._groups = list(map(Group, alike.values()))
+                    by_shape.setdefault((each.request.shape, each.is_per_write), []).append(each)
+                self._groups = list(map(SubscriptionGroup, by_shape.values()))
             return self._groups

@@ -31,8 +31,8 @@ class LoopWaits:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._now_s = loop.time
-        self._awake: deque[asyncio.Future[bool]] = deque()
-        self._is_called = False
+        self._ready: deque[asyncio.Future[bool]] = deque()
+        self._is_scheduled = False
         self._by_timeout: dict[float, dict[asyncio.Future[bool], float]] = {}
         self._timers: dict[float, asyncio.TimerHandle] = {}
 
@@ -61,19 +61,19 @@ class LoopWaits:
 
     def wake(self, waiters: Iterable[asyncio.Future[bool]]) -> None:
         """Resume the tasks that wait on these futures; any thread may call this."""
-        self._awake.extend(waiters)
-        if not self._is_called:
-            self._is_called = True
+        self._ready.extend(waiters)
+        if not self._is_scheduled:
+            self._is_scheduled = True
             # Raised if the loop is closed, in which case no task is waiting.
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._wake_all)
 
     def _wake_all(self) -> None:
         # Cleared before draining, so that a concurrent `wake` schedules another call.
-        self._is_called = False
-        awake = self._awake
-        while awake:
-            waiter = awake.popleft()
+        self._is_scheduled = False
+        ready = self._ready
+        while ready:
+            waiter = ready.popleft()
             if not waiter.done():
                 waiter.set_result(True)
 
@@ -101,8 +101,8 @@ class Waker(msgspec.Struct, gc=False, eq=False):
     @staticmethod
     def call_all(wakers: Iterable[Waker]) -> None:
         """Call many wakers, with one `wake` for each consecutive group on the same event loop."""
-        for waits, some in groupby(wakers, _WAITS):
-            waits.wake(map(_WAITER, some))
+        for waits, group in groupby(wakers, _WAITS):
+            waits.wake(map(_WAITER, group))
 
 
 _WAITS, _WAITER = attrgetter("waits"), attrgetter("waiter")
@@ -118,7 +118,7 @@ class _Running(threading.local):
 _running = _Running()
 
 
-def waits_here() -> LoopWaits:
+def current_waits() -> LoopWaits:
     """Return the `LoopWaits` of the running event loop."""
     loop = asyncio.get_running_loop()
     if _running.loop is not loop:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from crescando.client.futures.eventloop import Waker
-from crescando.client.futures.promise import ASKING, Promise, lock_of_process
+from crescando.client.futures.promise import CALLBACK_LOCK, Promise, fork_safe_lock
 
 
 class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
@@ -44,8 +44,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                 self._stable = Promise()
             stable = self._stable
         # Each thread writes before it reads, so either this one or the settling one sees the other's change.
-        if self._is_stable or self._is_kept:
-            self._tell_stable(stable)
+        if self._is_stable or self._is_done:
+            self._notify_stable(stable)
         return stable
 
     @staticmethod
@@ -55,22 +55,22 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
             if pending is not None:
                 pending._is_stable = True
                 if pending._stable is not None:
-                    pending._tell_stable(pending._stable)
+                    pending._notify_stable(pending._stable)
 
-    def failed(self) -> None:
+    def on_failure(self) -> None:
         """Hook called after a failure, before waiters are notified; possibly more than once."""
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Run the callbacks that wait for stability and for the outcome."""
         if self._error is not None:
-            self.failed()
+            self.on_failure()
         if self._stable is not None:
-            self._tell_stable(self._stable)
+            self._notify_stable(self._stable)
         if self._first is not None:
-            super().tell()
+            super().notify()
 
     @staticmethod
-    def keep_all(pendings: Iterable[Pending | None], outcomes: Sequence[Any]) -> list[Pending]:
+    def fulfil_all(pendings: Iterable[Pending | None], outcomes: Sequence[Any]) -> list[Pending]:
         """Store outcomes, and return the operations that have waiters to notify."""
         awaited = []
         for pending, outcome in zip(pendings, outcomes, strict=True):
@@ -78,21 +78,21 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                 pending.source = pending.inputs = None
                 pending._value = outcome
                 # A waiter that arrives after this sees the outcome itself.
-                pending._is_kept = True
+                pending._is_done = True
                 if pending._first is not None or pending._stable is not None:
                     awaited.append(pending)
         return awaited
 
     @staticmethod
-    def tell_all(pendings: Sequence[Pending]) -> None:
+    def notify_all(pendings: Sequence[Pending]) -> None:
         """Like `notify` for many operations, waking their asyncio tasks together."""
         wakers: list[Waker] = []
         others: list[Pending] = []
-        with ASKING:
+        with CALLBACK_LOCK:
             for pending in pendings:
                 first = pending._first
-                is_alone = pending._error is None and pending._stable is None and pending._more is None
-                if is_alone and type(first) is Waker:
+                is_simple = pending._error is None and pending._stable is None and pending._more is None
+                if is_simple and type(first) is Waker:
                     # The usual case: one waiting task. A callback added later is run by its own thread.
                     pending._first = None
                     wakers.append(first)
@@ -101,18 +101,18 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         if wakers:
             Waker.call_all(wakers)
         for pending in others:
-            pending.tell()
+            pending.notify()
 
-    def _tell_stable(self, stable: Promise[None]) -> None:
+    def _notify_stable(self, stable: Promise[None]) -> None:
         with _STABLE_LOCK:
             if stable.done():
                 pass
             elif self._is_stable or self._error is None:
-                stable.keep(None)
+                stable.fulfil(None)
             else:
                 stable.fail(self._error)
-        stable.tell()
+        stable.notify()
 
 
-_STABLE_LOCK = lock_of_process()
+_STABLE_LOCK = fork_safe_lock()
 """Guards the stability promises, which are created on demand because few callers need them."""

@@ -34,7 +34,7 @@ class Waitable(Protocol):
         ...
 
 
-def lock_of_process() -> threading.Lock:
+def fork_safe_lock() -> threading.Lock:
     """Return a lock that is released in a forked child, which may open a store of its own."""
     lock = threading.Lock()
     if hasattr(os, "register_at_fork"):
@@ -42,7 +42,7 @@ def lock_of_process() -> threading.Lock:
     return lock
 
 
-ASKING = lock_of_process()
+CALLBACK_LOCK = fork_safe_lock()
 """Guards the callbacks of all promises; never held while one runs."""
 
 
@@ -51,7 +51,7 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
 
     # Not tracked by the GC, which would repeatedly traverse all operations in flight. The only reference
     # cycle is through a callback, and `notify` removes it.
-    _is_kept: bool = False
+    _is_done: bool = False
     _error: Exception | None = None
     _value: Any = None
     _first: Callable[[Any], object] | None = None
@@ -60,11 +60,11 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
 
     def done(self) -> bool:
         """Return whether it has a value or an error."""
-        return self._is_kept
+        return self._is_done
 
     def result(self) -> T:
         """Return the value or raise the error. The promise must be done."""
-        assert self._is_kept
+        assert self._is_done
         if self._error is not None:
             raise self._error
         value: T = self._value
@@ -72,12 +72,12 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
 
     def exception(self) -> Exception | None:
         """Return the error, or None. The promise must be done."""
-        assert self._is_kept
+        assert self._is_done
         return self._error
 
     def add_done_callback(self, fn: Callable[[Any], object], /) -> None:
         """Call ``fn(self)`` on completion; immediately if the promise is already done."""
-        with ASKING:
+        with CALLBACK_LOCK:
             if self._first is None:
                 self._first = fn
             elif self._more is None:
@@ -85,23 +85,23 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
             else:
                 self._more.append(fn)
         # If the completing thread is in `notify` too, only one of the two removes and runs the callback.
-        if self._is_kept:
-            self.tell()
+        if self._is_done:
+            self.notify()
 
-    def keep(self, value: T) -> None:
+    def fulfil(self, value: T) -> None:
         """Store the value without running the callbacks."""
         self._value = value
-        self._is_kept = True
+        self._is_done = True
 
     def fail(self, error: Exception) -> None:
         """Store an error without running the callbacks."""
         self._error = error
-        self._is_kept = True
+        self._is_done = True
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Run and remove the callbacks, in the order in which they were added."""
         while self._first is not None:
-            with ASKING:
+            with CALLBACK_LOCK:
                 callback = self._first
                 self._first = self._more.pop(0) if self._more else None
             if callback is not None:
@@ -109,13 +109,13 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
 
     def set_result(self, value: T) -> None:
         """Store the value and run the callbacks."""
-        self.keep(value)
-        self.tell()
+        self.fulfil(value)
+        self.notify()
 
     def set_exception(self, error: Exception) -> None:
         """Store an error and run the callbacks."""
         self.fail(error)
-        self.tell()
+        self.notify()
 
 
 def resolve(future: Future[Any], value: Any) -> None:
@@ -130,16 +130,16 @@ def fail(future: Future[Any] | Promise[Any], error: Exception) -> None:
         future.set_exception(error)
 
 
-def then(asked: Future[T], change: Callable[[T], V]) -> Future[V]:
+def then(future: Future[T], transform: Callable[[T], V]) -> Future[V]:
     """Return a future of ``transform(future.result())``, or of that future's error."""
     done: Future[V] = Future()
 
-    def answered(asked: Future[T]) -> None:
-        error = asked.exception()
+    def on_done(future: Future[T]) -> None:
+        error = future.exception()
         if error is not None:
             done.set_exception(error)
         else:
-            done.set_result(change(asked.result()))
+            done.set_result(transform(future.result()))
 
-    asked.add_done_callback(answered)
+    future.add_done_callback(on_done)
     return done

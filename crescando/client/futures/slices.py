@@ -10,16 +10,16 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-STRETCH = 1 << 11
+SLICE_SIZE = 1 << 11
 """Operations that are bound or submitted at a time: about two milliseconds of work."""
 
-GIVE_WAY_S = 2e-5
+YIELD_S = 2e-5
 """A sleep that lets a waiting thread take the GIL. After ``sleep(0)`` this thread would get it back first."""
 
 
-def stretches(n: int) -> Iterator[slice]:
+def yielding_slices(n: int) -> Iterator[slice]:
     """Yield slices that cover ``range(n)``, letting other threads run between them."""
-    for first in range(0, n, STRETCH):
+    for first in range(0, n, SLICE_SIZE):
         if first:
-            time.sleep(GIVE_WAY_S)
-        yield slice(first, first + STRETCH)
+            time.sleep(YIELD_S)
+        yield slice(first, first + SLICE_SIZE)

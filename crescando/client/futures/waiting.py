@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator
 from threading import Lock
 from typing import Any, Generic, TypeVar
 
-from crescando.client.futures.eventloop import waits_here
+from crescando.client.futures.eventloop import current_waits
 from crescando.client.futures.promise import Waitable
 from crescando.errors import DeadlineError, StatementError
 
@@ -29,17 +29,17 @@ TIMEOUT_S_MAX = 86_400.0
 
 def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     """Return the timeout, or `default_s` for None; raise `StatementError` if it is out of range."""
-    wanted = default_s if timeout_s is None else timeout_s
+    seconds = default_s if timeout_s is None else timeout_s
     try:
-        is_fit = 0 <= wanted <= TIMEOUT_S_MAX
+        is_valid = 0 <= seconds <= TIMEOUT_S_MAX
     except TypeError:
-        is_fit = False
-    if not is_fit:
-        raise StatementError(f"timeout_s must be between 0 and {TIMEOUT_S_MAX:.0f}, not {wanted!r}")
-    return wanted
+        is_valid = False
+    if not is_valid:
+        raise StatementError(f"timeout_s must be between 0 and {TIMEOUT_S_MAX:.0f}, not {seconds!r}")
+    return seconds
 
 
-def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], None] | None = None) -> T:
+def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], None] | None = None) -> T:
     """Block until the steps are done and return their result, or raise a `DeadlineError` that names `what`.
 
     `flush` is called before each wait. It sends what the steps have submitted, which would otherwise be
@@ -51,12 +51,12 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], No
             promise = next(steps)
             if promise.done():
                 continue
-            if hurry is not None:
-                hurry()
+            if flush is not None:
+                flush()
             now = time.monotonic()
             end = now + timeout_s if end is None else end
             if not block(promise, max(0.0, end - now)) and not promise.done():
-                raise passed(what, timeout_s)
+                raise timeout_error(what, timeout_s)
     except StopIteration as stop:
         result: T = stop.value
         return result
@@ -80,7 +80,7 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
             promise = next(steps)
             if promise.done():
                 continue
-            waits = waits_here()
+            waits = current_waits()
             if end is None:
                 # The first wait, usually the only one, uses the exact timeout so that it shares a timer.
                 end = time.monotonic() + timeout_s
@@ -89,11 +89,11 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
                 left_s = max(0.0, end - time.monotonic())
             waiter = waits.begin(promise, left_s)
             try:
-                is_known = yield from waiter
+                is_done = yield from waiter
             finally:
                 waits.end(waiter, left_s)
-            if not is_known and not promise.done():
-                raise passed(what(), timeout_s)
+            if not is_done and not promise.done():
+                raise timeout_error(what(), timeout_s)
     except StopIteration as stop:
         result: T = stop.value
         return result
@@ -111,6 +111,6 @@ class Awaited(Generic[T]):
         return self._steps
 
 
-def passed(what: str, timeout_s: float) -> DeadlineError:
+def timeout_error(what: str, timeout_s: float) -> DeadlineError:
     """Return the error for an expired timeout."""
     return DeadlineError(f"{what} did not complete within {timeout_s:g} s; it may still take effect")

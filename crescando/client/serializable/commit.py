@@ -14,7 +14,7 @@ from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.overlay import Overlay
-from crescando.client.serializable.reads import TRIES, Read, Sender, digest_of
+from crescando.client.serializable.reads import TRIES, RecordedRead, Sender, digest_of
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import STEPS_MAX
 from crescando.errors import (
@@ -25,35 +25,35 @@ from crescando.errors import (
     ReadFailedError,
     TransactionTooLargeError,
 )
-from crescando.protocol.commits import CHANGED, Certificate, encode_certificate
-from crescando.protocol.requests import Request, Step, WriteOutcome
+from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, encode_certificate
+from crescando.protocol.requests import BatchStep, Request, WriteOutcome
 from crescando.scopes import merged
 
 
-def _reads(overlays: Sequence[Overlay]) -> Steps[list[Read]]:
+def _reads_to_check(overlays: Sequence[Overlay]) -> Steps[list[RecordedRead]]:
     for overlay in overlays:
         yield from overlay.compact_reads()
-    return [read for overlay in overlays for read in overlay.reads.done]
+    return [read for overlay in overlays for read in overlay.reads.completed]
 
 
-def validate(sender: Sender, overlays: Sequence[Overlay]) -> Steps[bool]:
+def validate_read_only(sender: Sender, overlays: Sequence[Overlay]) -> Steps[bool]:
     """Validate a read-only transaction in the client, raising `ConflictError` if a read has changed.
 
     Return False if the checks never got consecutive log positions; the caller must then use `commit`.
     """
-    positions = [read.position for overlay in overlays for read in overlay.reads.done]
+    positions = [read.position for overlay in overlays for read in overlay.reads.completed]
     if not positions or are_consecutive(positions):
         return True
-    reads = yield from _reads(overlays)
+    reads = yield from _reads_to_check(overlays)
     for _ in range(TRIES):
         sent = sender.send([read.check for read in reads])
         yield from sent
         try:
             outcomes = [each.result() for each in sent]
         except ReadFailedError:
-            raise ConflictError(CHANGED) from None
+            raise ConflictError(CONFLICT_MESSAGE) from None
         if list(map(digest_of, outcomes)) != [read.digest for read in reads]:
-            raise ConflictError(CHANGED)
+            raise ConflictError(CONFLICT_MESSAGE)
         if are_consecutive([each.position for each in outcomes]):
             return True
     return False
@@ -63,16 +63,16 @@ def commit(
     sender: Sender, overlays: Sequence[Overlay], writes: list[Request], on_sent: Callable[[], None]
 ) -> Steps[int]:
     """Submit the commit and return its position. Without writes, it only validates."""
-    reads = yield from _reads(overlays)
-    steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.no_write()])]
+    reads = yield from _reads_to_check(overlays)
+    steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.noop_write()])]
     _check_size(steps, sender.home.backend.request_bytes_max)
     ranges = tuple([each.ranges for each in steps])
     request = Request(
         steps[len(reads)].shape,
         (),
         merged(chain.from_iterable(ranges)),
-        then=tuple([Step(each.shape, each.parameters, each.schema) for each in steps]),
-        order=encode_certificate(Certificate(sum(read.digest for read in reads) & WORD, ranges)),
+        steps=tuple([BatchStep(each.shape, each.parameters, each.schema) for each in steps]),
+        entry=encode_certificate(CommitCertificate(sum(read.digest for read in reads) & WORD, ranges)),
     )
     (pending,) = sender.send([request])
     on_sent()

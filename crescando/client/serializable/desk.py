@@ -16,17 +16,17 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from crescando.client.execution.backend import Flight
-from crescando.client.execution.dispatcher import Desk, Source
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
-from crescando.client.serializable.commit import commit, validate
-from crescando.client.serializable.layout import Layout
+from crescando.client.serializable.commit import commit, validate_read_only
+from crescando.client.serializable.layout import TableLayout
 from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
-from crescando.client.serializable.reads import Reads, Sender
+from crescando.client.serializable.reads import ReadSet, Sender
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ConflictError,
@@ -53,7 +53,7 @@ _RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTo
 
 
 @dataclass(slots=True, eq=False)
-class _Statement:
+class _QueuedStatement:
     steps: Steps[list[Any]]
     is_write: bool
     outcomes: list[Any] | None = None
@@ -66,75 +66,77 @@ class _Statement:
         return self.outcomes is not None or self.error is not None
 
 
-class _Flight:
-    """The `Flight` of one request of a statement. Waiting on it advances the transaction's queue.
+class _StatementFlight:
+    """The `OperationFuture` of one request of a statement. Waiting on it advances the transaction's queue.
 
-    It also stands in for `Sent`, whose fast paths it never takes.
+    It also stands in for `SentOperation`, whose fast paths it never takes.
     """
 
-    __slots__ = ("_desk", "_index", "_statement")
+    __slots__ = ("_dispatcher", "_index", "_statement")
 
     number = 0
     _value = None
 
-    def __init__(self, desk: TransactionDesk, statement: _Statement, index: int) -> None:
-        self._desk, self._statement, self._index = desk, statement, index
+    def __init__(self, dispatcher: TransactionDispatcher, statement: _QueuedStatement, index: int) -> None:
+        self._dispatcher, self._statement, self._index = dispatcher, statement, index
 
     def done(self) -> bool:
         return True
 
     def cancel(self) -> None:
-        self._desk.withdraw(self._statement, is_abandoned=False)
+        self._dispatcher.withdraw(self._statement, is_abandoned=False)
 
     def withdraw(self, *, is_abandoned: bool) -> None:
-        self._desk.withdraw(self._statement, is_abandoned=is_abandoned)
+        self._dispatcher.withdraw(self._statement, is_abandoned=is_abandoned)
 
-    def taken(self) -> Any:
+    def peek(self) -> Any:
         outcomes = self._statement.outcomes
         return None if outcomes is None else outcomes[self._index]
 
     def is_done(self) -> bool:
-        self._desk.advance()
+        self._dispatcher.advance()
         return self._statement.is_done
 
     def outcome_steps(self) -> Steps[Any]:
         statement = self._statement
         while not statement.is_done:
-            if (awaited := self._desk.advance()) is not None and not statement.is_done:
+            if (awaited := self._dispatcher.advance()) is not None and not statement.is_done:
                 yield awaited
         if statement.error is not None:
             statement.is_seen = True
             raise statement.error
-        return self.taken()
+        return self.peek()
 
     def stable_steps(self) -> Steps[None]:
         yield from self.outcome_steps()
 
 
-class TransactionDesk(Desk):
+class TransactionDispatcher(Dispatcher):
     """A dispatcher that records reads and buffers writes until the commit.
 
     `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
     function; it raises `DeadlineError` after the deadline.
     """
 
-    def __init__(self, home: Desk, timeout_s: float, left_s: Callable[[], float] | None = None) -> None:
+    def __init__(
+        self, home: Dispatcher, timeout_s: float, remaining_s: Callable[[], float] | None = None
+    ) -> None:
         super().__init__(home.backend, timeout_s)
         self.statements = home.statements
-        self.is_retried = left_s is not None
-        self._home, self._left_s = home, left_s
+        self.is_retried = remaining_s is not None
+        self._home, self._remaining_s = home, remaining_s
         self._sender = Sender(home)
         self._overlays: dict[str, Overlay] = {}
-        self._queue: deque[_Statement] = deque()
+        self._queue: deque[_QueuedStatement] = deque()
         self._awaited: Waitable | None = None
-        self._failed: list[_Statement] = []
-        self._deferred: list[Any] = []
-        self._doom: Exception | None = None
+        self._failed: list[_QueuedStatement] = []
+        self._worker_handles: list[Any] = []
+        self._fatal: Exception | None = None
         """The error that has aborted the transaction; every later statement raises it."""
-        self._is_ended = self._is_sent = False
+        self._is_ended = self._is_commit_sent = False
 
     @property
-    def home(self) -> Desk:
+    def home(self) -> Dispatcher:
         """The session's dispatcher."""
         return self._home
 
@@ -148,10 +150,10 @@ class TransactionDesk(Desk):
         self._home.check_usable()
         if self._is_ended:
             raise StatementError("the transaction has ended; begin another one")
-        if self._doom is not None:
-            raise self._doom
-        if self._left_s is not None:
-            self._left_s()
+        if self._fatal is not None:
+            raise self._fatal
+        if self._remaining_s is not None:
+            self._remaining_s()
 
     def before_ddl(self, table: str | None) -> None:
         """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
@@ -159,52 +161,52 @@ class TransactionDesk(Desk):
             raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
         if table not in self._overlays:
             return
-        wait(self._drain(), self.timeout_s, what="the transaction", hurry=self.backend.hurry)
+        wait(self._drain(), self.timeout_s, what="the transaction", flush=self.backend.flush)
         if any(each.log for each in self._overlays.values()):
             raise StatementError(
                 f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
                 "uncommitted writes; commit or roll back first"
             )
-        wait(self._finish(has_writes=False), self.timeout_s, what="the transaction", hurry=self.backend.hurry)
+        wait(self._finish(has_writes=False), self.timeout_s, what="the transaction", flush=self.backend.flush)
         self._overlays.clear()
 
     def fetch_tables(self, fetch: Any) -> Any:
         """Read a query's tables through this transaction."""
         return fetch.by_reads(self)
 
-    def hand_out(self, handle: V) -> V:
+    def track(self, handle: V) -> V:
         """Record the handles of SQL statements in worker threads, since the commit waits for them."""
         if isinstance(handle, WriteHandle):
             handle._mark_read()  # The commit raises unread errors, so the session need not log them.
         elif not isinstance(handle, ReadHandle):
-            self._deferred.append(handle)
+            self._worker_handles.append(handle)
         return handle
 
     # Statements.
 
-    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
         """Queue one statement."""
         return self.send((request,), (source,), (inputs,))[0]
 
     def send(
-        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
-    ) -> list[Flight]:
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> list[OperationFuture]:
         """Queue requests on one table as one atomic statement."""
         self.check_usable()
-        parts = list(map(_parts, requests))
+        parts = list(map(_split_steps, requests))
         with self.lock:
-            steps = self._execute(self._prepared(parts), parts, sources, inputs)
-            self._queue.append(statement := _Statement(steps, parts[0][0].shape.kind is not Kind.READ))
+            steps = self._execute(self._prefetch(parts), parts, sources, inputs)
+            self._queue.append(statement := _QueuedStatement(steps, parts[0][0].shape.kind is not Kind.READ))
         self.advance()
-        return [_Flight(self, statement, index) for index in range(len(parts))]
+        return [_StatementFlight(self, statement, index) for index in range(len(parts))]
 
-    def send_together(self, requests: Sequence[Request]) -> Flight:
+    def send_together(self, requests: Sequence[Request]) -> OperationFuture:
         """Queue reads of any tables as one statement that sees a single state."""
         self.check_usable()
         with self.lock:
             steps = self._read_together([(self._overlay(each), each) for each in requests])
-            self._queue.append(statement := _Statement(steps, False))
-        return _Flight(self, statement, 0)
+            self._queue.append(statement := _QueuedStatement(steps, False))
+        return _StatementFlight(self, statement, 0)
 
     def _read_together(self, reads: list[tuple[Overlay, Request]]) -> Steps[list[Any]]:
         overlays = {overlay.layout.schema.name: overlay for overlay, _ in reads}
@@ -227,7 +229,7 @@ class TransactionDesk(Desk):
             each.is_used = True
         return [outcomes]
 
-    def withdraw(self, statement: _Statement, *, is_abandoned: bool) -> None:
+    def withdraw(self, statement: _QueuedStatement, *, is_abandoned: bool) -> None:
         """Cancel a statement that has not completed, and undo its changes.
 
         If `is_abandoned`, the caller assumes that a write has no effect. One that has completed meanwhile
@@ -238,7 +240,7 @@ class TransactionDesk(Desk):
         with self.lock:
             if statement.is_done:
                 if is_abandoned and statement.outcomes is not None and not self._is_ended:
-                    self._doom = self._doom or RefusedError(_TOO_LATE)
+                    self._fatal = self._fatal or RefusedError(_TOO_LATE)
                 return
             if self._queue[0] is statement:
                 self._awaited = None
@@ -247,7 +249,7 @@ class TransactionDesk(Desk):
             with suppress(ReadCancelledError):
                 statement.steps.throw(ReadCancelledError(str(statement.error)))
 
-    def _prepared(self, parts: list[list[Request]]) -> Overlay:
+    def _prefetch(self, parts: list[list[Request]]) -> Overlay:
         """Return the table's overlay, with the statement's lookups started."""
         overlay = self._overlay(parts[0][0])
         overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
@@ -259,26 +261,30 @@ class TransactionDesk(Desk):
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             if overlay is not None and overlay.is_used:
-                self._doom = ConflictError(_ALTERED)
-                raise self._doom
+                self._fatal = ConflictError(_ALTERED)
+                raise self._fatal
             kind = KeyedOverlay if schema.primary_key else KeylessOverlay
-            overlay = self._overlays[schema.name] = kind(self._layout(schema), Reads(self._sender))
+            overlay = self._overlays[schema.name] = kind(self._layout(schema), ReadSet(self._sender))
         return overlay
 
-    def _layout(self, schema: TableSchema) -> Layout:
-        layout: Layout | None = self.statements.get(("layout", id(schema)))
+    def _layout(self, schema: TableSchema) -> TableLayout:
+        layout: TableLayout | None = self.statements.get(("layout", id(schema)))
         if layout is None:
-            self.remember(("layout", id(schema)), layout := Layout(schema))
+            self.cache(("layout", id(schema)), layout := TableLayout(schema))
         return layout
 
     def _execute(
-        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Source], inputs: Sequence[Any]
+        self,
+        overlay: Overlay,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        inputs: Sequence[Any],
     ) -> Steps[list[Any]]:
         schema = overlay.layout.schema
         try:
             if self._overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
-            return (yield from _outcomes(overlay, parts, sources[0]))
+            return (yield from _run_statement(overlay, parts, sources[0]))
         except (SchemaChanged, RefusedError) as error:
             yield (refreshed := self.backend.refresh_catalog())
             if isinstance(error, RefusedError) and refreshed.result().get(schema.name) == schema:
@@ -289,8 +295,8 @@ class TransactionDesk(Desk):
         rebound = [
             source.rebind(each, refreshed.result()) for source, each in zip(sources, inputs, strict=True)
         ]
-        parts = [_parts(request) for request, _ in rebound]
-        outcomes = yield from _outcomes(self._prepared(parts), parts, sources[0])
+        parts = [_split_steps(request) for request, _ in rebound]
+        outcomes = yield from _run_statement(self._prefetch(parts), parts, sources[0])
         return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
 
     def advance(self) -> Waitable | None:
@@ -301,8 +307,8 @@ class TransactionDesk(Desk):
                     return self._awaited
                 statement, self._awaited = self._queue[0], None
                 try:
-                    if self._doom is not None:
-                        raise self._doom
+                    if self._fatal is not None:
+                        raise self._fatal
                     self._awaited = next(statement.steps)
                     continue
                 except StopIteration as stop:
@@ -311,16 +317,16 @@ class TransactionDesk(Desk):
                     statement.error = error
                     self._failed.append(statement)
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                    statement.error = self._doom = self._translated(error)
+                    statement.error = self._fatal = self._translated(error)
                 except BaseException:
-                    self._doom = RefusedError("a statement of the transaction was interrupted; roll it back")
+                    self._fatal = RefusedError("a statement of the transaction was interrupted; roll it back")
                     raise
                 self._queue.popleft()
         return None
 
     def _translated(self, error: Exception) -> Exception:
-        if isinstance(error, ReadCancelledError) and self._doom is not None:
-            return self._doom
+        if isinstance(error, ReadCancelledError) and self._fatal is not None:
+            return self._fatal
         if isinstance(error, ReadLostError):
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
         return ConflictError(_ALTERED) if isinstance(error, SchemaChanged) else error
@@ -328,7 +334,7 @@ class TransactionDesk(Desk):
     def expire(self, error: DeadlineError) -> None:
         """End the waits of a transaction whose deadline has passed; any thread may call this."""
         if not self._is_ended:
-            self._doom = error
+            self._fatal = error
             self._sender.cancel()
 
     # Commit and rollback.
@@ -336,14 +342,14 @@ class TransactionDesk(Desk):
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:
             yield awaited
-        if self._doom is not None:
-            raise self._doom
+        if self._fatal is not None:
+            raise self._fatal
 
     def commit_steps(self) -> Steps[int | None]:
         """Commit, and return the log position if anything was written."""
         self.check_usable()
         try:
-            for handle in self._deferred:
+            for handle in self._worker_handles:
                 if not handle._is_read:
                     with suppress(ReadCancelledError):
                         yield from handle._steps()
@@ -359,22 +365,22 @@ class TransactionDesk(Desk):
 
     def verify_steps(self) -> Steps[None]:
         """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
-        doom = self._doom
+        fatal = self._fatal
         self.rollback()
-        if isinstance(doom, ConflictError):
-            raise doom
-        if doom is None and self.is_retried and not self._home.is_closed:
+        if isinstance(fatal, ConflictError):
+            raise fatal
+        if fatal is None and self.is_retried and not self._home.is_closed:
             yield from self._finish(has_writes=False)
 
     def _finish(self, *, has_writes: bool) -> Steps[int | None]:
         overlays = list(self._overlays.values())
         try:
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
-            if not writes and (yield from validate(self._sender, overlays)):
+            if not writes and (yield from validate_read_only(self._sender, overlays)):
                 return None
             return (yield from commit(self._sender, overlays, writes, self._mark_sent))
         except (SchemaChanged, RefusedError) as error:
-            self._is_sent = False
+            self._is_commit_sent = False
             yield (refreshed := self.backend.refresh_catalog())
             is_same = all(
                 refreshed.result().get(name) == x.layout.schema for name, x in self._overlays.items()
@@ -386,11 +392,11 @@ class TransactionDesk(Desk):
             raise self._translated(error) from None
 
     def _mark_sent(self) -> None:
-        self._is_sent = True
+        self._is_commit_sent = True
 
     def timed_out(self, error: DeadlineError) -> DeadlineError:
         """Return the error for a commit that did not complete in time."""
-        if error.applied == "no" or self._is_sent:
+        if error.applied == "no" or self._is_commit_sent:
             return error
         error = DeadlineError("the transaction timed out before its commit was sent, and was rolled back")
         error.applied = "no"
@@ -400,22 +406,22 @@ class TransactionDesk(Desk):
         """Discard the transaction, unless its commit has been sent."""
         self._is_ended = True
         if self._queue:
-            self._doom = self._doom or RefusedError("the transaction was rolled back")
+            self._fatal = self._fatal or RefusedError("the transaction was rolled back")
         if not self._home.is_forked:
             self._sender.cancel()
-            for handle in self._deferred:
+            for handle in self._worker_handles:
                 handle.cancel()
 
 
-def _parts(request: Request) -> list[Request]:
+def _split_steps(request: Request) -> list[Request]:
     """Split a multi-step request into one request per step."""
-    if not request.then:
+    if not request.steps:
         return [request]
-    others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.then)
-    return [replace(request, then=()), *others]
+    others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.steps)
+    return [replace(request, steps=()), *others]
 
 
-def _outcomes(overlay: Overlay, parts: list[list[Request]], source: Source) -> Steps[list[Any]]:
+def _run_statement(overlay: Overlay, parts: list[list[Request]], source: Rebindable) -> Steps[list[Any]]:
     outcomes: list[Any] = []
     try:
         if parts[0][0].shape.kind is Kind.READ:
@@ -425,7 +431,7 @@ def _outcomes(overlay: Overlay, parts: list[list[Request]], source: Source) -> S
             requests = list(chain.from_iterable(parts))
             counts = iter((yield from overlay.write(requests, getattr(source, "skips_duplicates", False))))
             position = overlay.reads.position
-            outcomes = [WriteOutcome(position, tuple([next(counts) for _ in some])) for some in parts]
+            outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
     except _RECOVERABLE:
         overlay.is_used = True
         raise

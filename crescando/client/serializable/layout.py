@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, product, repeat
 from typing import Any
 
-from crescando.client.binder.key_ranges import Reach
+from crescando.client.binder.key_ranges import RangeResolver
 from crescando.client.execution.inserts import place_rows
 from crescando.client.expressions.parameters import literal_type
 from crescando.engine.expressions.constants import as_value
@@ -38,58 +38,58 @@ Predicate = tuple[Term | None, Values]
 FEW = 16
 """Up to this many lookups, writes or excluded predicates of a table are sent individually."""
 
-_POINTS_MAX = 256
+_KEY_CACHE_MAX = 256
 
 
-class Layout:
+class TableLayout:
     """Column indices and request builders for one schema version, shared by a session's transactions."""
 
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
         self.ids = tuple(column.id for column in schema.columns)
         self.types = tuple(column.type for column in schema.columns)
-        self.places = {column: place for place, column in enumerate(self.ids)}
-        self.key_places = [schema.column_names.index(name) for name in schema.primary_key]
+        self.indices = {column: index for index, column in enumerate(self.ids)}
+        self.key_indices = [schema.column_names.index(name) for name in schema.primary_key]
         refs = list(map(ColumnRef, self.ids, self.types))
-        self._key = [refs[place] for place in self.key_places]
-        self._star = tuple(map(Projection, schema.column_names, refs))
-        self._points: dict[int, tuple[Shape, list[Parameter], Term | None]] = {}
-        self._by_key = self.shape(Kind.READ, self._on_key("="), projections=self._star)
-        self._reach = Reach(schema, self._by_key.where)
+        self._key = [refs[index] for index in self.key_indices]
+        self._all_columns = tuple(map(Projection, schema.column_names, refs))
+        self._key_cache: dict[int, tuple[Shape, list[Parameter], Term | None]] = {}
+        self._by_key = self.shape(Kind.READ, self._key_condition("="), projections=self._all_columns)
+        self._resolver = RangeResolver(schema, self._by_key.where)
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
         """Return a shape that is valid for this version of the table only."""
         return Shape(kind, self.schema.id, self.schema.version, where, names=-1, **clauses)
 
-    def _on_key(self, op: str, *others: Term) -> Term | None:
+    def _key_condition(self, op: str, *others: Term) -> Term | None:
         tests = (
-            _test(op, column, Parameter(index, literal_type(column.type), op == "in"))
+            _condition(op, column, Parameter(index, literal_type(column.type), op == "in"))
             for index, column in enumerate(self._key)
         )
-        return _all((*tests, *others))
+        return _conjunction((*tests, *others))
 
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
-        return hashable(map(row.__getitem__, self.key_places))
+        return hashable(map(row.__getitem__, self.key_indices))
 
-    def points(self, request: Request) -> tuple[list[Values] | None, Term | None]:
+    def named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
         """Return the primary keys that a request names, and the rest of its predicate.
 
         Unless ``=`` or ``IN`` limits it to at most `FEW` keys, return None and the whole predicate.
         """
         shape, values = request.shape, request.parameters
-        found = self._points.get(id(shape))
+        found = self._key_cache.get(id(shape))
         if found is None:
-            if len(self._points) >= _POINTS_MAX:
-                self._points.clear()
-            found = self._points[id(shape)] = shape, *self._split(shape.where)
+            if len(self._key_cache) >= _KEY_CACHE_MAX:
+                self._key_cache.clear()
+            found = self._key_cache[id(shape)] = shape, *self._split(shape.where)
         _, constants, rest = found
         lists = [values[each.index] if each.many else (values[each.index],) for each in constants]
         if not lists or math.prod(map(len, lists)) > FEW or any(None in each for each in lists):
             return None, shape.where
-        for place, (column, given) in enumerate(zip(self._key, constants, strict=True)):
-            if given.type is not column.type:
-                lists[place] = [key_constant(column.type, number_of(given.type, x)) for x in lists[place]]
+        for index, (column, parameter) in enumerate(zip(self._key, constants, strict=True)):
+            if parameter.type is not column.type:
+                lists[index] = [key_constant(column.type, number_of(parameter.type, x)) for x in lists[index]]
         return [key for key in dict.fromkeys(map(hashable, product(*lists))) if None not in key], rest
 
     def _split(self, where: Term | None) -> tuple[list[Parameter], Term | None]:
@@ -106,10 +106,10 @@ class Layout:
                     constants[left] = x
                 case _:
                     rest.append(term)
-        is_whole = len(constants) == len(self._key)
-        return [constants[column] for column in self._key] if is_whole else [], _all(rest)
+        is_full_key = len(constants) == len(self._key)
+        return [constants[column] for column in self._key] if is_full_key else [], _conjunction(rest)
 
-    def matching(self, keys: Collection[Values], seed: int) -> Predicate:
+    def key_predicate(self, keys: Collection[Values], seed: int) -> Predicate:
         """Return a predicate for exactly these distinct keys.
 
         One IN list per column matches every combination of their values. There is no IN for rows, so the
@@ -118,31 +118,31 @@ class Layout:
         columns = list(zip(*keys, strict=True))
         lists = tuple(tuple(dict.fromkeys(each)) for each in columns)
         if math.prod(map(len, lists)) == len(keys):
-            return self._on_key("in"), lists
+            return self._key_condition("in"), lists
         values = [as_value(list(each), ref.type) for each, ref in zip(columns, self._key, strict=True)]
         hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
         hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *self._key), DataType.INT64)
-        exact = _test("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
-        return self._on_key("in", exact), (*lists, seed, tuple(hashes))
+        exact = _condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
+        return self._key_condition("in", exact), (*lists, seed, tuple(hashes))
 
     def read_key(self, key: Values) -> Request:
         """Return a request that reads one row by key."""
-        return Request(self._by_key, key, self._reach.of_one(key), schema=self.schema)
+        return Request(self._by_key, key, self._resolver.ranges_of(key), schema=self.schema)
 
     def read(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that reads all columns of the matching rows."""
-        shape = self.shape(Kind.READ, where, projections=self._star)
+        shape = self.shape(Kind.READ, where, projections=self._all_columns)
         return Request(shape, parameters, key_ranges(self.schema, where, parameters), schema=self.schema)
 
-    def no_write(self) -> Request:
+    def noop_write(self) -> Request:
         """Return a write that changes nothing."""
         never = self.shape(Kind.DELETE, Parameter(0, DataType.BOOL))
         return Request(never, (False,), (KeyRange(0, 0),), schema=self.schema)
 
-    def supplied(self, request: Request) -> list[Values]:
+    def inserted_rows(self, request: Request) -> list[Values]:
         """Return the rows of an insert or upsert, with NULL in omitted columns."""
-        given = request.parameters
-        lists = zip(given.values) if type(given) is Row else map(Column.to_list, given)
+        values = request.parameters
+        lists = zip(values.values) if type(values) is Row else map(Column.to_list, values)
         columns = dict(zip(request.shape.columns, lists, strict=False))
         return list(zip(*[columns.get(column, repeat(None)) for column in self.ids], strict=False))
 
@@ -174,10 +174,10 @@ def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:
     terms, parameters = [request.shape.where], request.parameters
     for where, more in others:
         assert where is not None
-        terms.append(_test("not", _test("is_true", _shifted(where, len(parameters)))))
+        terms.append(_condition("not", _condition("is_true", _shifted(where, len(parameters)))))
         parameters += more
     conjuncts = (x.args if isinstance(x, Apply) and x.op == "and" else (x,) for x in terms if x is not None)
-    return _all(chain.from_iterable(conjuncts)), parameters
+    return _conjunction(chain.from_iterable(conjuncts)), parameters
 
 
 def _shifted(term: Term, offset: int) -> Term:
@@ -186,10 +186,10 @@ def _shifted(term: Term, offset: int) -> Term:
     return Parameter(term.index + offset, term.type, term.many) if isinstance(term, Parameter) else term
 
 
-def _test(op: str, *args: Term) -> Term:
+def _condition(op: str, *args: Term) -> Term:
     return Apply(op, args, DataType.BOOL)
 
 
-def _all(terms: Iterable[Term]) -> Term | None:
+def _conjunction(terms: Iterable[Term]) -> Term | None:
     args = tuple(terms)
-    return _test("and", *args) if len(args) > 1 else args[0] if args else None
+    return _condition("and", *args) if len(args) > 1 else args[0] if args else None

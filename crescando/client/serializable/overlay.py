@@ -16,30 +16,30 @@ from msgspec.structs import replace
 
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
-from crescando.client.serializable.layout import FEW, Layout, Predicate, Values, excluding
-from crescando.client.serializable.reads import Read, Reads, Sender
+from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding
+from crescando.client.serializable.reads import ReadSet, RecordedRead, Sender
 from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.transaction import rows_of
-from crescando.engine.scalar.terms import compile_term, fit, smallest_cause
+from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.ranges import merge_neighbours, unite
+from crescando.engine.statement.ranges import merge_neighbours, union
 from crescando.engine.statement.shape import Column, Kind, Row, Shape, Term
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ConflictError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
-from crescando.protocol.commits import CHANGED
-from crescando.protocol.requests import ReadInParts, ReadOutcome, Request
+from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.types import FULL_RING
 
 CHANGED_MAX = 1 << 20
 """Maximum number of rows that one update or delete may fetch into the client."""
 
-Held = Iterable[tuple[Any, Values | None]]
+LocalRows = Iterable[tuple[Any, Values | None]]
 """Pairs of key and row; None means that the row does not exist."""
 
-Change = tuple[Any, Values | None, Any]
+RowChange = tuple[Any, Values | None, Any]
 """A key, the row before a write, and the row after it or the `Cause` of its rejection."""
 
-_UNCHANGED: Any = object()
+_ABSENT: Any = object()
 
 
 class Overlay:
@@ -55,29 +55,29 @@ class Overlay:
         Whether the client has fetched the whole table.
     """
 
-    def __init__(self, layout: Layout, reads: Reads) -> None:
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
         self.layout, self.reads = layout, reads
         self.log: list[Request] = []
-        self.is_used = self.is_whole = False
+        self.is_used = self.has_all_rows = False
         self._rows: dict[Any, Values | None] = {}
         self._undo: list[tuple[Any, Values | None]] = []
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
 
-    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """Return the current rows that a predicate may match."""
         raise NotImplementedError
 
-    def _divide(self) -> tuple[list[Predicate], Held]:
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
         """Return predicates for the stored rows that reads skip, and the local rows that replace them."""
         raise NotImplementedError
 
-    def _candidates(self, request: Request) -> Steps[tuple[Term | None, Held]]:
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
         return request.shape.where, (yield from self.fetch(request.shape.where, request.parameters))
 
     def _is_local(self, request: Request) -> bool:
-        return self.is_whole
+        return self.has_all_rows
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         raise NotImplementedError
@@ -90,35 +90,37 @@ class Overlay:
         """Reduce the number of reads that the commit must check."""
         yield from ()
 
-    def _stored(
+    def _fetch_stored(
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
         request = self.layout.read(where, parameters)
-        outcome = yield from self.reads.run(_without(request, skipped), is_held=True)
-        if sum(map(len, outcome.pieces)) > CHANGED_MAX:
+        outcome = yield from self.reads.run(_exclude(request, skipped), is_cached=True)
+        if sum(map(len, outcome.pages)) > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
                 f"{self.layout.schema.name!r}; change them in parts"
             )
         return physical_rows(outcome)
 
-    def _matching(self, where: Term | None, parameters: Values, held: Held) -> list[tuple[Any, Values, Any]]:
+    def _matching(
+        self, where: Term | None, parameters: Values, local: LocalRows
+    ) -> list[tuple[Any, Values, Any]]:
         """Return the key, the row and True or a `Cause`, for each row that matches or fails."""
         if where is None:
-            return [(key, row, True) for key, row in held if row is not None]
-        test = compile_term(where, self.layout.places, parameters)
-        return [(key, row, truth) for key, row in held if row is not None and (truth := test(row))]
+            return [(key, row, True) for key, row in local if row is not None]
+        test = compile_term(where, self.layout.indices, parameters)
+        return [(key, row, truth) for key, row in local if row is not None and (truth := test(row))]
 
     def read(self, request: Request) -> Steps[ReadOutcome]:
         """Execute a read."""
         if self._is_local(request):
-            where, held = yield from self._candidates(request)
-            return self._completed(request, where, held, None)
+            where, local = yield from self._candidates(request)
+            return self._combine(request, where, local, None)
         if not self.log:
             return (yield from self.reads.run(request))
-        skipped, held = self._divide()
-        stored = yield from self.reads.run(_without(request, skipped))
-        return self._completed(request, request.shape.where, held, stored)
+        skipped, local = self._split_local()
+        stored = yield from self.reads.run(_exclude(request, skipped))
+        return self._combine(request, request.shape.where, local, stored)
 
     @staticmethod
     def read_together(sender: Sender, reads: Sequence[tuple[Overlay, Request]]) -> Steps[list[ReadOutcome]]:
@@ -130,90 +132,96 @@ class Overlay:
         written = list(dict.fromkeys(overlay for overlay, _ in reads if overlay.log))
         for overlay in written:
             yield from overlay.compact_reads()
-        held = [read for overlay in written for read in overlay.reads.done if read.is_held]
-        parts = {overlay: overlay._divide() for overlay in written if not overlay.is_whole}
+        cached = [read for overlay in written for read in overlay.reads.completed if read.is_cached]
+        parts = {overlay: overlay._split_local() for overlay in written if not overlay.has_all_rows}
         requests = [
-            (overlay.reads, _without(request, parts[overlay][0]) if overlay.log else request)
+            (overlay.reads, _exclude(request, parts[overlay][0]) if overlay.log else request)
             for overlay, request in reads
             if overlay in parts or not overlay.log
         ]
-        stored = iter((yield from Reads.run_together(sender, requests, held)))
+        stored = iter((yield from ReadSet.run_together(sender, requests, cached)))
         outcomes = []
         for overlay, request in reads:
             where = request.shape.where
             if not overlay.log:
                 outcomes.append(next(stored))
             elif overlay in parts:
-                outcomes.append(overlay._completed(request, where, parts[overlay][1], next(stored)))
+                outcomes.append(overlay._combine(request, where, parts[overlay][1], next(stored)))
             else:
                 rows = yield from overlay.fetch(where, request.parameters)
-                outcomes.append(overlay._completed(request, where, rows, None))
+                outcomes.append(overlay._combine(request, where, rows, None))
         return outcomes
 
-    def _completed(
-        self, request: Request, where: Term | None, held: Held, stored: ReadOutcome | None
+    def _combine(
+        self, request: Request, where: Term | None, local: LocalRows, stored: ReadOutcome | None
     ) -> ReadOutcome:
         """Evaluate a read on the local rows, and combine the result with the `stored` one."""
         shape, parameters = request.shape, request.parameters
-        outputs = [compile_term(term, self.layout.places, parameters) for term in outputs_of(shape)]
+        outputs = [compile_term(term, self.layout.indices, parameters) for term in outputs_of(shape)]
         rows = []
-        for _, row, truth in self._matching(where, parameters, held):
+        for _, row, truth in self._matching(where, parameters, local):
             rows.append(tuple([output(row) for output in outputs]))
             if cause := smallest_cause(rows[-1]) if truth is True else truth:
                 key = key_of(self.layout.schema, Rejection(self.layout.key_of(row), ""))
-                raise ReadFailedError(cause.text + (f" in the row with key {key!r}" if key else ""))
-        own = outcome_of(shape, rows, self.reads.position)
+                raise ReadFailedError(cause.message + (f" in the row with key {key!r}" if key else ""))
+        local_outcome = outcome_of(shape, rows, self.reads.position)
         if stored is None:
-            return own
-        return ReadInParts(stored.position, stored.pieces + own.pieces, stored.groups + own.groups)
+            return local_outcome
+        return MultiPartRead(
+            stored.position, stored.pages + local_outcome.pages, stored.groups + local_outcome.groups
+        )
 
     def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
         """Execute the writes of one statement; undo them all if one fails."""
         n_logged, self._undo, counts = len(self.log), [], []
         try:
             for each in requests:
-                steps = self._insert(each, skips_duplicates) if each.shape.columns else self._change(each)
+                steps = (
+                    self._insert(each, skips_duplicates)
+                    if each.shape.columns
+                    else self._update_or_delete(each)
+                )
                 counts.append((yield from steps))
         except Exception:
             del self.log[n_logged:]
             for key, row in reversed(self._undo):
                 self._rows[key] = row
-                if row is _UNCHANGED:
+                if row is _ABSENT:
                     del self._rows[key]
             raise
         return counts
 
     def _set(self, key: Any, row: Values | None) -> None:
-        self._undo.append((key, self._rows.get(key, _UNCHANGED)))
+        self._undo.append((key, self._rows.get(key, _ABSENT)))
         self._rows[key] = row
 
-    def _change(self, request: Request) -> Steps[Count]:
+    def _update_or_delete(self, request: Request) -> Steps[Count]:
         """Apply an update or delete to the local rows."""
-        where, held = yield from self._candidates(request)
-        places, columns = self.layout.places, self.layout.schema.columns
+        where, local = yield from self._candidates(request)
+        indices, columns = self.layout.indices, self.layout.schema.columns
         assignments = [
-            (places[each.column], compile_term(each.term, places, request.parameters), each.term.type)
+            (indices[each.column], compile_term(each.term, indices, request.parameters), each.term.type)
             for each in request.shape.assignments
         ]
-        changes: list[Change] = []
-        for key, row, truth in self._matching(where, request.parameters, held):
+        changes: list[RowChange] = []
+        for key, row, truth in self._matching(where, request.parameters, local):
             after: Any = None if truth is True else truth
             if truth is True and assignments:
                 after = list(row)
-                for place, term, kind in assignments:
-                    after[place] = fit(columns[place], term(row), kind)
+                for index, term, kind in assignments:
+                    after[index] = cast_for_column(columns[index], term(row), kind)
                 after = smallest_cause(after) or tuple(after)
             changes.append((key, row, after))
             self._set(key, after)
         if changes:
             self.log.append(request)
-        return self._count(request.shape, changes)
+        return self._write_result(request.shape, changes)
 
-    def _count(self, shape: Shape, changes: list[Change]) -> Count:
+    def _write_result(self, shape: Shape, changes: list[RowChange]) -> Count:
         """Return the result of a write, or raise its row errors."""
-        schema, places = self.layout.schema, self.layout.places
+        schema, indices = self.layout.schema, self.layout.indices
         rejected = [
-            Rejection(key if schema.primary_key else (), after.text)
+            Rejection(key if schema.primary_key else (), after.message)
             for key, _, after in changes
             if type(after) is Cause
         ]
@@ -224,9 +232,9 @@ class Overlay:
             raise error
         if not shape.returning:
             return Count(FULL_RING, len(changes), 0)
-        outputs = [(1 if each.is_before else 2, places[each.column.column]) for each in shape.returning]
-        images: list[Any] = changes
-        rows = [[change[side] and change[side][place] for side, place in outputs] for change in images]
+        outputs = [(1 if each.is_before else 2, indices[each.column.column]) for each in shape.returning]
+        entries: list[Any] = changes
+        rows = [[change[side] and change[side][index] for side, index in outputs] for change in entries]
         returned = columns_of([each.column.type for each in shape.returning], rows)
         return Count(FULL_RING, len(changes), 0, None, returned)
 
@@ -237,11 +245,11 @@ class KeyedOverlay(Overlay):
     `_base` caches rows as they were read from the store, and `_rows` holds the transaction's changes.
     """
 
-    def __init__(self, layout: Layout, reads: Reads) -> None:
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
         super().__init__(layout, reads)
         self._base: dict[Values, Values | None] = {}
-        self._lookups: dict[Values, Read] = {}
-        self._supplied: dict[int, list[tuple[Values, Values]]] = {}
+        self._lookups: dict[Values, RecordedRead] = {}
+        self._insert_rows: dict[int, list[tuple[Values, Values]]] = {}
         """The keys and rows of each queued insert, by the request's identity."""
         self._is_stale = False
         """Whether two reads have found different versions of a row."""
@@ -251,80 +259,82 @@ class KeyedOverlay(Overlay):
         layout, keys = self.layout, list[Values]()
         for request in requests:
             if request.shape.columns:
-                rows = self._supplied[id(request)] = [(layout.key_of(x), x) for x in layout.supplied(request)]
+                rows = self._insert_rows[id(request)] = [
+                    (layout.key_of(x), x) for x in layout.inserted_rows(request)
+                ]
                 keys += [key for key, _ in rows]
-            elif not _reads_several(request, points := layout.points(request)[0] or ()):
-                keys += points
+            elif not _reads_several(request, named := layout.named_keys(request)[0] or ()):
+                keys += named
         keys = [key for key in dict.fromkeys(keys) if key not in self._base and key not in self._lookups]
         if len(keys) > FEW:
-            self._lookups.update(dict.fromkeys(keys, self._start(keys)))
+            self._lookups.update(dict.fromkeys(keys, self._start_lookup(keys)))
             return
         for key in keys:
             self._lookups[key] = self.reads.start(layout.read_key(key), [key])
 
-    def _on_keys(self, keys: Collection[Values]) -> Predicate:
-        return self.layout.matching(keys, self.reads.seed())
+    def _key_predicate(self, keys: Collection[Values]) -> Predicate:
+        return self.layout.key_predicate(keys, self.reads.seed())
 
-    def _start(self, keys: Sequence[Values]) -> Read:
-        return self.reads.start(self.layout.read(*self._on_keys(keys)), keys)
+    def _start_lookup(self, keys: Sequence[Values]) -> RecordedRead:
+        return self.reads.start(self.layout.read(*self._key_predicate(keys)), keys)
 
-    def _read_afresh(self, keys: Sequence[Values]) -> Steps[Held]:
+    def _reread(self, keys: Sequence[Values]) -> Steps[LocalRows]:
         """Read several rows at one position, even if earlier statements have read some of them."""
-        found = yield from self._found(self._start(keys))
+        found = yield from self._finish_lookup(self._start_lookup(keys))
         for key in keys:
             if not _are_same(self._base.setdefault(key, found.get(key)), found.get(key)):
                 self._is_stale = True
                 if key in self._rows:
-                    raise ConflictError(CHANGED)
+                    raise ConflictError(CONFLICT_MESSAGE)
         return [(key, self._rows.get(key, found.get(key))) for key in keys]
 
     def _look_up(self, key: Values) -> Steps[None]:
         read = self._lookups[key]
-        found = yield from self._found(read)
+        found = yield from self._finish_lookup(read)
         for each in read.keys:
             self._base.setdefault(each, found.get(each))
 
-    def _found(self, read: Read) -> Steps[dict[Values, Values]]:
+    def _finish_lookup(self, read: RecordedRead) -> Steps[dict[Values, Values]]:
         outcome = yield from self.reads.finish(read)
         return {self.layout.key_of(row): row for row in physical_rows(outcome)}
 
     def _is_local(self, request: Request) -> bool:
-        return self.is_whole or self.layout.points(request)[0] is not None
+        return self.has_all_rows or self.layout.named_keys(request)[0] is not None
 
-    def _candidates(self, request: Request) -> Steps[tuple[Term | None, Held]]:
-        keys, where = self.layout.points(request)
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
+        keys, where = self.layout.named_keys(request)
         if keys is None:
             return (yield from super()._candidates(request))
         if _reads_several(request, keys):
-            return where, (yield from self._read_afresh(keys))
+            return where, (yield from self._reread(keys))
         for key in keys:
             if key not in self._base:
                 yield from self._look_up(key)
         return where, [(key, self._rows.get(key, self._base[key])) for key in keys]
 
-    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """See `Overlay.fetch`."""
-        if self.is_whole:
+        if self.has_all_rows:
             return (self._base | self._rows).items()
-        skipped, held = self._divide()
-        found = self._remember((yield from self._stored(where, parameters, skipped)))
-        self.is_whole = where is None
-        return (found | dict(held)).items()
+        skipped, local = self._split_local()
+        found = self._cache((yield from self._fetch_stored(where, parameters, skipped)))
+        self.has_all_rows = where is None
+        return (found | dict(local)).items()
 
-    def _remember(self, rows: list[Values]) -> dict[Values, Values | None]:
+    def _cache(self, rows: list[Values]) -> dict[Values, Values | None]:
         keys = map(self.layout.key_of, rows)
         return {key: self._base.setdefault(key, row) for key, row in zip(keys, rows, strict=True)}
 
-    def _divide(self) -> tuple[list[Predicate], Held]:
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
         keys = [key for key in self._rows if self._base[key] is not None]
-        return [self._on_keys(keys)] if keys else [], self._rows.items()
+        return [self._key_predicate(keys)] if keys else [], self._rows.items()
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
-        layout, shape, rows = self.layout, request.shape, self._supplied.pop(id(request))
+        layout, shape, rows = self.layout, request.shape, self._insert_rows.pop(id(request))
         omitted = [each for each in layout.schema.columns if each.id not in shape.columns]
-        kept = {*layout.key_places, *(layout.places[each.id] for each in omitted)}
+        kept = {*layout.key_indices, *(layout.indices[each.id] for each in omitted)}
         is_complete = all(each.nullable for each in omitted)
-        changes: list[Change] = []
+        changes: list[RowChange] = []
         for key, row in rows:
             if key not in self._base:
                 yield from self._look_up(key)
@@ -333,13 +343,13 @@ class KeyedOverlay(Overlay):
             if before is None:
                 after = row if is_complete else Cause.NULL_VALUE
             elif shape.kind is Kind.UPSERT:
-                after = tuple([before[at] if at in kept else value for at, value in enumerate(row)])
+                after = tuple([before[index] if index in kept else value for index, value in enumerate(row)])
             elif skips_duplicates:
                 continue
             changes.append((key, before, after))
             if type(after) is tuple:
                 self._set(key, after)
-        result = self._count(shape, changes)
+        result = self._write_result(shape, changes)
         if changes:
             is_all = len(changes) == len(rows)
             self.log.append(request if is_all else layout.write(Kind.INSERT, [x for _, _, x in changes]))
@@ -350,21 +360,21 @@ class KeyedOverlay(Overlay):
         log = _coalesced(self.log)
         if len(log) <= FEW:
             return log
-        gone = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
+        deleted = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
         rows = [row for row in self._rows.values() if row is not None]
-        net = [self.layout.delete(*self._on_keys(gone))] if gone else []
+        net = [self.layout.delete(*self._key_predicate(deleted))] if deleted else []
         return net + ([self.layout.write(Kind.UPSERT, rows)] if rows else [])
 
     def compact_reads(self) -> Steps[None]:
         """Replace many lookups by one read, which must find the same rows."""
-        lookups = [each for each in self.reads.done if each.keys]
+        lookups = [each for each in self.reads.completed if each.keys]
         if len(lookups) > FEW:
             keys = list(dict.fromkeys(key for each in lookups for key in each.keys))
-            found = yield from self._found(self._start(keys))
+            found = yield from self._finish_lookup(self._start_lookup(keys))
             if self._is_stale or not _are_same(list(map(found.get, keys)), list(map(self._base.get, keys))):
-                raise ConflictError(CHANGED)
+                raise ConflictError(CONFLICT_MESSAGE)
             replaced = set(lookups)
-            self.reads.done = [each for each in self.reads.done if each not in replaced]
+            self.reads.completed = [each for each in self.reads.completed if each not in replaced]
 
 
 class KeylessOverlay(Overlay):
@@ -374,34 +384,34 @@ class KeylessOverlay(Overlay):
     fetched them.
     """
 
-    def __init__(self, layout: Layout, reads: Reads) -> None:
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
         super().__init__(layout, reads)
         self._fetched: list[Predicate] = []
         self._numbers = count()
         self._n_expanded = 0
 
-    def _hold(self, rows: list[Values]) -> None:
+    def _add_rows(self, rows: list[Values]) -> None:
         self._rows.update(zip(self._numbers, rows, strict=False))
 
-    def _held(self) -> Held:
+    def _local_rows(self) -> LocalRows:
         """Return the local rows. Inserted rows are converted from columns only on demand."""
-        for place, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
+        for index, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
             if request.shape.columns:
-                self._hold(self.layout.supplied(request))
-                self._n_expanded = place
+                self._add_rows(self.layout.inserted_rows(request))
+                self._n_expanded = index
         return self._rows.items()
 
-    def _divide(self) -> tuple[list[Predicate], Held]:
-        return self._fetched, self._held()
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
+        return self._fetched, self._local_rows()
 
-    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """See `Overlay.fetch`."""
-        if not self.is_whole:
+        if not self.has_all_rows:
             where = where if len(self._fetched) < 4 * FEW else None
-            self._hold((yield from self._stored(where, parameters, self._fetched)))
+            self._add_rows((yield from self._fetch_stored(where, parameters, self._fetched)))
             self._fetched.append((where, parameters))
-            self.is_whole = where is None
-        return self._held()
+            self.has_all_rows = where is None
+        return self._local_rows()
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         yield from ()
@@ -409,7 +419,9 @@ class KeylessOverlay(Overlay):
             self.log.append(request)
         if not request.shape.returning:
             return Count(FULL_RING, n_rows, 0)
-        return self._count(request.shape, [((), None, row) for row in self.layout.supplied(request)])
+        return self._write_result(
+            request.shape, [((), None, row) for row in self.layout.inserted_rows(request)]
+        )
 
     def writes(self) -> list[Request]:
         """Return the logged writes; without a key, their net effect cannot be expressed."""
@@ -425,7 +437,7 @@ def _are_same(first: object, second: object) -> bool:
     return encode(first) == encode(second)
 
 
-def _without(request: Request, skipped: list[Predicate]) -> Request:
+def _exclude(request: Request, skipped: list[Predicate]) -> Request:
     if not skipped:
         return request
     where, parameters = excluding(request, skipped)
@@ -439,10 +451,10 @@ def _coalesced(log: list[Request]) -> list[Request]:
         run = list(group)
         if columns and len(run) > 1:
             parts: list[Any] = []
-            for kind, some in groupby([each.parameters for each in run], type):
-                rows = list(some)
+            for kind, same_type in groupby([each.parameters for each in run], type):
+                rows = list(same_type)
                 parts += [Row.join(rows)] if kind is Row else rows
-            ranges = merge_neighbours(unite(tuple(chain.from_iterable(each.ranges for each in run)), ()))
+            ranges = merge_neighbours(union(tuple(chain.from_iterable(each.ranges for each in run)), ()))
             run = [
                 replace(run[0], parameters=tuple(map(Column.join, zip(*parts, strict=True))), ranges=ranges)
             ]

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -24,7 +24,7 @@ from crescando.engine.expressions.row_hash import WORD, hash_row, hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
 from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
-from crescando.protocol.commits import CHANGED, digests_of
+from crescando.protocol.commits import CONFLICT_MESSAGE, digests_of
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
 from crescando.types import FULL_RING, Position
@@ -37,7 +37,7 @@ _SCALAR_MAX = 32
 
 
 @dataclass(slots=True, eq=False)
-class Read:
+class RecordedRead:
     """A submitted read; `keys` are set if it looks up exactly these rows."""
 
     request: Request
@@ -46,7 +46,7 @@ class Read:
     sent: Sequence[Pending] = ()
     digest: int = 0
     position: int = -1
-    is_held: bool = False
+    is_cached: bool = False
     """Whether the client keeps the rows for later statements."""
 
     @property
@@ -60,7 +60,7 @@ class Read:
 class Sender:
     """Submits the operations of one transaction. They are never resent, since a schema change aborts it."""
 
-    home: Desk
+    home: Dispatcher
     _seed: int = 0
     _sent: list[Pending] = field(default_factory=list)
 
@@ -86,11 +86,11 @@ class Sender:
             self.home.backend.cancel(waiting)
 
 
-class Reads:
+class ReadSet:
     """The read set of one table: the `completed` reads, and the log `position` of the latest."""
 
     def __init__(self, sender: Sender) -> None:
-        self.done: list[Read] = []
+        self.completed: list[RecordedRead] = []
         self.position = Position(0)
         self._sender = sender
 
@@ -98,20 +98,20 @@ class Reads:
         """Return a new random seed."""
         return self._sender.seed()
 
-    def _new(self, request: Request, keys: Sequence[Values] = (), *, is_held: bool = False) -> Read:
+    def _new(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = False) -> RecordedRead:
         if request.isolation != "sequential":
             request = replace(request, isolation="sequential")
-        return Read(request, self._check(request), keys, is_held=is_held)
+        return RecordedRead(request, self._check(request), keys, is_cached=is_cached)
 
-    def start(self, request: Request, keys: Sequence[Values] = (), *, is_held: bool = True) -> Read:
+    def start(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = True) -> RecordedRead:
         """Submit a read."""
-        read = self._new(request, keys, is_held=is_held)
+        read = self._new(request, keys, is_cached=is_cached)
         read.sent = self._sender.send(read.requests)
         return read
 
-    def run(self, request: Request, *, is_held: bool = False) -> Steps[ReadOutcome]:
+    def run(self, request: Request, *, is_cached: bool = False) -> Steps[ReadOutcome]:
         """Execute a read and record it."""
-        read = self.start(request, is_held=is_held)
+        read = self.start(request, is_cached=is_cached)
         try:
             return (yield from self.finish(read))
         except ReadCancelledError:
@@ -120,12 +120,12 @@ class Reads:
 
     @staticmethod
     def run_together(
-        sender: Sender, requests: Sequence[tuple[Reads, Request]], held: Sequence[Read]
+        sender: Sender, requests: Sequence[tuple[ReadSet, Request]], cached: Sequence[RecordedRead]
     ) -> Steps[list[ReadOutcome]]:
         """Execute and record reads at consecutive log positions; revalidate `cached` in the same batch."""
         for _ in range(ATTEMPTS):
             reads = [owner._new(request) for owner, request in requests]
-            sent = sender.send([x for read in reads for x in read.requests] + [read.check for read in held])
+            sent = sender.send([x for read in reads for x in read.requests] + [read.check for read in cached])
             try:
                 yield from sent
             except ReadCancelledError:
@@ -134,13 +134,13 @@ class Reads:
             rest = iter(sent)
             for read in reads:
                 read.sent = [next(rest) for _ in read.requests]
-            for read, check in zip(held, rest, strict=True):
+            for read, check in zip(cached, rest, strict=True):
                 if isinstance(check.exception(), ReadFailedError) or digest_of(check.result()) != read.digest:
-                    raise ConflictError(CHANGED)
+                    raise ConflictError(CONFLICT_MESSAGE)
             pairs = [(owner, read) for (owner, _), read in zip(requests, reads, strict=True)]
             if failed := [pair for pair in pairs if any(x.exception() for x in pair[1].sent)]:
                 # This records and raises the error, unless its cause has disappeared.
-                yield from Reads.finish(*failed[0])
+                yield from ReadSet.finish(*failed[0])
             elif not reads or are_consecutive([x.result().position for read in reads for x in read.sent]):
                 outcomes = []
                 for owner, read in pairs:
@@ -148,14 +148,14 @@ class Reads:
                 return outcomes
         raise ConflictError(SCATTERED)
 
-    def finish(self, read: Read) -> Steps[ReadOutcome]:
+    def finish(self, read: RecordedRead) -> Steps[ReadOutcome]:
         """Wait for a read and record it. Repeat it if its check was not adjacent in the log."""
         for _ in range(TRIES):
             yield from read.sent
             try:
                 outcomes: list[ReadOutcome] = [each.result() for each in read.sent]
             except ReadFailedError:
-                return (yield from self._after_failure(read))
+                return (yield from self._repeat_failed(read))
             if len(outcomes) == 1:
                 self._record(read, _rows_digest(outcomes[0], read.check.parameters[-1]), outcomes[0].position)
                 return outcomes[0]
@@ -163,12 +163,12 @@ class Reads:
                 self._record(read, digest_of(outcomes[1]), outcomes[1].position)
                 return outcomes[0]
             read.sent = self._sender.send([read.request, read.check])
-        return (yield from self._by_rows(read.request))
+        return (yield from self._finish_locally(read.request))
 
-    def _record(self, read: Read, digest: int, position: Position) -> None:
+    def _record(self, read: RecordedRead, digest: int, position: Position) -> None:
         read.digest, read.position, read.sent = digest, position, ()
         self.position = position
-        self.done.append(read)
+        self.completed.append(read)
 
     def _check(self, request: Request) -> Request:
         home, key = self._sender.home, ("check", id(request.shape), len(request.parameters))
@@ -177,12 +177,12 @@ class Reads:
             shape = request.shape
             # The entry keeps the shape alive, so that its id is not reused.
             cached = shape, _check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
-            home.remember(key, cached)
+            home.cache(key, cached)
         return Request(
             cached[1], (*request.parameters, self._sender.seed()), request.ranges, schema=request.schema
         )
 
-    def _after_failure(self, read: Read) -> Steps[ReadOutcome]:
+    def _repeat_failed(self, read: RecordedRead) -> Steps[ReadOutcome]:
         """Repeat a read that failed on a row, between two checks of the whole table.
 
         The application can act on the error, so the commit must validate it like a result.
@@ -199,13 +199,13 @@ class Reads:
                 self._record(read, digest_of(after), after.position)
                 outcome: ReadOutcome = second.result()
                 return outcome
-        raise ConflictError(CHANGED)
+        raise ConflictError(CONFLICT_MESSAGE)
 
-    def _by_rows(self, request: Request) -> Steps[ReadOutcome]:
+    def _finish_locally(self, request: Request) -> Steps[ReadOutcome]:
         """Finish a read in the client, from its input rows; it cannot share a batch with its check."""
         shape = request.shape
         terms = outputs_of(shape) or _columns(request)[:1]
-        outputs = shape.projections or tuple(Projection(str(at), term) for at, term in enumerate(terms))
+        outputs = shape.projections or tuple(Projection(str(index), term) for index, term in enumerate(terms))
         plain = replace(shape, projections=outputs, aggregates=(), group_by=(), order=(), limit=None)
         outcome = yield from self.run(replace(request, shape=plain))
         return outcome if shape.projections else outcome_of(shape, physical_rows(outcome), outcome.position)
@@ -228,10 +228,10 @@ def _check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed
 
 
 def _rows_digest(outcome: ReadOutcome, seed: int) -> int:
-    if sum(map(len, outcome.pieces)) <= _SCALAR_MAX:
+    if sum(map(len, outcome.pages)) <= _SCALAR_MAX:
         return sum([hash_row(seed, *row) for row in physical_rows(outcome)]) & WORD
     first = Value(DataType.INT64, np.array([seed], np.int64))
     pages: list[Any] = [
-        hash_rows([first, *map(from_column, x.columns)]).data for x in outcome.pieces if len(x)
+        hash_rows([first, *map(from_column, x.columns)]).data for x in outcome.pages if len(x)
     ]
     return sum(int(page.sum()) for page in pages) & WORD

@@ -15,9 +15,9 @@ from crescando.engine.base import Partials
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.python_values import TEMPORAL, python_value
-from crescando.engine.expressions.values import one_zero, to_column
+from crescando.engine.expressions.values import normalise_zero, to_column
 from crescando.engine.statement.shape import Column, Shape, Term
-from crescando.protocol.requests import Block, GroupBlock, Groups, ReadAtOnce, ReadOutcome
+from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, ResultBlock, SinglePageRead
 from crescando.schema import DataType
 from crescando.types import Position
 
@@ -32,35 +32,35 @@ def outputs_of(shape: Shape) -> list[Term]:
 def outcome_of(shape: Shape, rows: list[Values], position: Position) -> ReadOutcome:
     """Return the outcome of a read, given the values of `outputs_of` for each matching row."""
     if shape.projections:
-        return ReadAtOnce((), _Tuples(shape, rows), 0, len(rows), position)
-    place = len(shape.group_by)
-    numbers: dict[Values, int] = {} if place else {(): 0}
-    groups = np.array([numbers.setdefault(hashable(row[:place]), len(numbers)) for row in rows], np.int64)
+        return SinglePageRead((), _TupleBlock(shape, rows), 0, len(rows), position)
+    index = len(shape.group_by)
+    numbers: dict[Values, int] = {} if index else {(): 0}
+    groups = np.array([numbers.setdefault(hashable(row[:index]), len(numbers)) for row in rows], np.int64)
     states = []
     for aggregate in shape.aggregates:
         accumulator, value = accumulator_of(aggregate), None
         if aggregate.term is not None:
-            value = as_value([row[place] for row in rows], aggregate.term.type)
-            place += 1
+            value = as_value([row[index] for row in rows], aggregate.term.type)
+            index += 1
         accumulator.add(groups, len(numbers), value)
         states.append(accumulator.states())
     keys = tuple(
-        to_column(one_zero(as_value([key[at] for key in numbers], term.type)))
+        to_column(normalise_zero(as_value([key[at] for key in numbers], term.type)))
         for at, term in enumerate(shape.group_by)
     )
     zero = np.zeros(1, np.int64)
     partials = Partials(zero, zero, zero, ((),), np.array([0, len(numbers)]), keys, tuple(states))
-    return Groups((), GroupBlock(partials), 0, position)
+    return GroupsPage((), GroupBlock(partials), 0, position)
 
 
 def physical_rows(outcome: ReadOutcome) -> list[Values]:
     """Return the rows of a read as physical values."""
     rows: list[Values] = []
-    for piece in outcome.pieces:
-        if any(each.type.is_decimal or each.type in TEMPORAL for each in piece.block.columns):
-            rows += zip(*map(Column.to_list, piece.columns), strict=True)
+    for page in outcome.pages:
+        if any(each.type.is_decimal or each.type in TEMPORAL for each in page.block.columns):
+            rows += zip(*map(Column.to_list, page.columns), strict=True)
         else:
-            rows += piece.rows()
+            rows += page.rows()
     return rows
 
 
@@ -69,7 +69,7 @@ def columns_of(types: Iterable[DataType], rows: Sequence[Sequence[Any]]) -> tupl
     return tuple(to_column(as_value([row[at] for row in rows], kind)) for at, kind in enumerate(types))
 
 
-class _Tuples(Block):
+class _TupleBlock(ResultBlock):
     """A result block of tuples, converted to arrays only if its columns are requested."""
 
     __slots__ = ("_tuples", "_types")

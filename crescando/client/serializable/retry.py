@@ -9,10 +9,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
-from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.desk import TransactionDispatcher
 from crescando.errors import ClosedError, ConflictError, DeadlineError
 
 T = TypeVar("T")
@@ -26,31 +26,31 @@ WATCH_S = 0.02
 _WHAT = "the transaction"
 
 
-class Attempts:
+class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
-    def __init__(self, home: Desk, timeout_s: float) -> None:
+    def __init__(self, home: Dispatcher, timeout_s: float) -> None:
         self._home, self._timeout_s = home, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
-        self.settle_s = max(timeout_s, home.timeout_s)
+        self.commit_timeout_s = max(timeout_s, home.timeout_s)
 
-    def begin(self) -> TransactionDesk:
+    def begin(self) -> TransactionDispatcher:
         """Begin the next attempt."""
-        desk = TransactionDesk(self._home, self.left_s(), self.left_s)
+        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s)
         if self._timeout_s < self._home.timeout_s:
             # Handles wait for the session's timeout, which would outlast the deadline.
-            self._watch(weakref.ref(desk), WATCH_S)
-        return desk
+            self._watch(weakref.ref(dispatcher), WATCH_S)
+        return dispatcher
 
-    def _watch(self, attempt: weakref.ref[TransactionDesk], pause_s: float) -> None:
+    def _watch(self, attempt: weakref.ref[TransactionDispatcher], pause_s: float) -> None:
         """Expire an attempt at the deadline. Growing pauses keep timers from outliving short attempts."""
-        desk, left_s = attempt(), self._end_s - time.monotonic()
-        if desk is None or desk.is_ended:
+        dispatcher, left_s = attempt(), self._end_s - time.monotonic()
+        if dispatcher is None or dispatcher.is_ended:
             return
         if left_s <= 0:
-            desk.expire(self._deadline_error())
+            dispatcher.expire(self._deadline_error())
             return
         with suppress(ClosedError):
             self._home.backend.call_later(min(pause_s, left_s), partial(self._watch, attempt, 2 * pause_s))
@@ -70,14 +70,14 @@ class Attempts:
         error.applied = "no"
         return error
 
-    def settle(self, desk: TransactionDesk, error: Exception | None) -> Steps[bool]:
+    def end_attempt(self, dispatcher: TransactionDispatcher, error: Exception | None) -> Steps[bool]:
         """Commit an attempt, or validate its reads if it raised `error`.
 
         On a conflict, back off and return False, so that the function runs again.
         """
         try:
             self.left_s()
-            yield from desk.commit_steps() if error is None else desk.verify_steps()
+            yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
         except ConflictError:
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
@@ -88,57 +88,61 @@ class Attempts:
         return True
 
 
-def finish(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:
+def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Run the steps that end a transaction, blocking until they are done."""
     try:
-        return wait(steps, timeout_s, what=_WHAT, hurry=desk.backend.hurry)
+        return wait(steps, timeout_s, what=_WHAT, flush=dispatcher.backend.flush)
     except DeadlineError as error:
-        raise desk.timed_out(error) from None
+        raise dispatcher.timed_out(error) from None
     finally:
-        desk.rollback()
+        dispatcher.rollback()
 
 
-async def finish_async(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:
+async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
     """Like `finish`, but awaitable."""
     try:
         return await Awaited(wait_async(steps, timeout_s, what=_WHAT.__str__))
     except DeadlineError as error:
-        raise desk.timed_out(error) from None
+        raise dispatcher.timed_out(error) from None
     finally:
-        desk.rollback()
+        dispatcher.rollback()
 
 
-def retrying(home: Desk, function: Callable[[TransactionDesk], T], timeout_s: float) -> T:
+def retrying(home: Dispatcher, function: Callable[[TransactionDispatcher], T], timeout_s: float) -> T:
     """Call `function` until its transaction commits, and return its value."""
-    attempts = Attempts(home, timeout_s)
+    attempts = RetryPolicy(home, timeout_s)
     while True:
-        desk = attempts.begin()
+        dispatcher = attempts.begin()
         try:
-            value = function(desk)
+            value = function(dispatcher)
         except Exception as error:
-            if finish(desk, attempts.settle(desk, error), attempts.settle_s):
+            if finish(dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s):
                 raise
         else:
-            if finish(desk, attempts.settle(desk, None), attempts.settle_s):
+            if finish(dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s):
                 return value
         finally:
-            desk.rollback()
+            dispatcher.rollback()
 
 
 async def retrying_async(
-    home: Desk, function: Callable[[TransactionDesk], Awaitable[T]], timeout_s: float
+    home: Dispatcher, function: Callable[[TransactionDispatcher], Awaitable[T]], timeout_s: float
 ) -> T:
     """Like `retrying`, but awaitable."""
-    attempts = Attempts(home, timeout_s)
+    attempts = RetryPolicy(home, timeout_s)
     while True:
-        desk = attempts.begin()
+        dispatcher = attempts.begin()
         try:
-            value = await function(desk)
+            value = await function(dispatcher)
         except Exception as error:
-            if await finish_async(desk, attempts.settle(desk, error), attempts.settle_s):
+            if await finish_async(
+                dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s
+            ):
                 raise
         else:
-            if await finish_async(desk, attempts.settle(desk, None), attempts.settle_s):
+            if await finish_async(
+                dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s
+            ):
                 return value
         finally:
-            desk.rollback()
+            dispatcher.rollback()

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from crescando.client.binder.template import Template
-from crescando.client.data.intake import Intake
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.data.intake import TypedRows
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, Placeholder
 from crescando.client.expressions.functions import all_of, any_of
-from crescando.client.sql.plans import Binding, Values
+from crescando.client.sql.plans import Binding, ParamValues
 from crescando.client.sql.writes import WriteScope
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import STEPS_MAX
@@ -48,12 +48,12 @@ class ConflictScope(WriteScope):
 class ConflictUpdate:
     """Makes the updates from a template that may contain `Excluded` columns."""
 
-    def __init__(self, desk: Desk, schema: TableSchema, template: Template) -> None:
-        self._desk, self._schema, self._template = desk, schema, template
+    def __init__(self, dispatcher: Dispatcher, schema: TableSchema, template: Template) -> None:
+        self._dispatcher, self._schema, self._template = dispatcher, schema, template
         self._used = set(schema.primary_key)
         self._bindings = {1: self._binding(1)}
 
-    def around(self, inserts: list[Request], intake: Intake, values: Values) -> list[Request]:
+    def around(self, inserts: list[Request], intake: TypedRows, values: ParamValues) -> list[Request]:
         """Return the inserts of `intake` with the updates before and after them."""
         columns = {name: [None] * intake.n_rows for name in self._used}
         for definition, column in zip(intake.definitions, intake.columns, strict=True):
@@ -77,22 +77,22 @@ class ConflictUpdate:
         after: list[Request] = []
         for number, rows in rounds.items():
             for start in range(0, len(rows), width):
-                for place in range(width):
-                    row = rows[min(start + place, len(rows) - 1)]  # Repeating a row changes nothing.
-                    values.update({_key(name, place): column[row] for name, column in columns.items()})
+                for index in range(width):
+                    row = rows[min(start + index, len(rows) - 1)]  # Repeating a row changes nothing.
+                    values.update({_key(name, index): column[row] for name, column in columns.items()})
                 (after if number else before).append(self._bindings[width].request(values))
         return [*before, *inserts, *after]
 
     def _binding(self, width: int) -> Binding:
         key, template = self._schema.primary_key, self._template
-        cells = {name: [Placeholder(_key(name, place)) for place in range(width)] for name in key}
-        matches = [all_of(ColumnName(name) == cells[name][place] for name in key) for place in range(width)]
+        cells = {name: [Placeholder(_key(name, index)) for index in range(width)] for name in key}
+        matches = [all_of(ColumnName(name) == cells[name][index] for name in key) for index in range(width)]
 
         def bound(term: Expr) -> Expr:
             if isinstance(term, Excluded):
                 self._used.add(term.name)
                 kind = self._schema.column(term.name).type
-                *others, last = (Placeholder(_key(term.name, place)).cast(kind) for place in range(width))
+                *others, last = (Placeholder(_key(term.name, index)).cast(kind) for index in range(width))
                 branches = [each for pair in zip(matches, others, strict=False) for each in pair]
                 return Call("case", (*branches, last)) if others else last
             if isinstance(term, Membership):
@@ -108,9 +108,11 @@ class ConflictUpdate:
             conditions.append(bound(template.where))
         assignments = tuple((name, bound(term)) for name, term in template.assignments)
         return Binding(
-            self._desk, replace(template, where=all_of(conditions), assignments=assignments), self._schema
+            self._dispatcher,
+            replace(template, where=all_of(conditions), assignments=assignments),
+            self._schema,
         )
 
 
-def _key(column: str, place: int) -> str:
-    return f"excluded.{column} {place}"
+def _key(column: str, index: int) -> str:
+    return f"excluded.{column} {index}"

@@ -12,15 +12,15 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.constant import fit
+from crescando.client.data.constant import to_stored
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.client.expressions.grammar import RESERVED
 from crescando.client.expressions.lexer import Cursor, number, unquoted
 from crescando.client.expressions.type_names import read_type, type_name
-from crescando.client.sql.insert import Insert
+from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.parsing import parse, quote_name
-from crescando.client.sql.plans import Context, Plan, Values
-from crescando.client.sql.running import Run
+from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan
+from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.translate import find_table
 from crescando.client.table import Table
@@ -50,7 +50,7 @@ _CONSTRAINTS = {
 }
 
 
-def plan_ddl(context: Context) -> Plan:
+def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan a CREATE, DROP or ALTER statement."""
     assert context.parsed.ddl is not None
     cursor = Cursor(context.parsed.text, context.parsed.ddl)
@@ -105,10 +105,10 @@ def _is_constraint(cursor: Cursor) -> bool:
     return cursor.peek().is_word("constraint", "like") or cursor.peek(1).is_word("key")
 
 
-class _Create(Plan):
+class _Create(SqlPlan):
     is_write = True
 
-    def __init__(self, context: Context, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
         super().__init__(context)
         self._context = context
         self._may_exist = cursor.accept("if not exists")
@@ -182,7 +182,9 @@ class _Create(Plan):
             "".join(key[:1]) if self._partition_key is None else resolve(self._partition_key, tuple(kinds))
         )
         kind = kinds.get(placed_by, DataType.STRING)
-        bounds: list[Any] = [fit(each, kind) if isinstance(each, str) else each for each in self._bounds]
+        bounds: list[Any] = [
+            to_stored(each, kind) if isinstance(each, str) else each for each in self._bounds
+        ]
         columns = [ColumnDef(x.name, x.type, x.nullable and x.name not in (*key, placed_by)) for x in columns]
         schema = TableSchema(
             name, tuple(columns), placed_by, key, RangePartition(*bounds) if bounds else HashPartition()
@@ -190,9 +192,9 @@ class _Create(Plan):
         schema.validate()
         return schema
 
-    def run(self, run: Run, params: Params) -> None:
+    def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
-        run.desk.before_ddl(None)
+        run.dispatcher.before_ddl(None)
         context = replace(self._context, catalog=run.catalog())
         name, columns, answer = resolve(self._table, tuple(context.catalog)), self._columns, None
         if name in context.catalog:
@@ -203,10 +205,10 @@ class _Create(Plan):
             answer = plan_query(context, context.parsed.tree).run(run, params)
             columns = columns or list(map(ColumnDef, answer.names, answer.types))
         run.check()
-        creation = run.desk.backend.create_table(self._schema(name, columns))
+        creation = run.dispatcher.backend.create_table(self._schema(name, columns))
         try:
             # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
-            (run if answer is None else Run(run.desk, run.desk.timeout_s)).wait(creation)
+            (run if answer is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
         except RefusedError:
             if self._may_exist and name in run.catalog():
                 return
@@ -215,31 +217,35 @@ class _Create(Plan):
             _fill(run, name, answer)
 
 
-def _fill(run: Run, table: str, answer: Answer) -> None:
+def _fill(run: StatementRun, table: str, answer: Answer) -> None:
     """Insert the rows of CREATE TABLE AS; drop the table if that fails."""
     try:
         parsed = parse(f'INSERT INTO "{table}" SELECT NULL')
-        insert = Insert(Context(run.desk.home, parsed, run.desk.backend.catalog()), parsed.tree)
-        insert.write(run, Values(dict.fromkeys(insert.subqueries.plans, answer)))
+        insert = InsertPlan(
+            PlanContext(run.dispatcher.home, parsed, run.dispatcher.backend.catalog()), parsed.tree
+        )
+        insert.write(run, ParamValues(dict.fromkeys(insert.subqueries.plans, answer)))
     except BaseException as error:
         with suppress(CrescandoError):
-            Run(run.desk, run.desk.timeout_s).wait(run.desk.backend.drop_table(table))
+            StatementRun(run.dispatcher, run.dispatcher.timeout_s).wait(
+                run.dispatcher.backend.drop_table(table)
+            )
             if isinstance(error, RowsRejectedError):
                 error = RefusedError(f"table {table!r} was not created: {error.cause} {error.key!r}")
         raise error from None
 
 
-class _Drop(Plan):
+class _Drop(SqlPlan):
     is_write = True
 
-    def __init__(self, context: Context, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._tables = _names(cursor)
         # Nothing can depend on a table, so both mean the same.
         any(map(cursor.accept, ("cascade", "restrict")))
 
-    def run(self, run: Run, params: Params) -> None:
+    def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
         catalog = run.catalog()
         tables = [
@@ -248,19 +254,19 @@ class _Drop(Plan):
         run.check()
         names = dict.fromkeys([find_table(each, catalog).name for each in tables])
         for name in names:
-            run.desk.before_ddl(name)
+            run.dispatcher.before_ddl(name)
         for name in names:
             try:
-                run.wait(run.desk.backend.drop_table(name))
+                run.wait(run.dispatcher.backend.drop_table(name))
             except (RefusedError, UnknownTableError):
                 if not self._may_be_missing or name in run.catalog():
                     raise
 
 
-class _Alter(Plan):
+class _Alter(SqlPlan):
     is_write = True
 
-    def __init__(self, context: Context, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._table = _name(cursor)
@@ -294,13 +300,13 @@ class _Alter(Plan):
         if cursor.peek().text == ",":
             raise cursor.unsupported("more than one action in ALTER TABLE", "send one statement for each")
 
-    def run(self, run: Run, params: Params) -> None:
+    def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
         catalog = run.catalog()
         if self._may_be_missing and resolve(self._table, tuple(catalog)) not in catalog:
             return
         schema = find_table(self._table, catalog)
-        table, name = Table(run.desk, schema.name), resolve(self._column, schema.column_names)
+        table, name = Table(run.dispatcher, schema.name), resolve(self._column, schema.column_names)
         run.check()
         try:
             if self._action == "add":

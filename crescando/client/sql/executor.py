@@ -21,26 +21,26 @@ from typing import Any, NoReturn
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.columns import text_column
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.data.columns import string_column
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
 from crescando.client.futures.workers import Workers
-from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.desk import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
-from crescando.client.sql.insert import Insert
-from crescando.client.sql.joins import Scheduler, SharedJoin, plan_join
+from crescando.client.sql.insert import InsertPlan
+from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
 from crescando.client.sql.literals import lift
-from crescando.client.sql.one_state import run_in_one_state
+from crescando.client.sql.one_state import run_at_one_position
 from crescando.client.sql.parsing import Parsed, parse
-from crescando.client.sql.plans import Context, Operation, Plan
-from crescando.client.sql.running import Run, StatementHandle
+from crescando.client.sql.plans import PlanContext, RequestPlan, SqlPlan
+from crescando.client.sql.running import StatementHandle, StatementRun
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.writes import Change, Write
+from crescando.client.sql.writes import UpdateOrDelete, WritePlan
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -50,24 +50,24 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.protocol.requests import ReadInterruptedError
-from crescando.protocol.result_block import Piece
+from crescando.protocol.result_block import ResultPage
 from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
-LONG = 1 << 15
+CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
 
 READERS = 4
 """Queries of one session that run in workers at a time."""
 
 
-def plan_statement(context: Context) -> Plan:
+def plan_statement(context: PlanContext) -> SqlPlan:
     """Plan any statement but the EXPLAIN before it."""
     tree = context.parsed.tree
     if context.parsed.ddl is not None:
         return plan_ddl(context)
     if tree.key in ("insert", "update", "delete"):
-        return (Insert if tree.key == "insert" else Change)(context, tree)
+        return (InsertPlan if tree.key == "insert" else UpdateOrDelete)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
     return plan_join(context, tree) or plan_query(context, tree)
@@ -83,92 +83,101 @@ class _PlanLines(Answer, frozen=True, eq=False, gc=False):
         return f"<pre>{escape(repr(self))}</pre>"
 
 
-class _Explain(Plan):
-    def __init__(self, context: Context) -> None:
+class _Explain(SqlPlan):
+    def __init__(self, context: PlanContext) -> None:
         super().__init__(context)
         self._parsed = context.parsed
 
-    def run(self, run: Run, params: Params) -> Answer:
-        lines = plan_statement(Context(run.desk.home, self._parsed, run.catalog())).explain(run, params)
-        piece = Piece.of((), ("plan",), (text_column(DataType.STRING, lines, None),))
-        return _PlanLines(Position(0), Position(0), piece)
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        lines = plan_statement(PlanContext(run.dispatcher.home, self._parsed, run.catalog())).explain(
+            run, params
+        )
+        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
+        return _PlanLines(Position(0), Position(0), page)
 
 
 @dataclass(slots=True)
-class _Form:
+class _SharedEntry:
     """The cache entry of statements that differ only in their lifted literals."""
 
     catalog: Catalog
-    plan: Plan | None = None
+    plan: SqlPlan | None = None
     is_planned: bool = False
     recent: deque[int] = field(default_factory=lambda: deque(maxlen=32))
     """Hashes of the latest statements, to recognize one that repeats."""
 
 
-class _Lifted(Plan):
+class _LiftedPlan(SqlPlan):
     """A shared plan with the literals of one statement as its parameters."""
 
     is_immediate = True
 
-    def __init__(self, plan: Plan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
+    def __init__(self, plan: SqlPlan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write = catalog, (), plan.is_write
         self._plan, self._text, self._literals = plan, text, literals
 
-    def as_written(self, desk: Desk) -> Plan:
-        return plan_statement(Context(desk.home, parse(self._text), self.catalog)).guard_names()
+    def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
+        return plan_statement(PlanContext(dispatcher.home, parse(self._text), self.catalog)).guard_names()
 
-    def submit(self, desk: Desk, params: Any) -> Any:
+    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
             with suppress(StatementError):  # The error must quote the user's statement and constants.
-                return self._plan.submit(desk, self._literals)
-        return self.as_written(desk).submit(desk, params)
+                return self._plan.submit(dispatcher, self._literals)
+        return self.as_written(dispatcher).submit(dispatcher, params)
 
 
 class Executor:
     """Runs SQL statements through a dispatcher. It is thread-safe."""
 
-    def __init__(self, desk: Desk) -> None:
-        self._desk = desk
-        self._begun: TransactionDesk | None = None
-        self._queued: dict[Future[Any], Run] = {}
-        self._reading: dict[Future[Any], Run] = {}
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._transaction: TransactionDispatcher | None = None
+        self._queued: dict[Future[Any], StatementRun] = {}
+        self._reading: dict[Future[Any], StatementRun] = {}
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
-        self._queue = Workers(1, "crescando-sql", is_daemon=desk.home is not desk)
+        self._queue = Workers(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
         self._readers = Workers(READERS, "crescando-sql-read", is_daemon=True)
-        self._joins = Scheduler(desk.home)
+        self._joins = JoinScheduler(dispatcher.home)
         self._is_closed = False
 
     @property
     def in_transaction(self) -> bool:
         """Whether BEGIN has been executed, and neither COMMIT nor ROLLBACK since."""
-        return self._begun is not None
+        return self._transaction is not None
 
     def run(self, text: str, params: Params, timeout_s: float | None) -> Any:
         """Execute a statement; see `Session.sql`."""
         params = _copied(params)
-        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         if (control := self._control(text, params, seconds)) is not None:
-            run = Run(self._desk, seconds)
+            run = StatementRun(self._dispatcher, seconds)
             run.may_change = True
             return self._blocking(run, control)
-        run = Run(self._begun or self._desk, seconds)
+        run = StatementRun(self._transaction or self._dispatcher, seconds)
         return self._blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
-        sets, seconds = list(map(_copied, params_list)), checked_timeout(timeout_s, self._desk.timeout_s)
+        sets, seconds = (
+            list(map(_copied, params_list)),
+            checked_timeout(timeout_s, self._dispatcher.timeout_s),
+        )
 
-        def in_transaction(desk: Desk) -> int:
-            run = Run(desk, seconds)
+        def in_transaction(dispatcher: Dispatcher) -> int:
+            run = StatementRun(dispatcher, seconds)
             return int(
                 self._blocking(run, partial(self._retrying, text, run, partial(_write_many, run, sets)))
             )
 
-        desk = self._begun or self._desk
-        return retrying(desk, in_transaction, seconds) if desk.home is desk else in_transaction(desk)
+        dispatcher = self._transaction or self._dispatcher
+        return (
+            retrying(dispatcher, in_transaction, seconds)
+            if dispatcher.home is dispatcher
+            else in_transaction(dispatcher)
+        )
 
-    def _blocking(self, run: Run, action: Callable[[], Any]) -> Any:
-        run.desk.check_usable()
+    def _blocking(self, run: StatementRun, action: Callable[[], Any]) -> Any:
+        run.dispatcher.check_usable()
         try:
             if self._queued and wait(self._queued.copy(), run.left_s).not_done:
                 raise run.expired()
@@ -177,7 +186,7 @@ class Executor:
             run.abandon()
             if error.applied == "no":
                 raise
-            if not run.is_ddl and (run.desk.home is not run.desk or not run.may_change):
+            if not run.is_ddl and (run.dispatcher.home is not run.dispatcher or not run.may_change):
                 raise run.expired() from None
             raise DeadlineError(
                 f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "
@@ -192,15 +201,15 @@ class Executor:
         verb = control_verb(text)
         if verb is None:
             return None
-        if self._desk.home is not self._desk:
+        if self._dispatcher.home is not self._dispatcher:
             raise StatementError(
                 f"{verb.upper()} cannot run inside this transaction; end it through its object"
             )
         if params:
             raise StatementError(f"{verb.upper()} takes no parameters")
-        self._desk.check_usable()
-        with self._desk.lock:
-            ended = self._begun
+        self._dispatcher.check_usable()
+        with self._dispatcher.lock:
+            ended = self._transaction
             if (ended is None) != (verb == "begin"):
                 state = (
                     "no transaction is open; run BEGIN"
@@ -208,7 +217,9 @@ class Executor:
                     else "a transaction is already open; end it"
                 )
                 raise StatementError(f"cannot {verb.upper()}: {state} first")
-            self._begun = None if ended else TransactionDesk(self._desk, self._desk.timeout_s)
+            self._transaction = (
+                None if ended else TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s)
+            )
 
         def complete() -> None:
             if ended is not None and verb == "commit":
@@ -220,28 +231,28 @@ class Executor:
 
     def submit(self, text: str, params: Params) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
-        desk = self._begun or self._desk
+        dispatcher = self._transaction or self._dispatcher
         if type(params) is not tuple:
             params = _copied(params)
-        is_cached = isinstance(text, str) and text in desk.statements
-        if not is_cached and (control := self._control(text, params, self._desk.timeout_s)) is not None:
-            return self._defer(self._desk, self._queue, self._queued, lambda _: control())
-        if not self._queued and not (isinstance(text, str) and len(text) > LONG):
-            catalog = desk.backend.catalog()
+        is_cached = isinstance(text, str) and text in dispatcher.statements
+        if not is_cached and (control := self._control(text, params, self._dispatcher.timeout_s)) is not None:
+            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: control())
+        if not self._queued and not (isinstance(text, str) and len(text) > CACHED_LENGTH_MAX):
+            catalog = dispatcher.backend.catalog()
             found = self._lookup(text, catalog)
             try:
-                plan = found if isinstance(found, Plan) else self._plan(found, catalog)
+                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
                 if plan.is_immediate:
-                    return plan.submit(desk, params)
+                    return plan.submit(dispatcher, params)
                 # In a transaction, a query must not see the writes that follow it.
-                if not plan.is_write and desk.home is desk:
-                    return self._query(desk, text, detached(params), plan)
+                if not plan.is_write and dispatcher.home is dispatcher:
+                    return self._query(dispatcher, text, detached(params), plan)
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
         params = detached(params)
         return self._defer(
-            desk,
+            dispatcher,
             self._queue,
             self._queued,
             lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
@@ -253,70 +264,74 @@ class Executor:
 
     def close(self, timeout_s: float) -> None:
         """Wait for the workers, then cancel what is left."""
-        closing, self._is_closed = Run(self._desk, timeout_s), True
+        closing, self._is_closed = StatementRun(self._dispatcher, timeout_s), True
         for pending in (self._queued, self._reading):
             if pending is self._reading:  # A join may still move on to a reader.
                 self._joins.close(closing)
             wait(pending.copy(), closing.left_s)
             for run in pending.copy().values():
                 run.cancel()
-        if self._begun is not None:
-            self._begun.rollback()
+        if self._transaction is not None:
+            self._transaction.rollback()
 
-    def _lookup(self, text: str, catalog: Catalog) -> Plan | Parsed:
+    def _lookup(self, text: str, catalog: Catalog) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        plan: Plan | None = self._desk.statements.get(text) if isinstance(text, str) else None
+        plan: SqlPlan | None = self._dispatcher.statements.get(text) if isinstance(text, str) else None
         if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
             return self._lifted(text, catalog) or parse(text)
         plan.catalog = catalog
         return plan
 
-    def _lifted(self, text: str, catalog: Catalog) -> Plan | None:
+    def _lifted(self, text: str, catalog: Catalog) -> SqlPlan | None:
         """Return the plan that a statement shares with an earlier one that had other literals."""
         if not isinstance(text, str) or (lifted := lift(text)) is None:
             return None
         key = "lifted", lifted[0]
-        form: _Form | None = self._desk.statements.get(key)
-        if form is None or (form.catalog is not catalog and form.catalog != catalog):
+        entry: _SharedEntry | None = self._dispatcher.statements.get(key)
+        if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
             # The first statement runs as written, so one whose constants never change is parsed only once.
-            self._desk.remember(key, _Form(catalog))
+            self._dispatcher.cache(key, _SharedEntry(catalog))
             return None
-        form.catalog = catalog
-        if not form.is_planned:
+        entry.catalog = catalog
+        if not entry.is_planned:
             with suppress(StatementError, RecursionError):
-                shared = plan_statement(Context(self._desk.home, parse(lifted[0]), catalog)).guard_names()
-                if isinstance(shared, SharedJoin) or (isinstance(shared, Operation) and shared.is_immediate):
-                    form.plan = shared
-            form.is_planned = True
-        if form.plan is None:
+                shared = plan_statement(
+                    PlanContext(self._dispatcher.home, parse(lifted[0]), catalog)
+                ).guard_names()
+                if isinstance(shared, SharedJoin) or (
+                    isinstance(shared, RequestPlan) and shared.is_immediate
+                ):
+                    entry.plan = shared
+            entry.is_planned = True
+        if entry.plan is None:
             return None
-        plan: Plan
-        if isinstance(form.plan, SharedJoin):
-            plan = form.plan.with_literals(text, lifted[1])
+        plan: SqlPlan
+        if isinstance(entry.plan, SharedJoin):
+            plan = entry.plan.with_literals(text, lifted[1])
         else:
-            plan = _Lifted(form.plan, text, lifted[1], catalog)
-        if hash(text) in form.recent.copy():
-            self._desk.remember(text, plan)
-        form.recent.append(hash(text))
+            plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
+        if hash(text) in entry.recent.copy():
+            self._dispatcher.cache(text, plan)
+        entry.recent.append(hash(text))
         return plan
 
-    def _plan(self, parsed: Parsed, catalog: Catalog) -> Plan:
-        context = Context(self._desk.home, parsed, catalog)
+    def _plan(self, parsed: Parsed, catalog: Catalog) -> SqlPlan:
+        context = PlanContext(self._dispatcher.home, parsed, catalog)
         try:
             plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it") from None
         # A long statement without parameters is bulk data and is unlikely to run again.
-        if len(parsed.text) <= (LONG if parsed.keys else KEY_LENGTH_MAX):
-            self._desk.remember(parsed.text, plan)
+        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
+            self._dispatcher.cache(parsed.text, plan)
         return plan
 
-    def _retrying(self, text: str, run: Run, action: Callable[[Plan], Any]) -> Any:
+    def _retrying(self, text: str, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
         """Apply `action` to the plan; once more if it failed without effect and may now succeed."""
-        catalog = self._desk.backend.catalog()
+        catalog = self._dispatcher.backend.catalog()
         found = self._lookup(text, catalog)
         try:
-            return action(found if isinstance(found, Plan) else self._plan(found, catalog))
+            return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog))
         except ReadInterruptedError:
             pass
         except StatementError as error:
@@ -324,38 +339,38 @@ class Executor:
                 raise
             with suppress(OperationError):  # The statement's own error is the more useful one.
                 run.catalog()
-            if self._desk.backend.catalog() == catalog:
+            if self._dispatcher.backend.catalog() == catalog:
                 raise
-        return action(self._plan(parse(text), self._desk.backend.catalog()))
+        return action(self._plan(parse(text), self._dispatcher.backend.catalog()))
 
-    def _start(self, text: str, params: Params, run: Run, plan: Plan) -> Any:
+    def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
         run.check()
         if plan.is_immediate:
-            return run.track(plan.submit(run.desk, params))
-        if plan.is_write or run.desk.home is not run.desk:
+            return run.track(plan.submit(run.dispatcher, params))
+        if plan.is_write or run.dispatcher.home is not run.dispatcher:
             return self._execute(run, params, plan)
-        return run.track(self._query(run.desk, text, params, plan))
+        return run.track(self._query(run.dispatcher, text, params, plan))
 
-    def _execute(self, run: Run, params: Params, plan: Plan) -> Any:
+    def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.is_immediate:
             return plan.run(run, params)
         if isinstance(plan, SharedJoin):
             return self._joins.run(plan, run, params)
-        run.is_ddl = plan.is_write and not isinstance(plan, Write)
+        run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         subqueries = plan.subplans()
         if len(subqueries) > 1:
-            return run_in_one_state(plan, subqueries, run, params)
+            return run_at_one_position(plan, subqueries, run, params)
         return plan.run(run, params)
 
-    def _query(self, desk: Desk, text: str, params: Params, plan: Plan) -> Any:
+    def _query(self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan) -> Any:
         if isinstance(plan, SharedJoin):
-            return self._joins.submit(plan, params, partial(self._read, desk, text, params))
-        return self._read(desk, text, params)
+            return self._joins.submit(plan, params, partial(self._read, dispatcher, text, params))
+        return self._read(dispatcher, text, params)
 
-    def _read(self, desk: Desk, text: str, params: Params) -> StatementHandle:
+    def _read(self, dispatcher: Dispatcher, text: str, params: Params) -> StatementHandle:
         return self._defer(
-            desk,
+            dispatcher,
             self._readers,
             self._reading,
             lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
@@ -363,17 +378,17 @@ class Executor:
 
     def _defer(
         self,
-        desk: Desk,
+        dispatcher: Dispatcher,
         pool: Workers,
-        pending: dict[Future[Any], Run],
-        action: Callable[[Run], Any],
+        pending: dict[Future[Any], StatementRun],
+        action: Callable[[StatementRun], Any],
     ) -> StatementHandle:
-        desk.check_usable()
+        dispatcher.check_usable()
         if self._is_closed and pool is self._queue:  # A queued query may still move on to a reader.
             raise ClosedError("the session is closed; open a new one")
         # As with every handle, a timeout ends the wait and not the statement.
-        run, future = Run(desk, TIMEOUT_S_MAX - 1), Future[Any]()
-        handle = desk.hand_out(StatementHandle(run, future))
+        run, future = StatementRun(dispatcher, TIMEOUT_S_MAX - 1), Future[Any]()
+        handle = dispatcher.track(StatementHandle(run, future))
         pending[future] = run
         future.add_done_callback(pending.pop)
         pool.submit(future, partial(action, run))
@@ -384,10 +399,10 @@ class UnbatchableError(StatementError):
     """The statement cannot take several sets of parameters in one request."""
 
 
-def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
-    if isinstance(plan, _Lifted):
-        plan = plan.as_written(run.desk)
-    if not isinstance(plan, Write) or plan.returning or not plan.is_immediate:
+def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
+    if isinstance(plan, _LiftedPlan):
+        plan = plan.as_written(run.dispatcher)
+    if not isinstance(plan, WritePlan) or plan.returning or not plan.is_immediate:
         raise UnbatchableError(
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
             "parameters; execute the statement once for each"
@@ -396,17 +411,17 @@ def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
         return 0
     requests = plan.requests(sets)
     run.check()
-    flights = run.desk.send(requests, [_Many(plan)] * len(requests), requests)
-    handle = run.desk.hand_out(WriteHandle(run.desk, plan.schema, (), flights))
+    flights = run.dispatcher.send(requests, [_BatchSource(plan)] * len(requests), requests)
+    handle = run.dispatcher.track(WriteHandle(run.dispatcher, plan.schema, (), flights))
     run.track(handle)
     return handle.result(run.left_s).affected
 
 
 @dataclass(frozen=True, slots=True)
-class _Many:
+class _BatchSource:
     """The `Source` of `_write_many`, whose requests cannot be rebound one by one."""
 
-    plan: Write
+    plan: WritePlan
 
     @property
     def skips_duplicates(self) -> bool:

@@ -12,26 +12,32 @@ import numpy as np
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import Params, Template
 from crescando.client.bulk.load import Load, StagedPart
-from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, begin_of
+from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table
-from crescando.client.data.columns import checked, column_from_array, column_from_list, null_column, take
+from crescando.client.data.columns import (
+    check_nullable,
+    column_from_array,
+    column_from_list,
+    null_column,
+    take,
+)
 from crescando.client.data.constant import AssumedUtc
-from crescando.client.data.intake import Intake
+from crescando.client.data.intake import TypedRows
 from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.conflict import ConflictScope, ConflictUpdate, Excluded
-from crescando.client.sql.plans import Context, Values, constant
-from crescando.client.sql.running import Run
-from crescando.client.sql.translate import only
-from crescando.client.sql.writes import Write, WriteScope, coerced
-from crescando.client.transaction import ROWS_TOGETHER, together
+from crescando.client.sql.plans import ParamValues, PlanContext, constant
+from crescando.client.sql.running import StatementRun
+from crescando.client.sql.translate import check_args
+from crescando.client.sql.writes import WritePlan, WriteScope, coerced
+from crescando.client.transaction import BATCH_ROWS_MAX, combine_writes
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Kind
-from crescando.engine.validate import with_names
+from crescando.engine.validate import with_name_check
 from crescando.errors import (
     NotSupportedError,
     SqlError,
@@ -48,10 +54,10 @@ LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
 
 
-class Insert(Write):
+class InsertPlan(WritePlan):
     """An INSERT or REPLACE."""
 
-    def prepare(self, context: Context, node: Node, table: Node) -> None:
+    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
         understood = (
             "this",
@@ -63,38 +69,38 @@ class Insert(Write):
             "returning",
             "with_",
         )
-        only(context.parsed, node, *understood)
+        check_args(context.parsed, node, *understood)
         self.target(context, node, table)
         scope = ConflictScope(context, table, self.subqueries)
         listed = node.this.expressions if node.this is not table else []
-        self._given = tuple(map(scope.column_name, listed)) or scope.names
-        name, n_uses = Counter(self._given).most_common(1)[0]
+        self._targets = tuple(map(scope.column_name, listed)) or scope.names
+        name, n_uses = Counter(self._targets).most_common(1)[0]
         if n_uses > 1:
             raise context.parsed.error(listed[0], f"column {name!r} is named twice")
         for column in self.schema.columns:
-            if not column.nullable and column.name not in self._given:
+            if not column.nullable and column.name not in self._targets:
                 raise TypeMismatchError(
                     f"column {column.name!r} is NOT NULL and has no default; supply a value"
                 )
         self._kind = Kind.INSERT
-        self._columns = tuple(column for column in self.schema.columns if column.name in self._given)
+        self._columns = tuple(column for column in self.schema.columns if column.name in self._targets)
         self._update: ConflictUpdate | None = None
         self._conflict(scope, node)
-        places = {name: place for place, name in enumerate(self._given)}
-        self._places = [places.get(column.name) for column in self._columns]
+        indexes = {name: index for index, name in enumerate(self._targets)}
+        self._indexes = [indexes.get(column.name) for column in self._columns]
         self._source(WriteScope(context, None, self.subqueries), node)
-        self.is_immediate = len(self._rows) <= ROWS_TOGETHER
-        self._bytes_max = context.desk.backend.request_bytes_max
+        self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
+        self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
         names_all = len(listed) == len(self._columns) and not node.args.get("alternative")
         self._shape = (
-            with_names(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
+            with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
         )
         self._row_plan = None
         if len(self._rows) == 1 and self._update is None:
             self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max)
-            self._row = [None if place is None else self._rows[0][place] for place in self._places]
+            self._row = [None if index is None else self._rows[0][index] for index in self._indexes]
             keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in self._row]
             # If the row consists of exactly the statement's parameters, it is a selection of them.
             self._row_keys = keys if set(keys) == set(self.keys) else []
@@ -111,7 +117,7 @@ class Insert(Write):
         self.skips_duplicates = action == "IGNORE" or bool(clause)
         if not clause:
             return
-        only(scope.parsed, clause, "action", "conflict_keys", "expressions", "where")
+        check_args(scope.parsed, clause, "action", "conflict_keys", "expressions", "where")
         action = clause.text("action").upper()
         if action not in ("DO NOTHING", "DO UPDATE") or (action == "DO NOTHING" and clause.args.get("where")):
             raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
@@ -131,7 +137,7 @@ class Insert(Write):
             if isinstance(term, ColumnName) and term.name == name:
                 del assignments[name]  # The old and the proposed row have the same key.
         is_copy = all(isinstance(term, Excluded) and term.name == name for name, term in assignments.items())
-        if is_copy and where is None and {*assignments, *key} == set(self._given):
+        if is_copy and where is None and {*assignments, *key} == set(self._targets):
             self._kind = Kind.UPSERT
             return
         unchanged = tuple((name, ColumnName(name)) for name in scope.names if name not in key)[:1]
@@ -147,24 +153,24 @@ class Insert(Write):
         if bool(source) == bool(node.args.get("default")):
             raise scope.parsed.error(node, "INSERT takes VALUES, a query or DEFAULT VALUES")
         if not source:
-            self._rows = [[None] * len(self._given)]
+            self._rows = [[None] * len(self._targets)]
         elif source.key != "values":
             self._query = scope.subquery(source)
         else:
-            only(scope.parsed, source, "expressions")
+            check_args(scope.parsed, source, "expressions")
             for item in source.expressions:
                 plain = item.expressions[0].meta.get("value") if item.expressions else None
                 for row in (
                     plain if isinstance(plain, list) else [list(map(scope.expression, item.expressions))]
                 ):
                     self._rows.append(row)
-                    if len(row) != len(self._given):
+                    if len(row) != len(self._targets):
                         raise scope.parsed.error(item, self._mismatch(f"row {len(self._rows)}", len(row)))
 
     def _mismatch(self, what: str, n_values: int) -> str:
         return (
             f"{what} has {counted(n_values, 'value')}, but INSERT INTO {self.schema.name} expects "
-            f"{len(self._given)}: {', '.join(self._given)}"
+            f"{len(self._targets)}: {', '.join(self._targets)}"
         )
 
     def request(self, params: Any) -> Request:
@@ -193,7 +199,7 @@ class Insert(Write):
         requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
         if self._update is not None:
             requests = self._update.around(requests, intake, values)
-        return requests[0] if len(requests) == 1 else checked_size(together(requests), self._bytes_max)
+        return requests[0] if len(requests) == 1 else checked_size(combine_writes(requests), self._bytes_max)
 
     def requests(self, params_list: Sequence[Any]) -> list[Request]:
         """Return one insert of all rows, if their order allows it."""
@@ -207,47 +213,47 @@ class Insert(Write):
         )
         return [msgspec.structs.replace(each, shape=self._shape) for each in parts]
 
-    def _intake(self, *sets: Values) -> Intake:
+    def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = None if self._query is None else sets[0][self._query.key]
-        if answer is not None and len(answer.names) != len(self._given):
+        if answer is not None and len(answer.names) != len(self._targets):
             raise SqlError(self._mismatch("each row of the query", len(answer.names)))
         n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
         columns = []
-        for column, place in zip(self._columns, self._places, strict=True):
-            if place is None:
+        for column, index in zip(self._columns, self._indexes, strict=True):
+            if index is None:
                 columns.append(null_column(column, n_rows))
             elif answer is None:
-                cells = [_cell(row[place], column.type, values) for values in sets for row in self._rows]
+                cells = [_cell(row[index], column.type, values) for values in sets for row in self._rows]
                 columns.append(column_from_list(cells, column))
             else:
-                columns.append(_converted(answer._columns[place], column))
+                columns.append(_converted(answer._columns[index], column))
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
             if is_float_key and np.isnan(columns[-1].values).any():
                 raise TypeMismatchError(f"column {column.name!r} is the partition key and cannot take NaN")
-        return Intake(n_rows, self._columns, tuple(columns))
+        return TypedRows(n_rows, self._columns, tuple(columns))
 
-    def run(self, run: Run, params: Any) -> Any:
+    def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query, if any, and write the rows."""
         if self.is_immediate:
             return super().run(run, params)
         values = self.resolved(run, params)
         return self.specialized(values).write(run, values)
 
-    def write(self, run: Run, values: Values) -> Any:
+    def write(self, run: StatementRun, values: ParamValues) -> Any:
         """Write the rows, given the results of the subqueries."""
         answer = None if self._query is None else values[self._query.key]
-        is_small = len(self._rows if answer is None else answer) <= ROWS_TOGETHER
+        is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
         if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
             return super().run(run, values)
-        if run.desk.home is not run.desk:
+        if run.dispatcher.home is not run.dispatcher:
             raise TransactionTooLargeError(
-                f"an INSERT in a transaction can have at most {ROWS_TOGETHER:,} rows or "
+                f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
                 f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
             )
         if self.returning or self._update is not None:
             raise NotSupportedError(
                 f"{'RETURNING' if self.returning else 'this DO UPDATE'} is not supported for more "
-                f"than {ROWS_TOGETHER:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
+                f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
             )
         values.setdefault(NOW.key, current_time())
         # A load is bound to one schema version and is not resent.
@@ -255,15 +261,15 @@ class Insert(Write):
             raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
         return self._load(run, values)
 
-    def _load(self, run: Run, values: Values) -> WriteResult:
-        desk, schema, intake = run.desk, self.schema, self._intake(values)
+    def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:
+        dispatcher, schema, intake = run.dispatcher, self.schema, self._intake(values)
         write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
         rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
-        job, given = f"{NAMELESS}sql-{desk.nonce().hex()}", [column.name for column in self._columns]
-        begin, names = begin_of(
+        job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]
+        begin, names = make_begin(
             schema, job=job, epoch=None, write=write, rule=rule, columns=given, lease_s=LEASE_S
         )
-        number, _ = run.wait(desk.backend.begin_load(begin))
+        number, _ = run.wait(dispatcher.backend.begin_load(begin))
         ticket = LoadTicket(
             number,
             schema.name,
@@ -277,24 +283,24 @@ class Insert(Write):
             LEASE_S,
             False,
         )
-        with Load(desk, ticket, schema) as load, StagedPart(desk, ticket, schema, 0, 0) as part:
-            for start in range(0, intake.n_rows, ROWS_TOGETHER):
+        with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
+            for start in range(0, intake.n_rows, BATCH_ROWS_MAX):
                 run.check()
-                rows = np.arange(start, min(start + ROWS_TOGETHER, intake.n_rows))
+                rows = np.arange(start, min(start + BATCH_ROWS_MAX, intake.n_rows))
                 part.write(arrow_table(names, [take(column, rows) for column in intake.columns]), run.left_s)
             receipt = part.finish(run.left_s)
             run.check()
             done = load.commit([receipt], run.left_s)
         return WriteResult(done.position, intake.n_rows - done.kept, 0, None, (done.position,))
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""
         what = "Update or insert" if self._update else self._kind.value.capitalize()
         rows = counted(len(self._rows), "row") if self._query is None else "the rows of a query"
         return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]
 
 
-def _cell(cell: Any, kind: DataType, values: Values) -> Any:
+def _cell(cell: Any, kind: DataType, values: ParamValues) -> Any:
     if isinstance(cell, Expr):
         value = constant(cell, values, "VALUES")
         # now() fits both timestamp types, as it does in SET.
@@ -309,7 +315,7 @@ def _converted(column: Column, target: ColumnDef) -> Column:
     """Convert a column of a query's result to the type of a table's column."""
     kinds = column.type, target.type
     if column.type is target.type or all(kind.is_timestamp for kind in kinds):
-        return checked(Column(target.type, column.values, column.valid, column.dictionary), target)
+        return check_nullable(Column(target.type, column.values, column.valid, column.dictionary), target)
     if all(kind.is_number for kind in kinds) and not column.type.is_decimal:
         return column_from_array(column.values, target, valid=column.valid, takes_whole_floats=True)
     return column_from_list([coerced(value, target.type) for value in python_values(column)], target)

@@ -43,7 +43,7 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
             values.append(typed_literal(source) if source[-1] == "'" else number(source))
         return " ? "
 
-    pieces: list[str] = []
+    fragments: list[str] = []
     at, is_query = 0, verb[0][-1] in "tT"
     is_active = is_paused = is_ended = False  # The outputs of a subquery are a pause.
     try:
@@ -61,8 +61,8 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
                 # In a query, SET can only be a name.
                 is_active |= not is_ended and not (is_query and part[0].lower() == "set")
             elif kind and is_active:
-                pieces += text[at : part.start()], _LITERAL.sub(replace, part[0])
+                fragments += text[at : part.start()], _LITERAL.sub(replace, part[0])
                 at = part.end()
     except (StatementError, UnicodeError):
         return None
-    return ("".join(pieces) + text[at:], tuple(values)) if values else None
+    return ("".join(fragments) + text[at:], tuple(values)) if values else None

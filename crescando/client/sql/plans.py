@@ -11,15 +11,15 @@ import numpy as np
 
 from crescando.client.binder.normalize import Uncacheable
 from crescando.client.binder.template import Params, Prepared, Template
-from crescando.client.execution.clauses import Rows
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.expressions.expression import Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import bindings
 from crescando.client.expressions.translate import Node
 from crescando.client.prepared import shared_plan
 from crescando.client.sql.parsing import Parsed, parse
-from crescando.client.sql.running import Run
+from crescando.client.sql.running import StatementRun
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Shape
 from crescando.errors import StatementError
@@ -31,19 +31,19 @@ ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class PlanContext:
     """What a statement is planned with."""
 
-    desk: Desk
+    dispatcher: Dispatcher
     parsed: Parsed
     catalog: Catalog
 
 
-class Values(dict[int | str, Any]):
+class ParamValues(dict[int | str, Any]):
     """Checked parameter values by key, and the results of a statement's earlier steps."""
 
 
-class Plan:
+class SqlPlan:
     """A planned statement.
 
     Attributes
@@ -57,20 +57,20 @@ class Plan:
     is_immediate = False
     is_write = False
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: PlanContext) -> None:
         self.catalog = context.catalog
         self.keys = context.parsed.keys
 
-    def submit(self, desk: Desk, params: Any) -> Any:
+    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         """Send the statement without blocking and return its handle."""
         raise NotImplementedError
 
-    def run(self, run: Run, params: Any) -> Any:
+    def run(self, run: StatementRun, params: Any) -> Any:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)
-        return run.track(self.submit(run.desk, params)).result(run.left_s)
+        return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
 
-    def subplans(self) -> Collection[Plan]:
+    def subplans(self) -> Collection[SqlPlan]:
         """Return the plans of a write's subqueries."""
         subqueries = getattr(self, "subqueries", None)
         return () if subqueries is None else subqueries.plans.values()
@@ -81,26 +81,26 @@ class Plan:
             each.guard_names()
         return self
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the execution without starting it."""
         raise NotImplementedError
 
-    def values(self, params: Params | Values) -> Values:
+    def values(self, params: Params | ParamValues) -> ParamValues:
         """Check the caller's parameters against the statement's."""
-        return params if isinstance(params, Values) else Values(bindings(self.keys, params))
+        return params if isinstance(params, ParamValues) else ParamValues(bindings(self.keys, params))
 
 
-class Operation(Plan):
+class RequestPlan(SqlPlan):
     """A plan that ends in one request. As its `Source`, it plans again if the table changes in flight."""
 
     is_immediate = True
     schema: TableSchema
     _binding: Binding
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
         self._names = _input_names(node) if node.key == "select" else set()
-        self._home, self._text = context.desk, context.parsed.text
+        self._home, self._text = context.dispatcher, context.parsed.text
         # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
         self._node = None if node is context.parsed.tree else node
 
@@ -112,7 +112,7 @@ class Operation(Plan):
     def replanned(self, catalog: Catalog) -> Self:
         """Return the plan for another catalog."""
         parsed = parse(self._text)
-        return type(self)(Context(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
+        return type(self)(PlanContext(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
 
     def guard_names(self) -> Self:
         """See `SqlPlan.guard_names`."""
@@ -144,18 +144,18 @@ class Binding:
     is_for_one_version = False
     """Whether every schema change makes the requests stale, even one that leaves their columns alone."""
 
-    def __init__(self, desk: Desk, template: Template, schema: TableSchema) -> None:
+    def __init__(self, dispatcher: Dispatcher, template: Template, schema: TableSchema) -> None:
         self.keys = template.keys()
         self._shapes: tuple[Shape, Shape] | None = None
-        self._written = template, schema, desk.backend.request_bytes_max
+        self._written = template, schema, dispatcher.backend.request_bytes_max
         try:
-            self._prepared, self._constants = shared_plan(desk, template, schema)
+            self._prepared, self._constants = shared_plan(dispatcher, template, schema)
         except (StatementError, Uncacheable):
             self._prepared, self._constants = Prepared(*self._written), ()
 
     def request(self, params: Any) -> Request:
         """Return the request for exactly the template's parameters, or `ParamValues` that include them."""
-        if type(params) is Values:
+        if type(params) is ParamValues:
             params = {key: params[key] for key in self.keys}
         try:
             request = self._prepared.request(params, self._constants)
@@ -175,18 +175,18 @@ class Binding:
         return msgspec.structs.replace(request, shape=shapes[1])
 
 
-def constant(expression: Expr, values: Values, clause: str) -> Any:
+def constant(expression: Expr, values: ParamValues, clause: str) -> Any:
     """Evaluate an expression that has no columns."""
     if isinstance(expression, Literal):
         return expression.value
     if isinstance(expression, Placeholder):
         return values[expression.key]
-    return python_values(Rows([""], ONE_ROW, clause, values).computed(expression))[0]
+    return python_values(RowEvaluator([""], ONE_ROW, clause, values).compute(expression))[0]
 
 
-def access_paths(run: Run, request: Request) -> list[str]:
+def access_paths(run: StatementRun, request: Request) -> list[str]:
     """Return each storage process's plan for a request, as indented lines."""
-    return indented(str(Explanations(run.wait(run.desk.backend.explain(request)))).splitlines())
+    return indented(str(Explanations(run.wait(run.dispatcher.backend.explain(request)))).splitlines())
 
 
 def indented(lines: Sequence[str]) -> list[str]:

@@ -10,7 +10,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.constant import physical, units_of
 from crescando.client.expressions.expression import Expr, Literal, Membership, call
 from crescando.client.expressions.functions import all_of, any_of, concat, when
-from crescando.engine.expressions.decimals import write
+from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
 
@@ -22,20 +22,22 @@ _UNKNOWN = Literal(None).cast(DataType.BOOL)
 Row = tuple[Any, ...]
 
 
-class Tested(NamedTuple):
+class LeftOperand(NamedTuple):
     """A value on the left of IN, ANY or ALL."""
 
     term: Expr
     type: DataType
 
 
-def quantified(tested: Sequence[Tested], op: str, is_all: bool, answer: Answer, *, is_filter: bool) -> Expr:
+def quantified(
+    tested: Sequence[LeftOperand], op: str, is_all: bool, answer: Answer, *, is_filter: bool
+) -> Expr:
     """Return ``tested op ANY (answer)``, or ALL. Several values take only ``= ANY`` and ``<> ALL``.
 
     With `is_filter`, the caller treats unknown as false, which allows a much smaller expression.
     """
     pairs = zip(tested, answer.types, map(python_values, answer._columns), strict=True)
-    terms, columns = zip(*(_alike(*each) for each in pairs), strict=True)
+    terms, columns = zip(*(_comparable(*each) for each in pairs), strict=True)
     rows = list(dict.fromkeys(zip(*columns, strict=True)))
     if op == ("<>" if is_all else "="):
         found = _member(terms, rows, has_unknown=is_all or not is_filter)
@@ -46,24 +48,24 @@ def quantified(tested: Sequence[Tested], op: str, is_all: bool, answer: Answer, 
     return (all_of if is_all else any_of)(call(op, terms[0].term, each) for each in deciding)
 
 
-class _Column(NamedTuple):
+class _KeyColumn(NamedTuple):
     term: Expr
     key_type: DataType | None
     """The term's type, if its values and the subquery's can be compared as strings."""
 
 
-def _alike(tested: Tested, kind: DataType, values: list[Any]) -> tuple[_Column, list[Any]]:
+def _comparable(tested: LeftOperand, kind: DataType, values: list[Any]) -> tuple[_KeyColumn, list[Any]]:
     """Compare an exact number with a float as float64, as a query does."""
     term, own = tested
     if own.is_exact and kind.is_float:
-        return _Column(term.cast(DataType.FLOAT64), None), values
+        return _KeyColumn(term.cast(DataType.FLOAT64), None), values
     if own.is_float and kind.is_exact:
-        return _Column(term, None), [x if x is None else float(x) for x in values]
+        return _KeyColumn(term, None), [x if x is None else float(x) for x in values]
     has_key = (own.is_exact and kind.is_exact) or (own is kind and not own.is_float)
-    return _Column(term, own if has_key and own is not DataType.BYTES else None), values
+    return _KeyColumn(term, own if has_key and own is not DataType.BYTES else None), values
 
 
-def _member(columns: Sequence[_Column], rows: Sequence[Row], *, has_unknown: bool) -> Expr:
+def _member(columns: Sequence[_KeyColumn], rows: Sequence[Row], *, has_unknown: bool) -> Expr:
     """Return ``columns IN rows``; without `has_unknown`, possibly false instead of unknown."""
     if not rows:
         return Literal(False)
@@ -85,13 +87,13 @@ def _member(columns: Sequence[_Column], rows: Sequence[Row], *, has_unknown: boo
     )
 
 
-def _without(at: int, columns: Sequence[_Column], rows: Sequence[Row], has_unknown: bool) -> Expr:
+def _without(at: int, columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: bool) -> Expr:
     """Return the membership of the other columns."""
     shorter = dict.fromkeys((*row[:at], *row[at + 1 :]) for row in rows)
     return _member([*columns[:at], *columns[at + 1 :]], list(shorter), has_unknown=has_unknown)
 
 
-def _by_key(columns: Sequence[_Column], rows: Sequence[Row], has_unknown: bool) -> Expr:
+def _by_key(columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: bool) -> Expr:
     kinds = [each.key_type for each in columns if each.key_type]
     parts = [x for each, kind in zip(columns, kinds, strict=True) for x in (_key_term(each.term, kind), ",")]
     keys = tuple("".join(f"{x}," for x in map(_key_value, row, kinds)) for row in rows if None not in row)
@@ -117,8 +119,8 @@ def _key_value(value: Any, kind: DataType) -> str:
     if kind is DataType.STRING:
         return f"{len(value)}:{value}"
     if kind.is_timestamp:
-        return write(cast(int, physical(value)), 6)
+        return format_decimal(cast(int, physical(value)), 6)
     if kind.is_exact:
         units = units_of(value, kind.scale) if kind.is_decimal or isinstance(value, Decimal) else value
-        return "none" if units is None else write(units, kind.scale)
+        return "none" if units is None else format_decimal(units, kind.scale)
     return str(value).lower()

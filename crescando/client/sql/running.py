@@ -7,7 +7,7 @@ import time
 from concurrent.futures import Future
 from typing import Any
 
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, WriteHandle, _checked, _Handle
 from crescando.client.futures.waiting import Steps
 from crescando.errors import DeadlineError, ReadCancelledError
@@ -17,7 +17,7 @@ _CANCELLED = "the statement was cancelled"
 _log = logging.getLogger(__name__)
 
 
-class Run:
+class StatementRun:
     """One execution of a statement. Any thread may call `cancel`."""
 
     __slots__ = (
@@ -25,14 +25,14 @@ class Run:
         "_is_abandoned",
         "_is_cancelled",
         "_step",
-        "desk",
+        "dispatcher",
         "is_ddl",
         "may_change",
         "timeout_s",
     )
 
-    def __init__(self, desk: Desk, timeout_s: float) -> None:
-        self.desk, self.timeout_s = desk, timeout_s
+    def __init__(self, dispatcher: Dispatcher, timeout_s: float) -> None:
+        self.dispatcher, self.timeout_s = dispatcher, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self._step: Any = None
@@ -78,25 +78,27 @@ class Run:
 
     def wait(self, future: Future[Any]) -> Any:
         """Return the result of a control request."""
-        return ControlHandle(self.desk, future, lambda result: result, "the statement").result(self.left_s)
+        return ControlHandle(self.dispatcher, future, lambda result: result, "the statement").result(
+            self.left_s
+        )
 
     def catalog(self) -> Catalog:
         """Return the cluster's current catalog."""
-        self.desk.check_usable()
-        catalog: Catalog = self.wait(self.desk.backend.refresh_catalog())
+        self.dispatcher.check_usable()
+        catalog: Catalog = self.wait(self.dispatcher.backend.refresh_catalog())
         return catalog
 
 
 class StatementHandle(_Handle[Any]):
     """A submitted statement that is not a single operation. Call `result` or await the handle."""
 
-    def __init__(self, run: Run, future: Future[Any]) -> None:
+    def __init__(self, run: StatementRun, future: Future[Any]) -> None:
         # The future yields the result, or the handle of the statement's last step.
-        self._desk, self._run, self._future = run.desk, run, future
+        self._dispatcher, self._run, self._future = run.dispatcher, run, future
         self._is_read = False
 
     def __del__(self) -> None:
-        if not self._is_read and not self._desk.is_forked:
+        if not self._is_read and not self._dispatcher.is_forked:
             self._future.add_done_callback(_log_failure)
 
     def cancel(self) -> None:

@@ -19,8 +19,8 @@ from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.data.constant import INT64_MAX
-from crescando.client.execution.clauses import BoundTerms, Rows, ordered
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
 from crescando.client.expressions.expression import (
@@ -40,15 +40,15 @@ from crescando.client.sql import analytic
 from crescando.client.sql.plans import (
     ONE_ROW,
     Binding,
-    Context,
-    Operation,
-    Plan,
-    Values,
+    ParamValues,
+    PlanContext,
+    RequestPlan,
+    SqlPlan,
     access_paths,
     constant,
 )
-from crescando.client.sql.running import Run, StatementHandle
-from crescando.client.sql.translate import AGGREGATES, Scope, name_of
+from crescando.client.sql.running import StatementHandle, StatementRun
+from crescando.client.sql.translate import AGGREGATES, TableScope, name_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError
@@ -68,11 +68,11 @@ _ANALYTIC = frozenset({
 # fmt: on
 
 
-def plan_query(context: Context, node: Node) -> Plan:
+def plan_query(context: PlanContext, node: Node) -> SqlPlan:
     """Plan a query. Its syntax alone selects the path, so a mistake never causes a fallback."""
     if node.key != "select" or any(is_analytic(each) for each in node.walk() if each is not node):
-        return _Analytic(context, node)
-    return _Scan(context, node) if node.args.get("from_") else _Constants(context, node)
+        return _AnalyticPlan(context, node)
+    return _TableQuery(context, node) if node.args.get("from_") else _ConstantQuery(context, node)
 
 
 def is_analytic(node: Node) -> bool:
@@ -84,40 +84,40 @@ def is_analytic(node: Node) -> bool:
     return node.key in _ANALYTIC
 
 
-class _Analytic(Plan):
-    def __init__(self, context: Context, node: Node) -> None:
+class _AnalyticPlan(SqlPlan):
+    def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
         self._query = analytic.AnalyticQuery(context.parsed, node)
 
-    def run(self, run: Run, params: Params) -> Answer:
-        return self._query.run(run.desk, params, run.left_s, run.track(analytic.Cancellation()))
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        return self._query.run(run.dispatcher, params, run.left_s, run.track(analytic.Cancellation()))
 
-    def explain(self, run: Run, params: Params) -> list[str]:
-        return self._query.explain(run.desk, params)
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._query.explain(run.dispatcher, params)
 
 
-class Select(Scope):
+class Select(TableScope):
     """The clauses of a SELECT as expressions over its table's columns."""
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node) -> None:
         args = node.args
         super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
         self.items: list[tuple[str, Expr]] = []
         clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
-        self._only(node, *clauses, *self._other_clauses(node))
+        self._check_args(node, *clauses, *self._other_clauses(node))
         if not node.expressions:
-            raise self._refusal(node, "SELECT needs at least one output column")
+            raise self._error(node, "SELECT needs at least one output column")
         self.node = node
         self.is_distinct = bool(args.get("distinct"))
         self.items = self.outputs(node.expressions)
         self.where = self._where(node)
         if self.where is not None and has_aggregate(self.where):
-            raise self._refusal(args["where"], "aggregates are not allowed in WHERE; use HAVING")
+            raise self._error(args["where"], "aggregates are not allowed in WHERE; use HAVING")
         self.group_by = self._group_by(args["group"]) if args.get("group") else []
         self.having = self.clause(node, "having")
         self.order_by: list[Ordering] = []
         if args.get("order"):
-            self._only(args["order"], "expressions")
+            self._check_args(args["order"], "expressions")
             self.order_by = list(map(self._ordering, args["order"].expressions))
         self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
         terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
@@ -139,22 +139,22 @@ class Select(Scope):
         function = node.this if node.key == "filter" else node
         if function.key != "anonymous" or function.this not in AGGREGATES:
             return super().expression(node)
-        self._only(function, "this", "expressions")
+        self._check_args(function, "this", "expressions")
         name, args = function.this, function.expressions
         if len(args) == 1 and args[0].key == "distinct":
             name, args = "count_distinct" if name == "count" else name, args[0].expressions
         if len(args) != 1:
             hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
-            raise self._refusal(node, f"{function.this}() takes one argument{hint}")
+            raise self._error(node, f"{function.this}() takes one argument{hint}")
         if args[0].key == "star" and name != "count":
-            raise self._refusal(node, "only count(*) takes *; pass a column")
+            raise self._error(node, "only count(*) takes *; pass a column")
         if args[0].key == "star":
-            self._only(args[0])
+            self._check_args(args[0])
         term = Literal(1) if args[0].key == "star" else self.expression(args[0])
         if function is not node:
             term = call("case", self.clause(node, "expression"), term, None)
         if has_aggregate(term):
-            raise self._refusal(node, "aggregates cannot be nested")
+            raise self._error(node, "aggregates cannot be nested")
         return call(_AGGREGATE + name, term)
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
@@ -167,7 +167,7 @@ class Select(Scope):
         wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
         terms = {repr(term): term for name, term in self.items if name == wanted}
         if len(terms) > 1:
-            raise self._refusal(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
+            raise self._error(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
         return next(iter(terms.values()), None)
 
     def _key(self, node: Node, clause: str) -> Expr:
@@ -177,11 +177,11 @@ class Select(Scope):
             return term
         if not 1 <= term.value <= len(self.items):
             problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
-            raise self._refusal(node, problem)
+            raise self._error(node, problem)
         return self.items[term.value - 1][1]
 
     def _group_by(self, node: Node) -> list[Expr]:
-        self._only(node, "expressions", "all")
+        self._check_args(node, "expressions", "all")
         if node.args.get("all") and not node.expressions:
             return [term for _, term in self.items if not has_aggregate(term)]
         items = [
@@ -191,11 +191,11 @@ class Select(Scope):
         ]
         keys = [self._key(each, "GROUP BY") for each in items]
         if not keys or any(map(has_aggregate, keys)):
-            raise self._refusal(node, "GROUP BY takes one or more expressions without aggregates")
+            raise self._error(node, "GROUP BY takes one or more expressions without aggregates")
         return keys
 
     def _ordering(self, node: Node) -> Ordering:
-        self._only(node, "this", "desc", "nulls_first")
+        self._check_args(node, "this", "desc", "nulls_first")
         # Here alone, an output name takes precedence over a column.
         term = self._output(node.this.this) if node.this.key == "column" and not node.this.table else None
         term = self._key(node.this, "ORDER BY") if term is None else term
@@ -204,11 +204,11 @@ class Select(Scope):
     def _row_count(self, node: Node | None) -> Expr:
         if not node:
             return Literal(None)
-        self._only(node, "expression", "direction", "count", "limit_options")
+        self._check_args(node, "expression", "direction", "count", "limit_options")
         if node.args.get("limit_options"):
-            self._only(node.args["limit_options"], "rows")
+            self._check_args(node.args["limit_options"], "rows")
         count = node.args.get("count") or node.expression
-        return Scope(self.parsed, {}, None).expression(count) if count else Literal(1)
+        return TableScope(self.parsed, {}, None).expression(count) if count else Literal(1)
 
 
 def _sees_rows(node: Node) -> bool:
@@ -221,7 +221,7 @@ def has_aggregate(term: Expr) -> bool:
     return is_aggregate or any(map(has_aggregate, term.children()))
 
 
-def row_bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | None]:
+def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
     """Evaluate OFFSET and LIMIT."""
     offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
     for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
@@ -248,16 +248,16 @@ class GroupClauses:
             if not all(_depends_on(each.term, shown) for each in select.order_by):
                 problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
                 raise select.parsed.error(select.node.args["order"], problem)
-        self.outputs = [self._lifted(term, select) for term in outputs]
-        self.having = None if select.having is None else self._lifted(select.having, select)
+        self.outputs = [self._over_groups(term, select) for term in outputs]
+        self.having = None if select.having is None else self._over_groups(select.having, select)
         self.order = [
-            key for each in select.order_by for key in each.sort_keys(self._lifted(each.term, select))
+            key for each in select.order_by for key in each.sort_keys(self._over_groups(each.term, select))
         ]
         self.is_distinct = select.is_distinct and select.is_grouped
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
 
-    def _lifted(self, term: Expr, select: Select) -> Expr:
+    def _over_groups(self, term: Expr, select: Select) -> Expr:
         """Rewrite an expression over rows as one over groups, whose columns are named by their `repr`."""
         name = repr(term)
         if isinstance(term, (Literal, Placeholder)):
@@ -265,7 +265,7 @@ class GroupClauses:
         if name in self.keys:
             return ColumnName(name)
         if isinstance(term, Membership):
-            return Membership(self._lifted(term.term, select), term.values)
+            return Membership(self._over_groups(term.term, select), term.values)
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
             if not key or any(repr(ColumnName(each)) not in self.keys for each in key):
@@ -280,7 +280,7 @@ class GroupClauses:
             return ColumnName(name)
         assert isinstance(term, Call)
         if not term.op.startswith(_AGGREGATE):
-            return Call(term.op, tuple(self._lifted(arg, select) for arg in term.args), term.target)
+            return Call(term.op, tuple(self._over_groups(arg, select) for arg in term.args), term.target)
         function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
         counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
         self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
@@ -300,7 +300,7 @@ class GroupClauses:
             *(() if self.having is None else (self.having,)),
         ]
 
-    def finish(self, values: Values, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
+    def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
         """Build the result of a read."""
         if isinstance(outcome, Resent):
             return outcome.answer()
@@ -308,15 +308,15 @@ class GroupClauses:
         return Answer.of(outcome.position, self.names, columns, outcome.latest)
 
     def apply(
-        self, values: Values, offset: int, limit: int | None, columns: Sequence[Column]
+        self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
     ) -> Sequence[Column]:
         """Return the output columns, given the keys and aggregates."""
-        rows = Rows(
+        rows = RowEvaluator(
             [*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values, self._bound
         )
         rows = rows.where(self.having)
-        outputs = list(map(rows.computed, self.outputs))
-        keys = [(rows.computed(term), is_descending) for term, is_descending in self.order]
+        outputs = list(map(rows.compute, self.outputs))
+        keys = [(rows.compute(term), is_descending) for term, is_descending in self.order]
         ties = rows.columns[: len(self.keys)]
         if self.is_distinct and rows.n_rows > 1:
             words = [word for each in outputs for word in sort_keys(from_column(each), is_descending=False)]
@@ -325,7 +325,7 @@ class GroupClauses:
             keys = [(take(column, first), is_descending) for column, is_descending in keys]
         if keys or offset or limit is not None:
             keys += [(column, False) for column in ties]
-        return ordered(outputs, keys, limit, offset)
+        return sort_and_slice(outputs, keys, limit, offset)
 
 
 def _depends_on(term: Expr, known: set[str]) -> bool:
@@ -335,20 +335,20 @@ def _depends_on(term: Expr, known: set[str]) -> bool:
     return not is_input and all(_depends_on(child, known) for child in term.children())
 
 
-class _Scan(Operation):
+class _TableQuery(RequestPlan):
     """A SELECT on one table."""
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context, node)
         select = Select(context, node)
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
-        offset, limit = row_bounds(select.bounds, Values()) if is_fixed else (0, None)
+        offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
         if groups is None:
             template = self._rows_template(select)
             if node.args.get("limit"):
-                wanted = Literal(_wanted(offset, limit)) if is_fixed else _LIMIT
+                wanted = Literal(_rows_needed(offset, limit)) if is_fixed else _LIMIT
                 template = replace(template, order=self._order, limit=wanted)
         else:
             template = Template(
@@ -358,10 +358,10 @@ class _Scan(Operation):
                 group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
-        self._binding = Binding(context.desk, template, self.schema)
+        self._binding = Binding(context.dispatcher, template, self.schema)
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
-        self._finish = self._finisher(Values(), offset, limit) if is_fixed else None
+        self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
 
     def _rows_template(self, select: Select) -> Template:
         self._n_outputs = len(select.items)
@@ -372,7 +372,7 @@ class _Scan(Operation):
             template, self._order = with_sort_keys(template, select.order_by, select.schema)
         return replace(template, outputs=(*select.items, *template.outputs[self._n_outputs :]))
 
-    def _finisher(self, values: Values, offset: int, limit: int | None) -> Finish[Answer]:
+    def _finisher(self, values: ParamValues, offset: int, limit: int | None) -> Finish[Answer]:
         if self._groups is None:
             return rows_answer(self._n_outputs, self._order, offset, limit)
         if self._groups.is_count and not offset and limit != 0:
@@ -384,31 +384,31 @@ class _Scan(Operation):
             return self._binding.request(params), self._finish
         values = self.values(params)
         offset, limit = row_bounds(self._bounds, values)
-        values[_LIMIT.key] = _wanted(offset, limit)
+        values[_LIMIT.key] = _rows_needed(offset, limit)
         return self._binding.request(values), self._finisher(values, offset, limit)
 
-    def submit(self, desk: Desk, params: Params) -> ReadHandle[Answer]:
+    def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
         request, finish = self._bind(params)
-        return desk.hand_out(ReadHandle(self._home, finish, desk.send_one(request, self, params)))  # type: ignore[arg-type]
+        return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         return self.replanned(catalog)._bind(inputs)
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
         return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self._bind(params)[0])]
 
 
-def _wanted(offset: int, limit: int | None) -> int:
+def _rows_needed(offset: int, limit: int | None) -> int:
     return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
 
 
-class _Constants(Plan):
+class _ConstantQuery(SqlPlan):
     """A SELECT without FROM, evaluated on one row in the client."""
 
     is_immediate = True
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
         select = Select(context, node)
         self._bounds, self._groups = select.bounds, GroupClauses(select)
@@ -417,17 +417,17 @@ class _Constants(Plan):
         self._where = None if select.is_grouped and not select.group_by else select.where
         self._aggregates = [_of_one_row(each, where) for each in self._groups.aggregates.values()]
 
-    def submit(self, desk: Desk, params: Params) -> StatementHandle:
-        desk.check_usable()
+    def submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle:
+        dispatcher.check_usable()
         values, done = self.values(params), Future[Answer]()
-        row = Rows([""], ONE_ROW, "SELECT", values).where(self._where)
+        row = RowEvaluator([""], ONE_ROW, "SELECT", values).where(self._where)
         columns = self._groups.apply(
-            values, *row_bounds(self._bounds, values), [*map(row.computed, self._aggregates)]
+            values, *row_bounds(self._bounds, values), [*map(row.compute, self._aggregates)]
         )
         done.set_result(Answer.of(Position(0), self._groups.names, columns))
-        return StatementHandle(Run(desk, 0.0), done)
+        return StatementHandle(StatementRun(dispatcher, 0.0), done)
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         return ["Evaluate in the client"]
 
 

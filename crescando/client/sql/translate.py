@@ -12,12 +12,19 @@ from crescando.client.expressions.expression import (
     call,
     resolve,
 )
-from crescando.client.expressions.translate import AGGREGATES, COMPARISONS, Node, Translator, name_of, only
+from crescando.client.expressions.translate import (
+    AGGREGATES,
+    COMPARISONS,
+    Node,
+    Translator,
+    check_args,
+    name_of,
+)
 from crescando.client.sql.parsing import Parsed
 from crescando.errors import UnknownColumnError, UnknownTableError
 from crescando.schema import TableSchema
 
-__all__ = ["AGGREGATES", "COMPARISONS", "Scope", "StatementTranslator", "name_of", "only"]
+__all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
 
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
@@ -59,7 +66,7 @@ class StatementTranslator(Translator):
         return super().expression(node)
 
 
-class Scope(StatementTranslator):
+class TableScope(StatementTranslator):
     """Translates expressions over one table, or none, resolving columns to their exact names.
 
     Attributes
@@ -75,9 +82,9 @@ class Scope(StatementTranslator):
         if table is not None:
             if table.key != "table" or table.this is None or table.this.key != "identifier":
                 raise parsed.error(table, "expected a table name")
-            only(parsed, table, "this", "alias")
+            check_args(parsed, table, "this", "alias")
             if table.args.get("alias"):
-                only(parsed, table.args["alias"], "this")
+                check_args(parsed, table.args["alias"], "this")
             self.schema = find_table(name_of(parsed, table.this), catalog)
             self.label = table.alias or self.schema.name
         self.names = self.schema.column_names
@@ -98,13 +105,13 @@ class Scope(StatementTranslator):
 
     def qualifier(self, node: Node) -> str:
         """Return the one of `qualifiers` that a column has, or an empty string."""
-        self._only(node, "this", "table")
+        self._check_args(node, "this", "table")
         if not node.args.get("table"):
             return ""
         name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())
         if name not in self.qualifiers():
             hint = self.label and f"; did you mean {self.label!r}?"
-            raise self._refusal(node, f"there is no table or alias {name!r} here{hint}")
+            raise self._error(node, f"there is no table or alias {name!r} here{hint}")
         return name
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
@@ -121,7 +128,7 @@ class Scope(StatementTranslator):
         if name in self.names:
             return name
         if not self.names:
-            raise self._refusal(identifier, f"there is no column {name!r} here; a string takes single quotes")
+            raise self._error(identifier, f"there is no column {name!r} here; a string takes single quotes")
         hint = "if you mean a string, use single quotes" if identifier.quoted else ""
         raise UnknownColumnError(name, self.schema.name, self.names, hint)
 
@@ -130,7 +137,7 @@ class Scope(StatementTranslator):
         node = owner.args.get(name)
         if not node:
             return None
-        self._only(node, "this")
+        self._check_args(node, "this")
         return self.expression(node.this)
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
@@ -139,9 +146,9 @@ class Scope(StatementTranslator):
         for item in items:
             star = item.this if item.key == "column" else item
             if star.key == "star":
-                self._only(star)
+                self._check_args(star)
                 if not self.names:
-                    raise self._refusal(item, "SELECT * needs a FROM clause")
+                    raise self._error(item, "SELECT * needs a FROM clause")
                 qualifier = "" if star is item else self.qualifier(item)
                 outputs += ((name, self.reference(qualifier, name)) for name in self.names)
             elif item.key == "column":

@@ -20,9 +20,9 @@ from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import null_column
 from crescando.client.data.constant import AssumedUtc, parse_datetime
-from crescando.client.execution.backend import Flight
-from crescando.client.execution.clauses import Rows
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import (
@@ -35,11 +35,19 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
-from crescando.client.sql.plans import Binding, Context, Operation, Plan, Values, access_paths, indented
-from crescando.client.sql.quantified import Tested, quantified
-from crescando.client.sql.running import Run
+from crescando.client.sql.plans import (
+    Binding,
+    ParamValues,
+    PlanContext,
+    RequestPlan,
+    SqlPlan,
+    access_paths,
+    indented,
+)
+from crescando.client.sql.quantified import LeftOperand, quantified
+from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.translate import COMPARISONS, Scope, is_constant_query, name_of, only
+from crescando.client.sql.translate import COMPARISONS, TableScope, check_args, is_constant_query, name_of
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.errors import OperationError, ReadFailedError, StatementError, TypeMismatchError
@@ -71,18 +79,18 @@ _PREDICATES = (*COMPARISONS, "where", "in", "between", "nullsafeeq", "nullsafene
 class Subqueries:
     """The subqueries of a write."""
 
-    results: Values | None
+    results: ParamValues | None
     """The statement's parameters and the `Answer` of each subquery, once they have run."""
-    plans: dict[str, Plan] = field(default_factory=dict)
+    plans: dict[str, SqlPlan] = field(default_factory=dict)
     count: int = 0
     has_values: bool = False
     """Whether a subquery is part of an expression, which must then be translated again with its result."""
 
 
-class WriteScope(Scope):
+class WriteScope(TableScope):
     """Translates the expressions of a write, with the results of its subqueries if they are known."""
 
-    def __init__(self, context: Context, table: Node | None, subqueries: Subqueries) -> None:
+    def __init__(self, context: PlanContext, table: Node | None, subqueries: Subqueries) -> None:
         super().__init__(context.parsed, context.catalog, table)
         self._context = context
         self._subqueries = subqueries
@@ -90,13 +98,13 @@ class WriteScope(Scope):
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression in which constants stand for subqueries."""
         if node.key == "in" and (node.args.get("query") or [x.key for x in node.expressions] == ["values"]):
-            self._only(node, "this", "query", "expressions")
+            self._check_args(node, "this", "query", "expressions")
             return self._quantified(node.this, "=", False, node.args.get("query") or node.expressions[0])
         if node.key in COMPARISONS and node.expression.key in ("any", "all"):
             query = node.expression
             return self._quantified(node.this, COMPARISONS[node.key], query.key == "all", query.this)
         if node.key == "exists":
-            self._only(node, "this")
+            self._check_args(node, "this")
             key, answer = self._result(node.this, None)
             return key if answer is None else Literal(len(answer) > 0)
         if node.key == "subquery" and not is_constant_query(node):
@@ -110,7 +118,7 @@ class WriteScope(Scope):
         answer = None if results is None else results[key.key]
         if answer is not None and width not in (None, len(answer.names)):
             wanted = "one column" if width == 1 else f"{width} columns"
-            raise self._refusal(node, f"the subquery must return {wanted}, not {len(answer.names)}")
+            raise self._error(node, f"the subquery must return {wanted}, not {len(answer.names)}")
         return key, answer
 
     def _scalar(self, node: Node) -> Expr:
@@ -135,7 +143,7 @@ class WriteScope(Scope):
     def _quantified(self, tested: Node, op: str, is_all: bool, query: Node) -> Expr:
         terms = list(map(self.expression, tested.expressions if tested.key == "tuple" else [tested]))
         if not terms or (len(terms) > 1 and op != ("<>" if is_all else "=")):
-            raise self._refusal(tested, "this comparison of a row with a subquery is not supported; use IN")
+            raise self._error(tested, "this comparison of a row with a subquery is not supported; use IN")
         answer = self._result(query, len(terms))[1]
         if answer is None:
             return connect("and", *(term.is_null() for term in terms))  # Stands in for name resolution.
@@ -143,7 +151,7 @@ class WriteScope(Scope):
         clause = tested.parent.parent
         while clause.key in ("and", "or", "paren"):
             clause = clause.parent
-        typed = [Tested(term, binder.projection(term).type) for term in terms]
+        typed = [LeftOperand(term, binder.projection(term).type) for term in terms]
         return quantified(typed, op, is_all, answer, is_filter=clause.key == "where")
 
     def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
@@ -158,7 +166,7 @@ class WriteScope(Scope):
         node = node.copy()
         if common := self.parsed.tree.args.get("with_"):
             if node.args.get("with_"):
-                raise self._refusal(node, "WITH both before and inside a write is not supported; merge them")
+                raise self._error(node, "WITH both before and inside a write is not supported; merge them")
             node.set("with_", common.copy())
         if is_exists and node.key == "select" and not node.args.get("limit"):
             node = node.limit(1, copy=False)
@@ -180,14 +188,14 @@ class WriteScope(Scope):
             if each.key == "column" and (
                 each.table.lower() in outer_labels if each.table else each.name.lower() in outer
             ):
-                raise self._refusal(
+                raise self._error(
                     each, "a correlated subquery is not supported in a write; use key IN (SELECT ...)"
                 )
 
     def assignments(self, owner: Node) -> dict[str, Expr]:
         """Translate the SET list of `owner`."""
         if not owner.expressions:
-            raise self._refusal(owner, "expected SET column = expression")
+            raise self._error(owner, "expected SET column = expression")
         found: dict[str, Expr] = {}
         for item in owner.expressions:
             pairs = [(item.this, item.expression)] if item.key == "eq" else []
@@ -197,11 +205,11 @@ class WriteScope(Scope):
             if not pairs or any(
                 x.key != "column" or self.qualifier(x) not in ("", self.label) for x, _ in pairs
             ):
-                raise self._refusal(item, "SET takes a list of column = expression")
+                raise self._error(item, "SET takes a list of column = expression")
             for target, value in pairs:
                 name, term = self.column_name(target.this), self.expression(value)
                 if name in found:
-                    raise self._refusal(target, f"column {name!r} is assigned twice")
+                    raise self._error(target, f"column {name!r} is assigned twice")
                 kind = self.schema.column(name).type
                 found[name] = Literal(coerced(term.value, kind)) if isinstance(term, Literal) else term
         return found
@@ -211,10 +219,10 @@ def _is_assignment(node: Node) -> bool:
     return node.key == "eq" and node.parent.key in ("update", "onconflict")
 
 
-class _Returning(Scope):
+class _Returning(TableScope):
     """Translates RETURNING into expressions over `columns`, which the storage processes return."""
 
-    def __init__(self, context: Context, table: Node, is_delete: bool) -> None:
+    def __init__(self, context: PlanContext, table: Node, is_delete: bool) -> None:
         super().__init__(context.parsed, context.catalog, table)
         self._is_delete = is_delete
         self.columns: dict[str, ReturnedColumn] = {}
@@ -229,13 +237,13 @@ class _Returning(Scope):
         return ColumnName(label)
 
 
-class Write(Operation):
+class WritePlan(RequestPlan):
     """The base of INSERT, UPDATE and DELETE."""
 
     is_write = True
     skips_duplicates = False
 
-    def __init__(self, context: Context, node: Node, results: Values | None = None) -> None:
+    def __init__(self, context: PlanContext, node: Node, results: ParamValues | None = None) -> None:
         super().__init__(context, node)
         self.subqueries = Subqueries(results)
         self.returning: tuple[ReturnedColumn, ...] = ()
@@ -251,7 +259,7 @@ class Write(Operation):
                 node.args["with_"], "WITH is not supported in a write without a subquery"
             )
 
-    def prepare(self, context: Context, node: Node, table: Node) -> None:
+    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
         raise NotImplementedError
 
@@ -263,7 +271,7 @@ class Write(Operation):
         """Return the requests for several sets of parameters."""
         return list(map(self.request, params_list))
 
-    def target(self, context: Context, node: Node, table: Node) -> None:
+    def target(self, context: PlanContext, node: Node, table: Node) -> None:
         """Resolve the table and the RETURNING clause."""
         if not table:
             raise context.parsed.error(node, "expected a table name")
@@ -271,7 +279,7 @@ class Write(Operation):
         self.schema = scope.schema
         if not node.args.get("returning"):
             return
-        only(context.parsed, node.args["returning"], "expressions")
+        check_args(context.parsed, node.args["returning"], "expressions")
         outputs = scope.outputs(node.args["returning"].expressions)
         plain = [(name, scope.columns[term.name]) for name, term in outputs if isinstance(term, ColumnName)]
         if len(plain) == len(outputs):
@@ -290,19 +298,19 @@ class Write(Operation):
             for name, term in assignments.items()
         )
 
-    def with_coerced(self, params: Params | Values) -> Values:
+    def with_coerced(self, params: Params | ParamValues) -> ParamValues:
         """Return the values for a SET list from `coercing`."""
         values = self.values(params)
         values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
         return values
 
-    def resolved(self, run: Run, params: Params) -> Values:
+    def resolved(self, run: StatementRun, params: Params) -> ParamValues:
         """Run the subqueries, and return their results with the parameters."""
         values = self.values(params)
         values.update({key: plan.run(run, params) for key, plan in self.subqueries.plans.items()})
         return values
 
-    def specialized(self, values: Values) -> Self:
+    def specialized(self, values: ParamValues) -> Self:
         """Return the plan whose expressions contain the results that `resolved` returned."""
         return type(self)(*self._planned, values) if self.subqueries.has_values else self
 
@@ -311,22 +319,22 @@ class Write(Operation):
         new, results = super().replanned(catalog), self.subqueries.results
         return new if results is None else new.specialized(results)
 
-    def run(self, run: Run, params: Any) -> Any:
+    def run(self, run: StatementRun, params: Any) -> Any:
         """Run the subqueries and then the write."""
-        if not self.subqueries.count or isinstance(params, Values):
+        if not self.subqueries.count or isinstance(params, ParamValues):
             return super().run(run, params)
         values = self.resolved(run, params)
         return self.specialized(values).run(run, values)
 
-    def submit(self, desk: Desk, params: Any) -> WriteHandle:
+    def submit(self, dispatcher: Dispatcher, params: Any) -> WriteHandle:
         """Send the write."""
         request = self.request(params)
         compute = self._computation(params) if self._computed else None
-        flight = desk.send_one(request, self, params)
+        flight = dispatcher.send_one(request, self, params)
         if compute is None and not self.skips_duplicates:
-            return desk.hand_out(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
-        flights = (_Filtered(flight, self.skips_duplicates),)
-        return desk.hand_out(
+            return dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        flights = (_SkippingFlight(flight, self.skips_duplicates),)
+        return dispatcher.track(
             _ComputedHandle(self._home, self.schema, request.shape.returning, flights, compute)
         )
 
@@ -335,13 +343,13 @@ class Write(Operation):
         labels, terms = zip(*self._computed, strict=True)
 
         def compute(returned: Answer) -> Answer:
-            rows = Rows(names, returned._columns, "RETURNING", values)
-            return Answer.of(returned.position, labels, list(map(rows.computed, terms)))
+            rows = RowEvaluator(names, returned._columns, "RETURNING", values)
+            return Answer.of(returned.position, labels, list(map(rows.compute, terms)))
 
         # Type errors must be reported before the write is sent.
         empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
         for term in terms:
-            Rows(names, empty, "RETURNING", values).computed(term)
+            RowEvaluator(names, empty, "RETURNING", values).compute(term)
         return compute
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
@@ -355,24 +363,24 @@ class Write(Operation):
     def _result_form(self) -> object:
         return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in self.returning]
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the subqueries."""
         plans = (each.explain(run, params) for each in self.subqueries.plans.values())
         return indented([line for plan in plans for line in ("Subquery, run first", *indented(plan))])
 
 
 @dataclass(frozen=True, slots=True)
-class _Filtered:
+class _SkippingFlight:
     """Wraps a pending write so that skipped duplicate keys do not count as rejected rows."""
 
-    flight: Flight
+    flight: OperationFuture
     skips_duplicates: bool
 
     @property
     def number(self) -> int:
         return self.flight.number
 
-    def taken(self) -> None:
+    def peek(self) -> None:
         return None
 
     def is_done(self) -> bool:
@@ -385,7 +393,9 @@ class _Filtered:
         outcome: WriteOutcome = yield from self.flight.outcome_steps()
         counts = tuple(
             msgspec.structs.replace(each, rejected=0, rejection=None)
-            if self.skips_duplicates and each.rejection and each.rejection.cause == Cause.DUPLICATE_KEY.text
+            if self.skips_duplicates
+            and each.rejection
+            and each.rejection.cause == Cause.DUPLICATE_KEY.message
             else each
             for each in outcome.counts
         )
@@ -409,17 +419,19 @@ class _ComputedHandle(WriteHandle, gc=False, eq=False):
             raise error from None
 
 
-class Change(Write):
+class UpdateOrDelete(WritePlan):
     """An UPDATE or DELETE."""
 
-    def prepare(self, context: Context, node: Node, table: Node) -> None:
+    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
-        only(context.parsed, node, "this", "expressions", "where", "returning", "with_")
+        check_args(context.parsed, node, "this", "expressions", "where", "returning", "with_")
         self.target(context, node, table)
         scope, self._kind = WriteScope(context, table, self.subqueries), Kind(node.key)
         assignments = scope.assignments(node) if self._kind is Kind.UPDATE else {}
         template = partial(Template, self._kind, scope.clause(node, "where"), returning=self.returning)
-        self._binding = Binding(context.desk, template(assignments=tuple(assignments.items())), self.schema)
+        self._binding = Binding(
+            context.dispatcher, template(assignments=tuple(assignments.items())), self.schema
+        )
         self._is_direct = set(self._binding.keys) == set(self.keys)
         self._coercing = template(assignments=self.coercing(assignments))
 
@@ -432,7 +444,7 @@ class Change(Write):
                 raise
         return Binding(self._home, self._coercing, self.schema).request(self.with_coerced(params))
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""
         below = super().explain(run, params) or access_paths(run, self.request(params))
         return [f"{self._kind.value.capitalize()} {self.schema.name} (native, shared scan)", *below]

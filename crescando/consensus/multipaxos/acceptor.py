@@ -53,8 +53,8 @@ class Acceptor(Generic[V]):
             return
         if instance - self.trimmed <= len(self.votes):
             votes = self.votes
-            for gone in range(self.trimmed + 1, instance + 1):
-                votes.pop(gone, None)
+            for old in range(self.trimmed + 1, instance + 1):
+                votes.pop(old, None)
         else:
             # A snapshot can be far ahead, so do not iterate over the gap.
             self.votes = {known: vote for known, vote in self.votes.items() if known > instance}

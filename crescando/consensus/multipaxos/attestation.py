@@ -15,7 +15,7 @@ from crescando.consensus.multipaxos.messages import Attestation
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
-REMEMBERED = 64
+DIGESTS_MAX = 64
 """Own digests retained. Members report only their newest, and lag slightly behind each other."""
 
 
@@ -34,10 +34,10 @@ class Attestations:
         instance = next(reversed(self.own))
         return Attestation(instance, self.own[instance])
 
-    def state(self, instance: int, digest: bytes) -> None:
+    def record(self, instance: int, digest: bytes) -> None:
         """Record this member's digest after an instance."""
         self.own[instance] = digest
-        while len(self.own) > REMEMBERED:
+        while len(self.own) > DIGESTS_MAX:
             del self.own[next(iter(self.own))]
 
     def report(self, peer: ProcessId, attestation: Attestation | None) -> None:
@@ -45,7 +45,7 @@ class Attestations:
         if attestation is not None:
             self.reported[peer] = attestation
 
-    def keep(self, peers: Collection[ProcessId]) -> None:
+    def retain(self, peers: Collection[ProcessId]) -> None:
         """Discard the reports of all other processes."""
         self.reported = {peer: attested for peer, attested in self.reported.items() if peer in peers}
 

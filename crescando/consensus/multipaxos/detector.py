@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-GAPS = 4.0
+GAP_FACTOR = 4.0
 """The timeout is this multiple of the longest recent gap between the leader's messages."""
 
-PATIENCE = 3.0
+TIMEOUT_FACTOR_MAX = 3.0
 """Upper bound of the timeout, as a multiple of ``election_s``."""
 
 DECAY = 0.95
@@ -20,7 +20,7 @@ DECAY = 0.95
 
 
 @dataclass(slots=True)
-class Detector:
+class FailureDetector:
     """Tracks the arrival times of one leader's messages.
 
     Attributes
@@ -36,33 +36,33 @@ class Detector:
     """
 
     election_s: float
-    heard_s: float = 0.0
+    last_seen_s: float = 0.0
     gap_s: float = 0.0
-    limit_s: float = field(init=False)
+    timeout_s: float = field(init=False)
 
     def __post_init__(self) -> None:
-        self._remember(self.gap_s)
+        self._set_gap(self.gap_s)
 
-    def _remember(self, gap_s: float) -> None:
+    def _set_gap(self, gap_s: float) -> None:
         self.gap_s = gap_s
-        self.limit_s = min(max(self.election_s, GAPS * gap_s), PATIENCE * self.election_s)
+        self.timeout_s = min(max(self.election_s, GAP_FACTOR * gap_s), TIMEOUT_FACTOR_MAX * self.election_s)
 
-    def hear(self, now_s: float) -> None:
+    def on_message(self, now_s: float) -> None:
         """Record any message from the leader."""
-        gap_s = now_s - self.heard_s
+        gap_s = now_s - self.last_seen_s
         if gap_s > self.gap_s:
-            self._remember(gap_s)
-        self.heard_s = now_s
+            self._set_gap(gap_s)
+        self.last_seen_s = now_s
 
-    def beat(self, now_s: float) -> None:
+    def on_heartbeat(self, now_s: float) -> None:
         """Record a heartbeat, which also decays the longest gap."""
-        self._remember(self.gap_s * DECAY)
-        self.hear(now_s)
+        self._set_gap(self.gap_s * DECAY)
+        self.on_message(now_s)
 
-    def follow(self, now_s: float) -> None:
+    def reset(self, now_s: float) -> None:
         """Restart the timeout and forget past gaps."""
-        self.heard_s = now_s
-        self._remember(0.0)
+        self.last_seen_s = now_s
+        self._set_gap(0.0)
 
-    def is_silent(self, now_s: float) -> bool:
-        return now_s >= self.heard_s + self.limit_s
+    def has_timed_out(self, now_s: float) -> bool:
+        return now_s >= self.last_seen_s + self.timeout_s

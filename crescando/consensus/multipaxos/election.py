@@ -11,7 +11,7 @@ import random
 from dataclasses import dataclass, field
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
-from crescando.consensus.multipaxos.detector import Detector
+from crescando.consensus.multipaxos.detector import FailureDetector
 from crescando.types import ProcessId
 
 
@@ -43,20 +43,20 @@ class Election:
     highest: int = field(init=False)
     granted: set[ProcessId] | None = None
     campaign_at_s: float | None = None
-    detector: Detector = field(init=False)
+    detector: FailureDetector = field(init=False)
 
     def __post_init__(self) -> None:
         self.highest = self.epoch << EPOCH_SHIFT
-        self.detector = Detector(self.election_s)
+        self.detector = FailureDetector(self.election_s)
 
     @property
     def wake_at_s(self) -> float:
         """When `is_due` should next be checked."""
         if self.campaign_at_s is not None:
             return self.campaign_at_s
-        return self.detector.heard_s + self.detector.limit_s
+        return self.detector.last_seen_s + self.detector.timeout_s
 
-    def note(self, ballot: Ballot) -> None:
+    def observe(self, ballot: Ballot) -> None:
         """Record a ballot, so that the next attempt is higher."""
         if ballot.attempt > self.highest:
             self.highest = ballot.attempt
@@ -65,58 +65,58 @@ class Election:
         """Accept the sender of a message as the leader, and cancel any candidacy."""
         if self.followed != leader:
             self.followed = leader
-            self.detector.follow(now_s)
-        self.detector.hear(now_s)
+            self.detector.reset(now_s)
+        self.detector.on_message(now_s)
         self.campaign_at_s = None
         self.granted = None
 
-    def hears_leader(self, now_s: float) -> bool:
+    def has_live_leader(self, now_s: float) -> bool:
         """Return whether a leader is known and has not timed out."""
-        return self.followed is not None and not self.detector.is_silent(now_s)
+        return self.followed is not None and not self.detector.has_timed_out(now_s)
 
-    def doubt_at_once(self, peer: ProcessId, now_s: float) -> None:
+    def suspect(self, peer: ProcessId, now_s: float) -> None:
         """Campaign almost immediately if `peer`, whose connection failed, is the leader."""
         if peer == self.followed:
             # The jitter keeps followers from starting their pre-votes simultaneously.
             self.followed = None
             self.campaign_at_s = now_s + self.rng.uniform(0.0, 0.02 * self.election_s)
 
-    def forgive(self, now_s: float) -> None:
+    def reset_timeout(self, now_s: float) -> None:
         """Restart the timeout after a pause of this process, which is not the leader's fault."""
-        self.detector.follow(now_s)
+        self.detector.reset(now_s)
         self.campaign_at_s = None
 
     def is_due(self, now_s: float) -> bool:
         """Return whether to start a pre-vote now; forgets a leader that has timed out."""
-        if self.campaign_at_s is None and self.detector.is_silent(now_s):
+        if self.campaign_at_s is None and self.detector.has_timed_out(now_s):
             self.followed = None
             self.campaign_at_s = now_s
         return self.campaign_at_s is not None and now_s >= self.campaign_at_s
 
-    def canvass(self, me: ProcessId, promised: Ballot, now_s: float) -> None:
+    def start_pre_vote(self, me: ProcessId, promised: Ballot, now_s: float) -> None:
         """Choose a ballot number above all known ones, and grant it to this member."""
         self.attempt = max(self.highest, promised.attempt) + 1
         self.granted = {me}
-        self._wait(now_s)
+        self._back_off(now_s)
 
-    def open(self, ballot: Ballot, now_s: float) -> None:
+    def open_ballot(self, ballot: Ballot, now_s: float) -> None:
         """Record that the pre-vote succeeded, and schedule a retry in case phase 1 fails."""
         self.granted = None
-        self.note(ballot)
-        self._wait(now_s)
+        self.observe(ballot)
+        self._back_off(now_s)
 
-    def stand_back(self, now_s: float) -> None:
+    def defer(self, now_s: float) -> None:
         """Back off, because another candidate has opened a ballot."""
         self.followed = None
         self.granted = None
-        self._wait(now_s)
+        self._back_off(now_s)
 
-    def lose(self, now_s: float) -> None:
+    def step_down(self, now_s: float) -> None:
         """Back off after losing the leadership or an election."""
         self.followed = None
         self.granted = None
-        self.detector.follow(now_s)
-        self._wait(now_s)
+        self.detector.reset(now_s)
+        self._back_off(now_s)
 
-    def _wait(self, now_s: float) -> None:
+    def _back_off(self, now_s: float) -> None:
         self.campaign_at_s = now_s + self.election_s * self.rng.uniform(0.5, 1.0)

@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Generic, TypeVar
 
 from crescando.consensus.base import Ballot, BroadcastOutput
-from crescando.consensus.membership import Change, Memberships
+from crescando.consensus.membership import Change, MembershipHistory
 from crescando.consensus.multipaxos.acceptor import Acceptor
 from crescando.consensus.multipaxos.attestation import Attestations
 from crescando.consensus.multipaxos.election import Election
@@ -62,18 +62,18 @@ class Follower(ABC, Generic[V]):
         self.epoch = epoch
         self.acceptor: Acceptor[V] = Acceptor()
         self.learner: Learner[V] = Learner()
-        self.memberships = Memberships.begin(timing.window, membership)
+        self.memberships = MembershipHistory.initial(timing.window, membership)
         self.attestations = Attestations()
         self.is_dismissed = False
-        self.is_member = self._is_informed = me in membership.members
+        self.is_member = self._knows_members = me in membership.members
         # Senders whose frequent messages skip the membership checks of `Replica.on_message`.
-        self._fellows = frozenset(membership.members if self._is_informed else ())
+        self._members = frozenset(membership.members if self._knows_members else ())
         self._peers = tuple(member for member in membership.members if member != me)
         self._election = Election(timing.election_s, epoch, rng)
         self._connected: set[ProcessId] = set()
-        self._held: dict[int, tuple[ProcessId, Accept[V]]] = {}
+        self._deferred: dict[int, tuple[ProcessId, Accept[V]]] = {}
         self._fetching: tuple[ProcessId, int] | None = None
-        self._has_settled = False
+        self._change_took_effect = False
         self._out: BroadcastOutput[V] = BroadcastOutput()
 
     @abstractmethod
@@ -85,12 +85,12 @@ class Follower(ABC, Generic[V]):
         """Step down, if this member is the leader or a candidate in phase 1."""
 
     @abstractmethod
-    def _find_peers(self) -> None:
+    def _update_peers(self) -> None:
         """Recompute the peers after a membership change, and contact the new ones."""
 
     @property
     def is_informed(self) -> bool:
-        return self._is_informed
+        return self._knows_members
 
     @property
     def ballot(self) -> Ballot:
@@ -113,7 +113,7 @@ class Follower(ABC, Generic[V]):
         return self.learner.learned
 
     def attest(self, instance: int, digest: bytes) -> None:
-        self.attestations.state(instance, digest)
+        self.attestations.record(instance, digest)
 
     # Voting and learning.
 
@@ -129,11 +129,11 @@ class Follower(ABC, Generic[V]):
         self._follow(message.ballot, now_s)
         if message.chosen > self.learner.learned:
             self._learn_up_to(message.ballot, message.chosen)
-        if not self._is_informed or not self._is_within_alpha(message.instance):
+        if not self._knows_members or not self._is_within_alpha(message.instance):
             # Defer the vote until this member has caught up (INV-7).
-            for decided in [known for known in self._held if known <= message.chosen]:
-                del self._held[decided]
-            self._held[message.instance] = (peer, message)
+            for decided in [known for known in self._deferred if known <= message.chosen]:
+                del self._deferred[decided]
+            self._deferred[message.instance] = (peer, message)
             return
         self._send(peer, self.acceptor.on_accept(message))
 
@@ -145,10 +145,10 @@ class Follower(ABC, Generic[V]):
         ordered = tuple(votes[instance] for instance in sorted(votes))
         return Promise(prepare.ballot, ordered, self.learned, self.learner.trimmed)
 
-    def _release_held(self) -> None:
+    def _accept_deferred(self) -> None:
         """Vote on the deferred proposals that are now within the window."""
-        for instance in [known for known in self._held if self._is_within_alpha(known)]:
-            peer, message = self._held.pop(instance)
+        for instance in [known for known in self._deferred if self._is_within_alpha(known)]:
+            peer, message = self._deferred.pop(instance)
             # Vote even if the instance was learned meanwhile: the proposer may not have learned it.
             self._send(peer, self.acceptor.on_accept(message))
 
@@ -177,11 +177,11 @@ class Follower(ABC, Generic[V]):
             out.learned.append((instance, value))
         if len(memberships.governing) > 1:
             memberships.forget_before(self._first_undecided)
-            self._has_settled = len(memberships.governing) == 1
+            self._change_took_effect = len(memberships.governing) == 1
         if out.membership is not None:
-            self._find_peers()
-        if self._held and self._is_informed:
-            self._release_held()
+            self._update_peers()
+        if self._deferred and self._knows_members:
+            self._accept_deferred()
 
     def _trim(self, instance: int) -> None:
         self.acceptor.trim(min(instance, self.learned))
@@ -195,11 +195,11 @@ class Follower(ABC, Generic[V]):
             return
         self.acceptor.promised = message.ballot
         self._follow(message.ballot, now_s)
-        self._election.detector.beat(now_s)
+        self._election.detector.on_heartbeat(now_s)
         self._learn_up_to(message.ballot, message.chosen)
         self._trim(message.trim)
         if self.memberships.forget_leavers(message.trim):
-            self._find_peers()
+            self._update_peers()
         self._check_digest(message.agreed)
         attested = self.attestations.newest
         self._send(
@@ -228,19 +228,19 @@ class Follower(ABC, Generic[V]):
 
     # Catching up.
 
-    def _has_asked(self, peer: ProcessId) -> bool:
+    def _is_fetching_from(self, peer: ProcessId) -> bool:
         return self._fetching is not None and self._fetching[0] == peer
 
     def _fetch(self, peer: ProcessId) -> None:
         # One request at a time. A joiner asks for instance 0 to get a snapshot, which includes the
         # membership.
-        first = self.learned + 1 if self._is_informed else 0
+        first = self.learned + 1 if self._knows_members else 0
         if peer != self.me and self._fetching != (peer, first):
             self._fetching = (peer, first)
             self._send(peer, Fetch(first, self.epoch))
 
     def _on_fetch(self, peer: ProcessId, message: Fetch) -> None:
-        if not self._is_informed:
+        if not self._knows_members:
             return
         if message.first <= self.learner.trimmed:
             self._out.snapshot_for.append(peer)
@@ -250,7 +250,7 @@ class Follower(ABC, Generic[V]):
 
     def _on_decided(self, peer: ProcessId, message: Decided[V]) -> None:
         self._fetching = None
-        if not self._is_informed:
+        if not self._knows_members:
             return
         for offset, value in enumerate(message.values):
             self.learner.decide(message.first + offset, value)
@@ -260,15 +260,15 @@ class Follower(ABC, Generic[V]):
 
     def _on_snapshot(self, message: Snapshot[Any], now_s: float) -> None:
         self._fetching = None
-        if self._is_informed and message.instance <= self.learned:
+        if self._knows_members and message.instance <= self.learned:
             return
         # The snapshot includes the values learned earlier in this turn.
         self._out.learned.clear()
         self._out.install = (message.instance, message.state)
         self.learner.jump(message.instance)
         self.acceptor.trim(message.instance)
-        self.memberships = Memberships.decode(message.memberships)
-        self._is_informed = True
+        self.memberships = MembershipHistory.decode(message.memberships)
+        self._knows_members = True
         self._out.membership = self.memberships.newest
         # A leader's pending re-proposals are obsolete.
         self._resign(now_s)

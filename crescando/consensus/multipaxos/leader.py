@@ -27,7 +27,7 @@ from crescando.types import ProcessId
 V = TypeVar("V")
 
 
-class Open(msgspec.Struct, Generic[V]):
+class OpenInstance(msgspec.Struct, Generic[V]):
     """A proposed, undecided instance: its value and the members that have accepted it."""
 
     value: V | Change | None
@@ -61,7 +61,7 @@ class Leader(Generic[V]):
     last_vote: int = 0
     is_prepared: bool = False
     next_instance: int = field(init=False)
-    open: dict[int, Open[V]] = field(default_factory=dict)
+    open: dict[int, OpenInstance[V]] = field(default_factory=dict)
     _quorate: Membership | None = None
 
     def __post_init__(self) -> None:
@@ -92,27 +92,27 @@ class Leader(Generic[V]):
         return True
 
     @property
-    def has_no_arrears(self) -> bool:
+    def is_recovered(self) -> bool:
         """Whether phase 1 has succeeded and all prior votes have been proposed again."""
         return self.is_prepared and self.next_instance > self.last_vote
 
     @property
-    def has_found_votes(self) -> bool:
+    def has_prior_votes(self) -> bool:
         """Whether the next instance must take a value found in phase 1, or a no-op."""
         return self.next_instance <= self.last_vote
 
-    def take_found(self) -> Vote[V] | None:
+    def take_prior_vote(self) -> Vote[V] | None:
         """Consume the next instance and return its prior vote, or None for a gap (Lamport 2001, §3).
 
         The instance is opened with the vote's value, or a no-op, unless it is known to be decided.
         """
         found = self.votes.pop(self.next_instance, None)
         if found is None or not found.is_chosen:
-            self.open[self.next_instance] = Open(None if found is None else found.value)
+            self.open[self.next_instance] = OpenInstance(None if found is None else found.value)
         self.next_instance += 1
         return found
 
-    def pass_by(self, learned: int) -> None:
+    def skip_decided(self, learned: int) -> None:
         """Skip the instances that are already decided, under any ballot."""
         if self.next_instance <= learned:
             self.next_instance = learned + 1
@@ -129,7 +129,7 @@ class Leader(Generic[V]):
         """Open the next instance for a value."""
         instance = self.next_instance
         self.next_instance += 1
-        self.open[instance] = Open(value)
+        self.open[instance] = OpenInstance(value)
         return instance
 
     def on_accepted(self, peer: ProcessId, instance: int, membership: Membership) -> bool:

@@ -28,7 +28,7 @@ class Learner(Generic[V]):
     learned: int = 0
     trimmed: int = 0
     _sizes: dict[int, int] = field(default_factory=dict)
-    _weighed: int = 0
+    _sized_upto: int = 0
     _n_bytes: int = 0
 
     def decide(self, instance: int, value: V | Change | None) -> None:
@@ -48,12 +48,12 @@ class Learner(Generic[V]):
     def values_from(self, first: int, limit: int, n_bytes: int) -> tuple[V | Change | None, ...]:
         """Return up to `limit` consecutive learned values, stopping once their size reaches `n_bytes`."""
         values: list[V | Change | None] = []
-        weight = 0
+        size = 0
         for instance in range(first, min(self.learned, first + limit - 1) + 1):
-            if values and weight >= n_bytes:
+            if values and size >= n_bytes:
                 break
             values.append(self.decided[instance])
-            weight += size_of(self.decided[instance])
+            size += size_of(self.decided[instance])
         return tuple(values)
 
     def trim(self, instance: int) -> None:
@@ -64,10 +64,10 @@ class Learner(Generic[V]):
 
     def lag_floor(self, instances: int, n_bytes: int) -> int:
         """Return how far to trim so that at most `instances` values and `n_bytes` are retained."""
-        for instance in range(max(self.trimmed, self._weighed) + 1, self.learned + 1):
+        for instance in range(max(self.trimmed, self._sized_upto) + 1, self.learned + 1):
             size = self._sizes[instance] = size_of(self.decided[instance])
             self._n_bytes += size
-        self._weighed = self.learned
+        self._sized_upto = self.learned
         floor = max(self.trimmed, self.learned - instances)
         kept = self._n_bytes - sum(self._sizes[i] for i in range(self.trimmed + 1, floor + 1))
         while kept > n_bytes and floor < self.learned:

@@ -11,20 +11,20 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
-from crescando.consensus.membership import Change, MembershipsState
+from crescando.consensus.membership import Change, MembershipState
 
 V = TypeVar("V")
 S = TypeVar("S")
 
 
-class Canvass(msgspec.Struct, frozen=True, array_like=True, tag="canvass"):
+class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="canvass"):
     """Asks whether the receiver would promise this ballot number. The reply is not binding."""
 
     attempt: int
     learned: int
 
 
-class CanvassReply(msgspec.Struct, frozen=True, array_like=True, tag="canvass-reply"):
+class PreVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="canvass-reply"):
     """The reply to a `PreVote`."""
 
     attempt: int
@@ -131,10 +131,10 @@ class Snapshot(msgspec.Struct, Generic[S], frozen=True, array_like=True, tag="sn
 
     instance: int
     state: S
-    memberships: MembershipsState
+    memberships: MembershipState
 
 
-class Petition(msgspec.Struct, frozen=True, array_like=True, tag="petition"):
+class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="petition"):
     """A non-member's request to join the group, or to be a standby until there is a vacancy."""
 
     epoch: int
@@ -150,9 +150,9 @@ class Removed(msgspec.Struct, frozen=True, array_like=True, tag="removed"):
 def epoch_of(message: Any) -> int | None:
     """Return the cluster epoch of a message, or None if it carries none."""
     match message:
-        case Canvass() | CanvassReply():
+        case PreVote() | PreVoteReply():
             return message.attempt >> EPOCH_SHIFT
-        case Fetch() | Petition() | Removed():
+        case Fetch() | JoinRequest() | Removed():
             return message.epoch
         case Nack():
             return message.promised.epoch

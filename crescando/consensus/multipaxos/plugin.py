@@ -47,12 +47,12 @@ class MultiPaxos(Replica[Any]):
         snapshot: Any = m.Snapshot
         plain = (
             m.Accepted,
-            m.Canvass,
-            m.CanvassReply,
+            m.PreVote,
+            m.PreVoteReply,
             m.Fetch,
             m.HeartbeatReply,
             m.Nack,
-            m.Petition,
+            m.JoinRequest,
             m.Removed,
         )
         return [

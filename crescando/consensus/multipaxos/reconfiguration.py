@@ -14,12 +14,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
-from crescando.consensus.membership import Change, Memberships
+from crescando.consensus.membership import Change, MembershipHistory
 from crescando.types import ProcessId
 
 
 @dataclass(slots=True)
-class Reconfiguration:
+class MembershipPolicy:
     """Tracks join requests and member liveness for the leader.
 
     Attributes
@@ -35,33 +35,33 @@ class Reconfiguration:
     me: ProcessId
     removal_s: float
     minimum: int
-    petitioners: dict[ProcessId, None] = field(default_factory=dict)
-    _heard_s: dict[ProcessId, float] = field(default_factory=dict)
+    applicants: dict[ProcessId, None] = field(default_factory=dict)
+    _replied_s: dict[ProcessId, float] = field(default_factory=dict)
 
-    def lead(self) -> None:
+    def reset(self) -> None:
         """Restart all removal timeouts at the next call of `due_changes`."""
-        self._heard_s.clear()
+        self._replied_s.clear()
 
-    def hear(self, peer: ProcessId, now_s: float) -> None:
+    def on_reply(self, peer: ProcessId, now_s: float) -> None:
         """Record a member's reply. A later disconnection does not erase it."""
-        self._heard_s[peer] = now_s
+        self._replied_s[peer] = now_s
 
-    def on_petition(self, peer: ProcessId) -> None:
-        self.petitioners.setdefault(peer)
+    def on_join_request(self, peer: ProcessId) -> None:
+        self.applicants.setdefault(peer)
 
     def forget(self, peer: ProcessId) -> None:
         """Forget an applicant that has disconnected."""
-        self.petitioners.pop(peer, None)
+        self.applicants.pop(peer, None)
 
-    def wishes(
-        self, memberships: Memberships, connected: Collection[ProcessId], now_s: float
+    def due_changes(
+        self, memberships: MembershipHistory, connected: Collection[ProcessId], now_s: float
     ) -> Iterator[Change]:
         """Yield the changes that are due, most urgent first. The leader proposes at most one."""
         newest = memberships.newest
-        for peer in [known for known in self.petitioners if known in newest.members]:
-            del self.petitioners[peer]
+        for peer in [known for known in self.applicants if known in newest.members]:
+            del self.applicants[peer]
         former = memberships.incarnations
-        waiting = [peer for peer in self.petitioners if peer.incarnation > former.get(peer.node, 0)]
+        waiting = [peer for peer in self.applicants if peer.incarnation > former.get(peer.node, 0)]
         returned = {peer.node for peer in waiting}
         for member in newest.members:
             # If two incarnations of a node are both alive, the current member stays.
@@ -69,9 +69,9 @@ class Reconfiguration:
                 yield Change(newest.number, remove=member)
         if waiting and len(newest.members) < memberships.size:
             yield Change(newest.number, add=waiting[0])
-        self._heard_s = {member: self._heard_s.get(member, now_s) for member in newest.members}
+        self._replied_s = {member: self._replied_s.get(member, now_s) for member in newest.members}
         if len(newest.members) > self.minimum:
-            silent_s = {m: now_s - heard_s for m, heard_s in self._heard_s.items() if m != self.me}
+            silent_s = {m: now_s - at_s for m, at_s in self._replied_s.items() if m != self.me}
             for member in sorted(silent_s, key=lambda m: silent_s[m], reverse=True):
                 if silent_s[member] > self.removal_s:
                     yield Change(newest.number, remove=member)

@@ -26,21 +26,21 @@ from crescando.consensus.multipaxos.leader import Leader
 from crescando.consensus.multipaxos.messages import (
     Accept,
     Accepted,
-    Canvass,
-    CanvassReply,
     Decided,
     Fetch,
     Heartbeat,
     HeartbeatReply,
+    JoinRequest,
     Nack,
-    Petition,
     Prepare,
+    PreVote,
+    PreVoteReply,
     Promise,
     Removed,
     Snapshot,
     epoch_of,
 )
-from crescando.consensus.multipaxos.reconfiguration import Reconfiguration
+from crescando.consensus.multipaxos.reconfiguration import MembershipPolicy
 from crescando.consensus.multipaxos.tenure import Tenure
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
@@ -49,7 +49,7 @@ from crescando.types import ProcessId
 
 V = TypeVar("V")
 
-FREQUENT: dict[type, str] = {
+FREQUENT_HANDLERS: dict[type, str] = {
     Accept: "_on_accept",
     Accepted: "_on_accepted",
     Heartbeat: "_on_heartbeat",
@@ -91,13 +91,13 @@ class Replica(Follower[V]):
         super().__init__(me, membership, timing, rng, epoch)
         self.learner.jump(learned)
         self.acceptor.trim(learned)
-        self.reconfiguration = Reconfiguration(me, timing.removal_s, timing.minimum)
+        self.reconfiguration = MembershipPolicy(me, timing.removal_s, timing.minimum)
         self.is_leader = False
         self._leader: Leader[V] | None = None
         self._tenure = Tenure(me, timing)
-        self._told_members: dict[ProcessId, int] = {}
-        self._petition_at_s: float | None = None
-        self._owes_change = False
+        self._sent_membership: dict[ProcessId, int] = {}
+        self._join_at_s: float | None = None
+        self._is_change_due = False
         self._wake_at_s: float | None = None
         self.is_quiet = False
 
@@ -155,22 +155,22 @@ class Replica(Follower[V]):
 
     def on_start(self, now_s: float) -> None:
         """Start the member. The first member campaigns at once, the others after a timeout."""
-        if self._is_informed:
+        if self._knows_members:
             rank = self.memberships.newest.members.index(self.me)
             self._election.campaign_at_s = now_s + rank * self.timing.election_s
         else:
-            self._petition_at_s = now_s
+            self._join_at_s = now_s
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         self._connected.add(peer)
-        if self._petition_at_s is not None:
-            self._send(peer, Petition(self.epoch))
+        if self._join_at_s is not None:
+            self._send(peer, JoinRequest(self.epoch))
         elif self.memberships.was_member(peer):
             self._dismiss(peer)
         elif peer in self._peers:
-            self._catch_up_with_leader(peer, now_s)
+            self._resend_to(peer, now_s)
 
-    def _catch_up_with_leader(self, peer: ProcessId, now_s: float) -> None:
+    def _resend_to(self, peer: ProcessId, now_s: float) -> None:
         """Send a newly connected peer the messages of the current ballot or pre-vote."""
         leader = self._leader
         if leader is not None:
@@ -181,31 +181,31 @@ class Replica(Follower[V]):
                 for instance in sorted(leader.open):
                     self._send(peer, leader.accept_message(instance, leader.chosen(self.learned)))
         elif self._election.granted is not None:
-            self._send(peer, Canvass(self._election.attempt, self.learned))
+            self._send(peer, PreVote(self._election.attempt, self.learned))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self._connected.discard(peer)
         self._tenure.answered_s.pop(peer, None)
         self.reconfiguration.forget(peer)
-        self._told_members.pop(peer, None)
+        self._sent_membership.pop(peer, None)
         if self._fetching is not None and self._fetching[0] == peer:
             self._fetching = None
-        self._election.doubt_at_once(peer, now_s)
+        self._election.suspect(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        self._election.doubt_at_once(peer, now_s)
+        self._election.suspect(peer, now_s)
 
     def observe(self, ballot: Ballot, now_s: float) -> None:
         # A non-member can report any ballot, so it is not adopted: the next attempt would have to exceed it,
         # possibly in another epoch. Members report their own ballots during the pre-vote.
-        is_of_ours = ballot.epoch == self.epoch
-        if is_of_ours and self._leader is not None and ballot > self._leader.ballot:
+        is_same_epoch = ballot.epoch == self.epoch
+        if is_same_epoch and self._leader is not None and ballot > self._leader.ballot:
             self._step_down(now_s)
 
-    def _hear_of(self, ballot: Ballot, now_s: float) -> None:
+    def _on_member_ballot(self, ballot: Ballot, now_s: float) -> None:
         """Record a ballot reported by a member, and step down if it is higher."""
         if ballot.epoch == self.epoch:
-            self._election.note(ballot)
+            self._election.observe(ballot)
             self.observe(ballot, now_s)
 
     def propose(self, value: V) -> int:
@@ -216,7 +216,7 @@ class Replica(Follower[V]):
 
     def _propose(self, leader: Leader[V], value: V | Change | None) -> int:
         instance = leader.propose(value)
-        self._request(leader, instance)
+        self._send_accept(leader, instance)
         return instance
 
     def request_change(self, change: Change) -> str:
@@ -224,19 +224,19 @@ class Replica(Follower[V]):
             return f"{self.me} is not the leader"
         if self._has_change_in_flight(self._leader):
             return "another change is in flight"
-        fault = self.memberships.fault_of(change)
+        error = self.memberships.change_error(change)
         after = Membership(0, self.memberships.members_after(change))
-        if not fault and not after.is_quorum(self._connected | {self.me}):
-            fault = f"no majority of the {len(after.members)} members of the new membership can be reached"
-        if not fault and not self.can_propose():
-            fault = "the window is full"
-        if not fault:
+        if not error and not after.is_quorum(self._connected | {self.me}):
+            error = f"no majority of the {len(after.members)} members of the new membership can be reached"
+        if not error and not self.can_propose():
+            error = "the window is full"
+        if not error:
             self._propose(self._leader, change)
-        return fault
+        return error
 
     def _has_change_in_flight(self, leader: Leader[V]) -> bool:
         is_open = any(isinstance(record.value, Change) for record in leader.open.values())
-        return is_open or not self.memberships.is_settled(self.learned)
+        return is_open or not self.memberships.is_in_effect(self.learned)
 
     def provide_snapshot(self, peer: ProcessId, instance: int, state: Any) -> None:
         self._send(peer, Snapshot(instance, state, self.memberships.encode()))
@@ -244,14 +244,14 @@ class Replica(Follower[V]):
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router, ignoring former members and other epochs."""
         self.is_quiet = False
-        frequent = FREQUENT.get(type(message))
+        handler = FREQUENT_HANDLERS.get(type(message))
         if (
-            frequent is not None
-            and peer in self._fellows
+            handler is not None
+            and peer in self._members
             and message.ballot.attempt >> EPOCH_SHIFT == self.epoch
         ):
             # Fast path: none of the checks below can apply.
-            getattr(self, frequent)(peer, message, now_s)
+            getattr(self, handler)(peer, message, now_s)
             return
         if isinstance(message, Removed):
             self._on_removed(message)
@@ -263,35 +263,35 @@ class Replica(Follower[V]):
         if epoch is not None and epoch > self.epoch:
             self._out.stop = f"cluster epoch {epoch} has begun; this router belongs to epoch {self.epoch}"
             return
-        if isinstance(message, Petition):
-            self._on_petition(peer)
+        if isinstance(message, JoinRequest):
+            self._on_join_request(peer)
             return
         if (
-            self._is_informed
+            self._knows_members
             and peer not in self._peers
             and not isinstance(message, Accept | Heartbeat | Prepare)
-            and not (isinstance(message, Decided | Snapshot) and self._has_asked(peer))
+            and not (isinstance(message, Decided | Snapshot) and self._is_fetching_from(peer))
         ):
             # The sender may be a member whose addition is not learned yet. Leader messages are validated by
             # their ballot and fetch replies were requested, so those are accepted; the rest is ignored.
-            if isinstance(message, Canvass) and message.learned > self.learned:
+            if isinstance(message, PreVote) and message.learned > self.learned:
                 # It may be the only router left that can supply the missing instances.
                 self._fetch(peer)
             return
-        if frequent is not None:
-            getattr(self, frequent)(peer, message, now_s)
+        if handler is not None:
+            getattr(self, handler)(peer, message, now_s)
             return
         match message:
-            case Canvass():
-                self._on_canvass(peer, message, now_s)
-            case CanvassReply():
-                self._on_canvass_reply(peer, message, now_s)
+            case PreVote():
+                self._on_pre_vote(peer, message, now_s)
+            case PreVoteReply():
+                self._on_pre_vote_reply(peer, message, now_s)
             case Prepare():
                 self._on_prepare(peer, message, now_s)
             case Promise():
                 self._on_promise(peer, message, now_s)
             case Nack():
-                self._hear_of(message.promised, now_s)
+                self._on_member_ballot(message.promised, now_s)
             case Fetch():
                 self._on_fetch(peer, message)
             case Decided():
@@ -303,69 +303,69 @@ class Replica(Follower[V]):
         if (
             self._wake_at_s is None
             or now_s >= self._wake_at_s
-            or self._owes_change
-            or self._tenure.is_resumed
+            or self._is_change_due
+            or self._tenure.needs_restart
         ):
-            self._keep_time(now_s)
+            self._run_timers(now_s)
         leader = self._leader
-        if leader is not None and (not leader.has_no_arrears or len(self.memberships.governing) > 1):
-            self._go_on(now_s)
-        if self._has_settled:
-            self._has_settled = False
+        if leader is not None and (not leader.is_recovered or len(self.memberships.governing) > 1):
+            self._propose_required(now_s)
+        if self._change_took_effect:
+            self._change_took_effect = False
             if self.is_leader:
                 # Announce the change now. If this leader failed before its next heartbeat, the others would
                 # still need a majority of the old membership.
                 self._broadcast(self._heartbeat(now_s))
         out, self._out = self._out, BroadcastOutput()
         if self.is_leader:
-            wake_at_s: float | None = self._tenure.beat_at_s
+            wake_at_s: float | None = self._tenure.heartbeat_at_s
         else:
             wake_at_s = self._election.wake_at_s if self.is_member else None
-        if self._petition_at_s is not None:
-            wake_at_s = earliest(wake_at_s, self._petition_at_s)
+        if self._join_at_s is not None:
+            wake_at_s = earliest(wake_at_s, self._join_at_s)
         self._wake_at_s = out.wake_at_s = wake_at_s
         return out
 
     # Timers.
 
-    def _keep_time(self, now_s: float) -> None:
+    def _run_timers(self, now_s: float) -> None:
         overdue_s = now_s - self._wake_at_s if self._wake_at_s is not None else 0.0
         if overdue_s > self.timing.election_s / 2:
             # This process was paused, and its peers' messages are still queued. Restart the timeouts, which
             # also gives a deposed leader time to find out.
-            self._tenure.is_resumed = True
-            self.reconfiguration.lead()
-            self._election.forgive(now_s)
-        if self._petition_at_s is not None and now_s >= self._petition_at_s:
-            self._petition(now_s)
-        self._tenure.resume(now_s)
+            self._tenure.needs_restart = True
+            self.reconfiguration.reset()
+            self._election.reset_timeout(now_s)
+        if self._join_at_s is not None and now_s >= self._join_at_s:
+            self._request_join(now_s)
+        self._tenure.restart_if_needed(now_s)
         if self._leader is not None and self._leader.is_prepared:
-            if now_s >= self._tenure.beat_at_s:
-                self._beat(self._leader, now_s)
+            if now_s >= self._tenure.heartbeat_at_s:
+                self._on_heartbeat_due(self._leader, now_s)
                 if now_s - self._tenure.since_s > self.timing.election_s and not self.is_backed(now_s):
                     self._step_down(now_s)
                     return
-            if self._owes_change:
+            if self._is_change_due:
                 self._reconfigure(self._leader, now_s)
             return
         if self.is_member and self._election.is_due(now_s):
-            self._canvass(now_s)
+            self._start_pre_vote(now_s)
 
-    def _on_petition(self, peer: ProcessId) -> None:
+    def _on_join_request(self, peer: ProcessId) -> None:
         """Record an applicant, and make sure that it can find the leader.
 
         A follower sends it a snapshot, which lists the members, once per connection and membership.
         """
-        self.reconfiguration.on_petition(peer)
+        self.reconfiguration.on_join_request(peer)
         newest = self.memberships.newest.number
-        if self.is_member and not self.is_leader and self._told_members.get(peer) != newest:
-            self._told_members[peer] = newest
+        if self.is_member and not self.is_leader and self._sent_membership.get(peer) != newest:
+            self._sent_membership[peer] = newest
             self._out.snapshot_for.append(peer)
 
-    def _petition(self, now_s: float) -> None:
+    def _request_join(self, now_s: float) -> None:
         """Ask to join. The request is repeated, because the leader may change."""
-        self._petition_at_s = now_s + self.timing.election_s / 2
-        self._broadcast(Petition(self.epoch))
+        self._join_at_s = now_s + self.timing.election_s / 2
+        self._broadcast(JoinRequest(self.epoch))
 
     def _resign(self, now_s: float) -> None:
         if self._leader is not None:
@@ -374,33 +374,33 @@ class Replica(Follower[V]):
     def _step_down(self, now_s: float) -> None:
         self._leader, self.is_leader = None, False
         self._tenure.answered_s.clear()
-        self._election.lose(now_s)
+        self._election.step_down(now_s)
 
     def _follow(self, ballot: Ballot, now_s: float) -> None:
-        self._election.note(ballot)
+        self._election.observe(ballot)
         if self._leader is not None and ballot.node != self.me:
             self._step_down(now_s)
         self._election.follow(ballot.node, now_s)
 
     # Election.
 
-    def _canvass(self, now_s: float) -> None:
+    def _start_pre_vote(self, now_s: float) -> None:
         self._leader, self.is_leader = None, False
-        self._election.canvass(self.me, self.acceptor.promised, now_s)
-        self._broadcast(Canvass(self._election.attempt, self.learned))
+        self._election.start_pre_vote(self.me, self.acceptor.promised, now_s)
+        self._broadcast(PreVote(self._election.attempt, self.learned))
         self._open_if_granted(now_s)
 
-    def _on_canvass(self, peer: ProcessId, message: Canvass, now_s: float) -> None:
+    def _on_pre_vote(self, peer: ProcessId, message: PreVote, now_s: float) -> None:
         is_granted = (
-            not self._election.hears_leader(now_s)
+            not self._election.has_live_leader(now_s)
             and not self.is_backed(now_s)
             and message.attempt > self.acceptor.promised.attempt
             and message.learned >= self.learner.trimmed
         )
-        self._send(peer, CanvassReply(message.attempt, is_granted, self.acceptor.promised, self.learned))
+        self._send(peer, PreVoteReply(message.attempt, is_granted, self.acceptor.promised, self.learned))
 
-    def _on_canvass_reply(self, peer: ProcessId, message: CanvassReply, now_s: float) -> None:
-        self._election.note(message.promised)
+    def _on_pre_vote_reply(self, peer: ProcessId, message: PreVoteReply, now_s: float) -> None:
+        self._election.observe(message.promised)
         if message.learned > self.learned:
             self._fetch(peer)
         granted = self._election.granted
@@ -413,7 +413,7 @@ class Replica(Follower[V]):
         if granted is None or not self.memberships.is_quorum(granted, self.learned + 1):
             return
         ballot = Ballot(self._election.attempt, self.me)
-        self._election.open(ballot, now_s)
+        self._election.open_ballot(ballot, now_s)
         prepare = Prepare(ballot, self.learned + 1)
         if self.acceptor.on_prepare(prepare) is not None:
             return
@@ -422,7 +422,7 @@ class Replica(Follower[V]):
         self._leader.on_promise(self.me, self._promise(prepare))
 
     def _on_prepare(self, peer: ProcessId, message: Prepare, now_s: float) -> None:
-        if not self._is_informed:
+        if not self._knows_members:
             # A joiner without state must not count towards a quorum. It catches up first, since an election
             # may need it, and receives another Prepare after its next heartbeat reply or with the next
             # ballot.
@@ -433,9 +433,9 @@ class Replica(Follower[V]):
         if nack is not None:
             self._send(peer, nack)
             return
-        self._hear_of(message.ballot, now_s)
+        self._on_member_ballot(message.ballot, now_s)
         if is_new:
-            self._election.stand_back(now_s)
+            self._election.defer(now_s)
         self._send(peer, self._promise(message))
 
     def _on_promise(self, peer: ProcessId, message: Promise[V], now_s: float) -> None:
@@ -455,7 +455,7 @@ class Replica(Follower[V]):
     def _advance(self) -> None:
         super()._advance()
         if self._leader is not None:
-            self._leader.pass_by(self.learned)
+            self._leader.skip_decided(self.learned)
 
     @property
     def _first_undecided(self) -> int:
@@ -463,7 +463,7 @@ class Replica(Follower[V]):
             return self.learned + 1
         return self._leader.chosen(self.learned) + 1
 
-    def _go_on(self, now_s: float) -> None:
+    def _propose_required(self, now_s: float) -> None:
         """Propose the values found in phase 1, then no-ops until a membership change takes effect."""
         while (leader := self._leader) is not None:
             instance = leader.next_instance
@@ -472,28 +472,28 @@ class Replica(Follower[V]):
             if not leader.may_propose(self.memberships.of(instance)):
                 return
             if not leader.is_prepared:
-                self._lead(leader, now_s)
-            if leader.has_found_votes:
-                found = leader.take_found()
-                if found is not None and found.is_chosen:
-                    self.learner.decide(instance, found.value)
+                self._become_leader(leader, now_s)
+            if leader.has_prior_votes:
+                vote = leader.take_prior_vote()
+                if vote is not None and vote.is_chosen:
+                    self.learner.decide(instance, vote.value)
                     self._advance()
                 else:
-                    self._request(leader, instance)
+                    self._send_accept(leader, instance)
             elif instance <= self.memberships.newest.start and len(self.memberships.governing) > 1:
                 # Without no-ops, a change would never take effect in an idle group.
                 self._propose(leader, None)
             else:
                 return
 
-    def _lead(self, leader: Leader[V], now_s: float) -> None:
+    def _become_leader(self, leader: Leader[V], now_s: float) -> None:
         leader.is_prepared = self.is_leader = True
         self._election.followed = self.me
         self._tenure.begin(now_s)
-        self.reconfiguration.lead()
+        self.reconfiguration.reset()
         self.begin_round(now_s)
 
-    def _request(self, leader: Leader[V], instance: int) -> None:
+    def _send_accept(self, leader: Leader[V], instance: int) -> None:
         message = leader.accept_message(instance, leader.chosen(self.learned))
         self._broadcast(message)
         if isinstance(self.acceptor.on_accept(message), Accepted):
@@ -518,21 +518,21 @@ class Replica(Follower[V]):
 
     # Heartbeats and trimming.
 
-    def _beat(self, leader: Leader[V], now_s: float) -> None:
+    def _on_heartbeat_due(self, leader: Leader[V], now_s: float) -> None:
         self.begin_round(now_s)
-        self._tenure.beat_at_s = now_s + self.timing.heartbeat_s
+        self._tenure.heartbeat_at_s = now_s + self.timing.heartbeat_s
         self._check_digest(self.attestations.agreed(self.memberships.newest))
         self._trim(self._trim_watermark())
         self._release_leavers()
-        self._owes_change = True
+        self._is_change_due = True
 
     def _reconfigure(self, leader: Leader[V], now_s: float) -> None:
         """Propose a membership change that is due. If the window is full, retry in a later turn."""
         if self._has_change_in_flight(leader) or not self.is_backed(now_s):
-            self._owes_change = False
+            self._is_change_due = False
         elif self.can_propose():
-            self._owes_change = False
-            for change in self.reconfiguration.wishes(self.memberships, self._connected, now_s):
+            self._is_change_due = False
+            for change in self.reconfiguration.due_changes(self.memberships, self._connected, now_s):
                 if not self.request_change(change):
                     return
 
@@ -554,7 +554,7 @@ class Replica(Follower[V]):
         if leader is None or message.ballot != leader.ballot:
             return
         self._tenure.on_reply(peer, message)
-        self.reconfiguration.hear(peer, now_s)
+        self.reconfiguration.on_reply(peer, now_s)
         self.attestations.report(peer, message.attested)
         if message.learned and peer not in leader.promised:
             # A new member, which could not promise until it had a snapshot.
@@ -562,18 +562,18 @@ class Replica(Follower[V]):
 
     # Joining and leaving.
 
-    def _find_peers(self) -> None:
+    def _update_peers(self) -> None:
         members = self.memberships.newest.members
-        self.is_member = self._is_informed and self.me in members
-        self._fellows = frozenset(members if self._is_informed else ())
+        self.is_member = self._knows_members and self.me in members
+        self._members = frozenset(members if self._knows_members else ())
         if self.is_member:
-            self._petition_at_s = None
+            self._join_at_s = None
         # New members have not replied to a heartbeat yet, so restart the leader's grace period.
-        self._tenure.is_resumed = True
+        self._tenure.needs_restart = True
         known = self._peers
-        self._peers = tuple(peer for peer in self.memberships.everyone() if peer != self.me)
-        self._tenure.keep(self._peers)
-        self.attestations.keep(self._peers)
+        self._peers = tuple(peer for peer in self.memberships.all_routers() if peer != self.me)
+        self._tenure.retain(self._peers)
+        self.attestations.retain(self._peers)
         if self._leader is not None:
             for peer in self._peers:
                 if peer not in known and peer in self._connected:
@@ -583,13 +583,13 @@ class Replica(Follower[V]):
         """Dismiss each removed member once a quorum has learned every instance that it governed."""
         newest = self.memberships.newest
         for leaver, start in list(self.memberships.leavers.items()):
-            informed = self._tenure.informed_of(start - 1) | {self.me}
+            informed = self._tenure.peers_at(start - 1) | {self.me}
             if self.learned < start - 1 or not newest.is_quorum(informed):
                 continue
             if leaver != self.me:
                 self._dismiss(leaver)
                 del self.memberships.leavers[leaver]
-                self._find_peers()
+                self._update_peers()
             else:
                 self.is_dismissed = True
                 self._out.stop = f"removed from the routers by membership {newest.number}"

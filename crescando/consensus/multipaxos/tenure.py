@@ -40,8 +40,8 @@ class Tenure:
     me: ProcessId
     timing: PaxosTiming
     since_s: float = 0.0
-    is_resumed: bool = False
-    beat_at_s: float = 0.0
+    needs_restart: bool = False
+    heartbeat_at_s: float = 0.0
     answered_s: dict[ProcessId, float] = field(default_factory=dict)
     learned_by: dict[ProcessId, int] = field(default_factory=dict)
     round: int = 0
@@ -50,25 +50,25 @@ class Tenure:
     def begin(self, now_s: float) -> None:
         """Start a new term."""
         self.since_s = now_s
-        self.beat_at_s = now_s + self.timing.heartbeat_s
+        self.heartbeat_at_s = now_s + self.timing.heartbeat_s
         self.answered_s.clear()
         self.learned_by.clear()
         self.answered_round.clear()
 
-    def resume(self, now_s: float) -> None:
-        if self.is_resumed:
-            self.since_s, self.is_resumed = now_s, False
+    def restart_if_needed(self, now_s: float) -> None:
+        if self.needs_restart:
+            self.since_s, self.needs_restart = now_s, False
 
     def on_reply(self, peer: ProcessId, message: HeartbeatReply) -> None:
         self.answered_s[peer] = max(message.sent_s, self.answered_s.get(peer, message.sent_s))
         self.learned_by[peer] = message.learned
         self.answered_round[peer] = max(message.round, self.answered_round.get(peer, 0))
 
-    def keep(self, peers: Collection[ProcessId]) -> None:
+    def retain(self, peers: Collection[ProcessId]) -> None:
         """Discard the replies of all other processes."""
-        for told in (self.answered_s, self.learned_by, self.answered_round):
-            for peer in told.keys() - set(peers):
-                del told[peer]
+        for replies in (self.answered_s, self.learned_by, self.answered_round):
+            for peer in replies.keys() - set(peers):
+                del replies[peer]
 
     def is_backed_by(self, membership: Membership, since_s: float) -> bool:
         """Return whether a majority, counting this member, acknowledged a heartbeat sent since `since_s`."""
@@ -86,7 +86,7 @@ class Tenure:
         ]
         return sorted(rounds, reverse=True)[membership.majority - 1]
 
-    def informed_of(self, instance: int) -> set[ProcessId]:
+    def peers_at(self, instance: int) -> set[ProcessId]:
         """Return the peers that have learned every instance up to `instance`."""
         return {peer for peer, learned in self.learned_by.items() if learned >= instance}
 

@@ -12,26 +12,26 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.encoded import Lane, Packed
+from crescando.engine.columns.encoded import ColumnData, EncodedColumn
 
 U64 = NDArray[np.uint64]
 
 
-class Placing(NamedTuple):
+class PositionRule(NamedTuple):
     """A table's partition key column, and the function from its non-NULL values to ring positions."""
 
     column_id: int
     positions: Callable[[NDArray[Any]], U64]
 
 
-class Placed(Packed):
+class DerivedPositions(EncodedColumn):
     """The ring positions of a segment's rows, computed from the key column on each access."""
 
     __slots__ = ("_keys", "_positions")
 
     dtype = np.dtype(np.uint64)
 
-    def __init__(self, keys: Lane, positions: Callable[[NDArray[Any]], U64]) -> None:
+    def __init__(self, keys: ColumnData, positions: Callable[[NDArray[Any]], U64]) -> None:
         self._keys = keys
         self._positions = positions
 
@@ -39,6 +39,6 @@ class Placed(Packed):
         """Return the ring positions of the given rows."""
         return self._positions(self._keys[rows])
 
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return no arrays: this column stores nothing."""
         return []

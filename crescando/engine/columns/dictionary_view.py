@@ -12,22 +12,22 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import I64, U8, U64, Pool
+from crescando.engine.columns.dictionary import I64, U8, U64, Dictionary
 
 
-class PoolView(Pool):
+class DictionaryView(Dictionary):
     """The strings that `source` holds now. Create and close it only while `source` is not in use."""
 
     __slots__ = ("__weakref__", "_source")
 
-    def __init__(self, source: Pool) -> None:
-        for name in Pool.__slots__:
+    def __init__(self, source: Dictionary) -> None:
+        for name in Dictionary.__slots__:
             setattr(self, name, getattr(source, name))
         self._translations, self._views = {}, ()
-        self._source: Pool | None = source
+        self._source: Dictionary | None = source
         source._views = (*(each for each in source._views if each() is not None), weakref.ref(self))
 
-    def expect(self, n_more: int) -> None:
+    def reserve(self, n_more: int) -> None:
         """Do nothing: the strings of replayed writes are already present."""
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
@@ -49,5 +49,5 @@ class PoolView(Pool):
         source._views = tuple(each for each in source._views if each() is not self)
         if len(self._sorted.order) > len(source._sorted.order):
             source._sorted, source._ranks = self._sorted, self._ranks
-        if source._n_placed < self._n_placed == len(source):
-            source._table, source._n_placed = self._table, self._n_placed
+        if source._n_hashed < self._n_hashed == len(source):
+            source._table, source._n_hashed = self._table, self._n_hashed

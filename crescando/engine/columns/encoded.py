@@ -21,7 +21,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.packing import take_bits
 
 
-class Packed(ABC):
+class EncodedColumn(ABC):
     """One column of a segment in a compact encoding; `dtype` is that of the decoded values."""
 
     __slots__ = ()
@@ -37,23 +37,23 @@ class Packed(ABC):
         return self[np.array([row])].item(0)
 
     @abstractmethod
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return each underlying array, with the number of its bytes that the first `n_rows` rows use."""
 
 
-Lane = NDArray[Any] | Packed
+ColumnData = NDArray[Any] | EncodedColumn
 """The storage of one column: a plain array or an encoded column."""
 
 
-def lane_parts(lane: Lane, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+def column_buffers(column: ColumnData, n_rows: int) -> list[tuple[NDArray[Any], int]]:
     """Return `EncodedColumn.buffers` for either kind of storage."""
-    return [(lane, lane.itemsize * n_rows)] if isinstance(lane, np.ndarray) else lane.parts(n_rows)
+    return [(column, column.itemsize * n_rows)] if isinstance(column, np.ndarray) else column.buffers(n_rows)
 
 
 U8 = NDArray[np.uint8]
 
 
-class Bits(Packed):
+class BitColumn(EncodedColumn):
     """A Boolean column with one bit per row, least significant bit first. Reads return ordinary masks."""
 
     __slots__ = ("packed",)
@@ -64,9 +64,9 @@ class Bits(Packed):
         self.packed = packed
 
     @staticmethod
-    def of(capacity: int, is_set: bool) -> Bits:
+    def of(capacity: int, is_set: bool) -> BitColumn:
         """Return a column whose bits all equal `is_set`."""
-        return Bits(np.full(-(-capacity // 8), 0xFF if is_set else 0, np.uint8))
+        return BitColumn(np.full(-(-capacity // 8), 0xFF if is_set else 0, np.uint8))
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> Mask:
         """Return the bits of the given rows."""
@@ -86,19 +86,19 @@ class Bits(Packed):
         preserved.
         """
         if not isinstance(rows, slice):
-            held = self[rows]
-            if not np.count_nonzero(~held if values is None else held != values):
+            current = self[rows]
+            if not np.count_nonzero(~current if values is None else current != values):
                 return
-            places, bit = rows >> 3, np.uint8(1) << (rows & 7).astype(np.uint8)
-            kept = bit if values is None else np.where(values, bit, np.uint8(0))
-            np.bitwise_and.at(self.packed, places, ~bit)
-            np.bitwise_or.at(self.packed, places, kept)
+            byte_indices, bit = rows >> 3, np.uint8(1) << (rows & 7).astype(np.uint8)
+            new_bits = bit if values is None else np.where(values, bit, np.uint8(0))
+            np.bitwise_and.at(self.packed, byte_indices, ~bit)
+            np.bitwise_or.at(self.packed, byte_indices, new_bits)
             return
         first, stop = rows.start // 8, -(-rows.stop // 8)
-        whole = np.unpackbits(self.packed[first:stop], bitorder="little")
-        whole[rows.start - 8 * first : rows.stop - 8 * first] = True if values is None else values
-        self.packed[first:stop] = np.packbits(whole, bitorder="little")
+        unpacked = np.unpackbits(self.packed[first:stop], bitorder="little")
+        unpacked[rows.start - 8 * first : rows.stop - 8 * first] = True if values is None else values
+        self.packed[first:stop] = np.packbits(unpacked, bitorder="little")
 
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the bitmap and its used size."""
         return [(self.packed, -(-n_rows // 8))]

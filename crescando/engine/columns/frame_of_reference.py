@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import Packed
+from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_bytes, widen, widen_bytes
@@ -32,7 +32,7 @@ _WIDTHS = (1, 2, 3, 4)
 probing a column, which is too much for saving only a quarter of its memory.
 """
 
-_WHOLE = {1: np.int8, 2: np.int16, 4: np.int32}
+_DTYPES = {1: np.int8, 2: np.int16, 4: np.int32}
 """The dtype for each width. Three-byte numbers have none and are stored as bytes."""
 
 _SCALES = (60_000_000, 1_000_000, 1_000, 1)
@@ -42,7 +42,7 @@ _DIVISORS = (-1, -10, -100, -1_000, -10_000)
 """Float scales: negated divisors."""
 
 
-class Narrowed(Packed):
+class FrameOfReference(EncodedColumn):
     """A frame-of-reference encoded column."""
 
     __slots__ = ("base", "dtype", "numbers", "scale")
@@ -58,11 +58,11 @@ class Narrowed(Packed):
         if isinstance(rows, slice) or self.numbers.ndim == 1:
             numbers = self.numbers[rows]
             values = np.empty(len(numbers), self.dtype)
-            self.widen(np.ascontiguousarray(numbers), values)
+            self.decode(np.ascontiguousarray(numbers), values)
             return values
         values = np.empty(len(rows), self.dtype if self.scale > 0 else np.int64)
-        places = np.ascontiguousarray(rows, np.int64)
-        kernels.selected(take_bytes)(self.numbers, places, self.base, max(self.scale, 1), values)
+        indices = np.ascontiguousarray(rows, np.int64)
+        kernels.selected(take_bytes)(self.numbers, indices, self.base, max(self.scale, 1), values)
         return values if self.scale > 0 else _divided(values, self.scale)
 
     def item(self, row: int) -> Any:
@@ -92,10 +92,10 @@ class Narrowed(Packed):
         numbers[row] = number if numbers.ndim == 1 else tuple(number.to_bytes(width, "little", signed=True))
         return True
 
-    def widen(self, numbers: Numbers, into: NDArray[Any]) -> None:
+    def decode(self, numbers: Numbers, into: NDArray[Any]) -> None:
         """Decode stored numbers into an array of values."""
         if self.scale < 0:
-            kernels.selected(divide)(_counted(numbers), -self.scale, into)
+            kernels.selected(divide)(_as_integers(numbers), -self.scale, into)
         elif numbers.ndim == 2:
             kernels.selected(widen_bytes)(numbers, self.base, self.scale, into)
         else:
@@ -106,13 +106,13 @@ class Narrowed(Packed):
         """The bytes per stored number."""
         return self.numbers.strides[0]
 
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the array of numbers and its used size."""
         return [(self.numbers, self.width * n_rows)]
 
-    def of(self, numbers: Numbers) -> Narrowed:
+    def with_numbers(self, numbers: Numbers) -> FrameOfReference:
         """Return a column of other numbers with the same base and scale."""
-        return Narrowed(numbers, self.base, self.scale, self.dtype)
+        return FrameOfReference(numbers, self.base, self.scale, self.dtype)
 
     def encode(self, values: NDArray[Any], valid: Mask | None) -> Numbers | None:
         """Encode values as stored numbers, or return None if a non-NULL one does not fit."""
@@ -123,30 +123,30 @@ def _encode(values: NDArray[Any], valid: Mask | None, base: int, scale: int, wid
     if scale < 0:
         values = values if valid is None else np.where(valid, values, 0.0)
         with np.errstate(invalid="ignore", over="ignore"):
-            whole = np.rint(values * -scale).astype(np.int64)
+            integers = np.rint(values * -scale).astype(np.int64)
         # Compare bits, which distinguishes the two zeros and rejects NaN.
-        if not bool((_divided(whole, scale).view(np.int64) == values.view(np.int64)).all()):
+        if not bool((_divided(integers, scale).view(np.int64) == values.view(np.int64)).all()):
             return None
-        values, valid, scale = whole, None, 1
-    numbers = _fresh(len(values), width)
+        values, valid, scale = integers, None, 1
+    numbers = _allocate(len(values), width)
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     wide = np.ascontiguousarray(values, np.int32 if values.dtype.itemsize < 4 else None)
     packer = kernels.selected(pack) if numbers.ndim == 1 else kernels.selected(pack_bytes)
     return numbers if packer(wide, mask, base, scale, numbers) else None
 
 
-def _fresh(capacity: int, width: int) -> Numbers:
-    whole = _WHOLE.get(width)
-    return np.empty((capacity, width), np.uint8) if whole is None else np.empty(capacity, whole)
+def _allocate(capacity: int, width: int) -> Numbers:
+    dtype = _DTYPES.get(width)
+    return np.empty((capacity, width), np.uint8) if dtype is None else np.empty(capacity, dtype)
 
 
-def _counted(numbers: Numbers) -> NDArray[Any]:
+def _as_integers(numbers: Numbers) -> NDArray[Any]:
     """Return stored numbers as a one-dimensional integer array."""
     if numbers.ndim == 1:
         return numbers
-    whole = np.empty(len(numbers), np.int64)
-    kernels.selected(widen_bytes)(numbers, 0, 1, whole)
-    return whole
+    integers = np.empty(len(numbers), np.int64)
+    kernels.selected(widen_bytes)(numbers, 0, 1, integers)
+    return integers
 
 
 def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
@@ -155,12 +155,12 @@ def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
     return values
 
 
-def can_narrow(kind: DataType) -> bool:
+def can_encode(kind: DataType) -> bool:
     """Return whether this encoding supports a type."""
-    return kind in _WIDE or kind.is_decimal
+    return kind in _SUPPORTED or kind.is_decimal
 
 
-_WIDE = (
+_SUPPORTED = (
     DataType.INT16,
     DataType.INT32,
     DataType.INT64,
@@ -171,58 +171,60 @@ _WIDE = (
 )
 
 
-def unknown(kind: DataType, capacity: int) -> Narrowed:
+def placeholder(kind: DataType, capacity: int) -> FrameOfReference:
     """Return an uninitialised column in the narrowest encoding, for use until values arrive."""
     scale = _DIVISORS[0] if kind is DataType.FLOAT64 else 1
-    return Narrowed(np.empty(capacity, np.int8), 0, scale, PHYSICAL[kind])
+    return FrameOfReference(np.empty(capacity, np.int8), 0, scale, PHYSICAL[kind])
 
 
-def narrow(
+def choose_encoding(
     kind: DataType,
     values: NDArray[Any],
     valid: Mask | None,
-    before: Narrowed | None,
-    held: NDArray[Any],
-    held_valid: Mask | None,
+    previous: FrameOfReference | None,
+    existing: NDArray[Any],
+    existing_valid: Mask | None,
     capacity: int,
-) -> Narrowed | None:
+) -> FrameOfReference | None:
     """Choose an encoding that fits both the `existing` values and the incoming `values`, of which there are
     some.
 
     `previous` is the current encoding of the existing values, if any; its base is kept. Return a column of
     `capacity` rows that contains only the existing values, or None if no narrower encoding fits.
     """
-    if before is None:
-        (base, scales), least = _form(kind, values, valid), 1
+    if previous is None:
+        (base, scales), min_width = _base_and_scales(kind, values, valid), 1
     else:
-        base, least = before.base, before.width
-        every = _SCALES if before.scale > 0 else _DIVISORS
-        scales = every[every.index(before.scale) :]
+        base, min_width = previous.base, previous.width
+        candidates = _SCALES if previous.scale > 0 else _DIVISORS
+        scales = candidates[candidates.index(previous.scale) :]
     for scale in scales:
         for width in _WIDTHS:
-            if width < least or 2 * width > values.dtype.itemsize:
+            if width < min_width or 2 * width > values.dtype.itemsize:
                 continue
             if _encode(values, valid, base, scale, width) is None:
                 continue
-            known = _encode(held, held_valid, base, scale, width)
-            if known is not None:
-                numbers = _fresh(capacity, width)
-                numbers[: len(known)] = known
-                return Narrowed(numbers, base, scale, values.dtype)
+            encoded = _encode(existing, existing_valid, base, scale, width)
+            if encoded is not None:
+                numbers = _allocate(capacity, width)
+                numbers[: len(encoded)] = encoded
+                return FrameOfReference(numbers, base, scale, values.dtype)
     return None
 
 
-def _form(kind: DataType, values: NDArray[Any], valid: Mask | None) -> tuple[int, tuple[int, ...]]:
+def _base_and_scales(kind: DataType, values: NDArray[Any], valid: Mask | None) -> tuple[int, tuple[int, ...]]:
     """Return a base in the middle of the values' range, and the scales to try."""
-    known = values if valid is None else values[valid]
-    if len(known) == 0:
+    present = values if valid is None else values[valid]
+    if len(present) == 0:
         return 0, (_DIVISORS[:1] if kind is DataType.FLOAT64 else (1,))
     if kind is DataType.FLOAT64:
         with np.errstate(invalid="ignore", over="ignore"):
-            fits = [bool((np.rint(known * -scale) / -scale == known).all()) for scale in _DIVISORS]
+            fits = [bool((np.rint(present * -scale) / -scale == present).all()) for scale in _DIVISORS]
         return 0, (_DIVISORS[fits.index(True) :] if any(fits) else ())
-    low, high = int(known.min()), int(known.max())
+    low, high = int(present.min()), int(present.max())
     if kind.is_timestamp:
-        step = next(scale for scale in _SCALES if bool(((known - known.dtype.type(low)) % scale == 0).all()))
+        step = next(
+            scale for scale in _SCALES if bool(((present - present.dtype.type(low)) % scale == 0).all())
+        )
         return low + (high - low) // 2 // step * step, _SCALES[_SCALES.index(step) :]
     return low + (high - low) // 2, (1,)

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-_OWN_BYTES = 1 << 17
+_MMAP_BYTES = 1 << 17
 """Smaller arrays come from the allocator, since they can waste little."""
 
 _HUGE_BYTES = 1 << 24
@@ -28,7 +28,7 @@ _DOUBLING_BYTES = 1 << 28
 """Above this size, growth tapers to one half."""
 
 
-def with_room(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
+def with_capacity(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
     """Return an array with capacity for `wanted` items that keeps the first `used`.
 
     Unused capacity is not resident, but counts against rlimits and the kernel's overcommit limit.
@@ -38,17 +38,17 @@ def with_room(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
     n_bytes = wanted * array.itemsize
     spare = max(min(7 * n_bytes, _SPARE_BYTES), min(n_bytes, _DOUBLING_BYTES), n_bytes // 2)
     try:
-        larger = fresh_array(max(wanted + spare // array.itemsize, 16), array.dtype, wanted)
+        larger = allocate_array(max(wanted + spare // array.itemsize, 16), array.dtype, wanted)
     except MemoryError:
-        larger = fresh_array(wanted + wanted // 16, array.dtype, wanted)
+        larger = allocate_array(wanted + wanted // 16, array.dtype, wanted)
     larger[:used] = array[:used]
     return larger
 
 
-def fresh_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:
+def allocate_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:
     """Return an uninitialised array of `n` items, of which about `n_expected` will be written."""
     n_bytes = n * dtype.itemsize
-    if n_bytes < _OWN_BYTES:
+    if n_bytes < _MMAP_BYTES:
         return np.empty(n, dtype)
     try:
         pages = mmap.mmap(-1, n_bytes, access=mmap.ACCESS_COPY)

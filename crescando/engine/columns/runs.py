@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.encoded import Lane, Packed
+from crescando.engine.columns.encoded import ColumnData, EncodedColumn
 from crescando.engine.columns.sort_keys import I64
 
 _ROWS_PER_RUN = 8
@@ -20,7 +20,7 @@ _ROWS_PER_RUN = 8
 _NONE: I64 = np.zeros(0, np.int64)
 
 
-class Runs(Packed):
+class RunLengthColumn(EncodedColumn):
     """An append-only int64 column without NULL, as runs in which each value exceeds the last by `step`."""
 
     __slots__ = ("_bases", "_starts", "_step")
@@ -33,14 +33,16 @@ class Runs(Packed):
         self._bases = bases
         """Per run, the value of any of its rows minus ``step * row``."""
 
-    def appended(self, n_rows: int, values: I64, capacity: int) -> Lane:
+    def appended(self, n_rows: int, values: I64, capacity: int) -> ColumnData:
         """Return the column with `values` appended after `n_rows` rows; this one is unchanged."""
         stop = n_rows + len(values)
         bases = values - self._step * np.arange(n_rows, stop)
         is_first = not n_rows or bases[0] != self._bases[-1]
         new = np.append(is_first, bases[1:] != bases[:-1]).nonzero()[0]
         if len(self._starts) + len(new) <= capacity // _ROWS_PER_RUN:
-            return Runs(self._step, np.append(self._starts, n_rows + new), np.append(self._bases, bases[new]))
+            return RunLengthColumn(
+                self._step, np.append(self._starts, n_rows + new), np.append(self._bases, bases[new])
+            )
         plain = np.empty(capacity, np.int64)
         plain[:n_rows], plain[n_rows:stop] = self[:n_rows], values
         return plain
@@ -52,6 +54,6 @@ class Runs(Packed):
         values += self._step * at
         return values
 
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the arrays of runs and their sizes."""
         return [(array, array.nbytes) for array in (self._starts, self._bases)]

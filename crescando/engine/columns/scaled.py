@@ -55,10 +55,10 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
     product = bounded * factor
     error = _product_error(bounded, factor, product)
     # The exact product is `whole + more + rest + error`, where the last two sum to less than 1 in magnitude.
-    whole, more = np.rint(product), np.rint(error)
-    rest, error = product - whole, error - more
-    at = whole.astype(np.int64) + more.astype(np.int64) - (rest < -error)
-    return at, rest != -error, too_low, too_high
+    whole, carry = np.rint(product), np.rint(error)
+    rest, error = product - whole, error - carry
+    units = whole.astype(np.int64) + carry.astype(np.int64) - (rest < -error)
+    return units, rest != -error, too_low, too_high
 
 
 def _product_error(left: F64, right: float, product: F64) -> F64:
@@ -88,10 +88,10 @@ def to_floats(units: NDArray[Any], scale: int) -> F64:
 def compare_floats(units: NDArray[Any], floats: NDArray[Any], scale: int) -> NDArray[np.int8]:
     """Compare decimals with floats exactly; return -1, 0 or 1 where the decimal is less, equal or greater."""
     whole = units.astype(np.int64, copy=False)
-    at, cut, too_low, too_high = floor_units(floats, scale)
-    same = whole == at
-    less = (whole < at) | (same & cut) | too_high
-    equal = same & ~cut & ~too_high
+    floor, inexact, too_low, too_high = floor_units(floats, scale)
+    same = whole == floor
+    less = (whole < floor) | (same & inexact) | too_high
+    equal = same & ~inexact & ~too_high
     return np.where(too_low, 1, np.where(less, -1, np.where(equal, 0, 1))).astype(np.int8)
 
 
@@ -102,9 +102,9 @@ def compare_units(
     if left_scale > right_scale:
         return -compare_units(right, left, right_scale, left_scale)
     a, b = left.astype(np.int64, copy=False), right.astype(np.int64, copy=False)
-    floor, cut = floor_to(b, right_scale, left_scale)
-    less = (a < floor) | ((a == floor) & cut)
-    return np.where(less, -1, np.where((a == floor) & ~cut, 0, 1)).astype(np.int8)
+    floor, inexact = floor_to(b, right_scale, left_scale)
+    less = (a < floor) | ((a == floor) & inexact)
+    return np.where(less, -1, np.where((a == floor) & ~inexact, 0, 1)).astype(np.int8)
 
 
 def floor_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask]:
@@ -115,7 +115,7 @@ def floor_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask]:
     return floor, floor * step != wide
 
 
-def grow_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask, Mask]:
+def scale_up(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask, Mask]:
     """Convert decimals to a larger scale; also return masks of the rows below and above int64 (set to 0)."""
     wide = units.astype(np.int64, copy=False)
     factor = 10 ** (target - scale)

@@ -14,28 +14,33 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.encoded import Packed
+from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.kernels.counting import count_up, find_counted, spread_counted, take_counted
+from crescando.engine.kernels.counting import (
+    decode_sequential,
+    encode_sequential,
+    find_sequential,
+    take_sequential,
+)
 
 I32 = NDArray[np.int32]
 
 _WORD_ROWS = 64
 
-_FEW = 16
+_ROWS_PER_EXCEPTION = 16
 """At most one row in this many may be an exception."""
 
-_SOME_ROWS = 1_024
+_SAMPLE_ROWS = 1_024
 """This many rows from the middle are tried first, to reject unsuitable columns cheaply."""
 
 _NONE: I32 = np.zeros(0, np.int32)
 
 
-class Counted(Packed):
+class SequentialCodes(EncodedColumn):
     """A column of sequential codes. Create it with `of`."""
 
-    __slots__ = ("_bases", "_last", "_odd_codes", "_odd_rows", "_words")
+    __slots__ = ("_bases", "_exception_codes", "_exception_rows", "_last", "_words")
 
     dtype = np.dtype(np.int32)
 
@@ -44,57 +49,65 @@ class Counted(Packed):
         self._bases = bases
         self._last = last
         """The highest code appended so far."""
-        self._odd_rows = rows
-        self._odd_codes = codes
+        self._exception_rows = rows
+        self._exception_codes = codes
 
     @staticmethod
-    def of(codes: NDArray[Any], valid: Mask | None, capacity: int) -> Counted | None:
+    def of(codes: NDArray[Any], valid: Mask | None, capacity: int) -> SequentialCodes | None:
         """Encode a column's first codes, or return None if there would be too many exceptions."""
         n_words = -(-capacity // _WORD_ROWS)
-        empty = Counted(np.empty(n_words, np.uint64), np.empty(n_words, np.int32), 0, _NONE, _NONE)
-        start = max(len(codes) - _SOME_ROWS, 0) // 2
-        some = slice(start, start + _SOME_ROWS)
-        looked_at = empty.appended(0, codes[some], None if valid is None else valid[some])
-        return None if looked_at is None else empty.appended(0, codes, valid)
+        empty = SequentialCodes(np.empty(n_words, np.uint64), np.empty(n_words, np.int32), 0, _NONE, _NONE)
+        start = max(len(codes) - _SAMPLE_ROWS, 0) // 2
+        sample = slice(start, start + _SAMPLE_ROWS)
+        trial = empty.appended(0, codes[sample], None if valid is None else valid[sample])
+        return None if trial is None else empty.appended(0, codes, valid)
 
-    def appended(self, n_rows: int, codes: NDArray[Any], valid: Mask | None) -> Counted | None:
+    def appended(self, n_rows: int, codes: NDArray[Any], valid: Mask | None) -> SequentialCodes | None:
         """Return the column with `codes` appended after `n_rows` rows, or None for too many exceptions."""
         codes = np.ascontiguousarray(codes, np.int32)
         mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
-        last, odd = kernels.selected(count_up)(codes, mask, n_rows, self._last, self._words, self._bases)
-        rows = np.append(self._odd_rows, odd.astype(np.int32))
-        if _FEW * len(rows) > n_rows + len(codes):
+        last, exceptions = kernels.selected(encode_sequential)(
+            codes, mask, n_rows, self._last, self._words, self._bases
+        )
+        rows = np.append(self._exception_rows, exceptions.astype(np.int32))
+        if _ROWS_PER_EXCEPTION * len(rows) > n_rows + len(codes):
             return None
-        return Counted(self._words, self._bases, last, rows, np.append(self._odd_codes, codes[odd - n_rows]))
+        return SequentialCodes(
+            self._words, self._bases, last, rows, np.append(self._exception_codes, codes[exceptions - n_rows])
+        )
 
-    def changed(self, rows: I64, codes: NDArray[Any], valid: Mask | None, n_rows: int) -> Counted | None:
+    def updated(
+        self, rows: I64, codes: NDArray[Any], valid: Mask | None, n_rows: int
+    ) -> SequentialCodes | None:
         """Return the column with new codes in existing rows, or None if it has too many exceptions."""
         differs = self[rows] != codes
         if valid is not None:
             differs &= valid
         new_rows, first = np.unique(rows[differs].astype(np.int32), return_index=True)
         new_codes = codes[differs][first]
-        at = self._odd_rows.searchsorted(new_rows)
-        is_new = at == self._odd_rows.searchsorted(new_rows, "right")
-        odd_rows = np.insert(self._odd_rows, at[is_new], new_rows[is_new])
-        if _FEW * len(odd_rows) > n_rows:
+        at = self._exception_rows.searchsorted(new_rows)
+        is_new = at == self._exception_rows.searchsorted(new_rows, "right")
+        exception_rows = np.insert(self._exception_rows, at[is_new], new_rows[is_new])
+        if _ROWS_PER_EXCEPTION * len(exception_rows) > n_rows:
             return None
-        odd_codes = np.insert(self._odd_codes, at[is_new], 0)
-        odd_codes[odd_rows.searchsorted(new_rows)] = new_codes
-        return Counted(self._words, self._bases, self._last, odd_rows, odd_codes)
+        exception_codes = np.insert(self._exception_codes, at[is_new], 0)
+        exception_codes[exception_rows.searchsorted(new_rows)] = new_codes
+        return SequentialCodes(self._words, self._bases, self._last, exception_rows, exception_codes)
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
         """Return a copy of the given rows' codes."""
         if not isinstance(rows, slice):
             wide = np.ascontiguousarray(rows, np.int64)
-            return kernels.selected(take_counted)(
-                self._words, self._bases, self._odd_rows, self._odd_codes, wide
+            return kernels.selected(take_sequential)(
+                self._words, self._bases, self._exception_rows, self._exception_codes, wide
             )
         start, stop, _ = rows.indices(len(self._words) * _WORD_ROWS)
         codes: I32 = np.empty(max(stop - start, 0), np.int32)
-        kernels.selected(spread_counted)(self._words, self._bases, start, codes)
-        first, end = self._odd_rows.searchsorted(np.array((start, start + len(codes)), np.int32)).tolist()
-        codes[self._odd_rows[first:end] - start] = self._odd_codes[first:end]
+        kernels.selected(decode_sequential)(self._words, self._bases, start, codes)
+        first, end = self._exception_rows.searchsorted(
+            np.array((start, start + len(codes)), np.int32)
+        ).tolist()
+        codes[self._exception_rows[first:end] - start] = self._exception_codes[first:end]
         return codes
 
     def find(self, keys: I64, start: int, stop: int) -> tuple[I64, I64]:
@@ -105,20 +118,20 @@ class Counted(Packed):
         """
         if stop <= start or not len(keys):
             return np.zeros(0, np.int64), np.zeros(0, np.int64)
-        rows, places = kernels.selected(find_counted)(self._words, self._bases, start, stop, keys)
-        first, end = np.searchsorted(self._odd_rows, (start, stop)).tolist()
+        rows, key_indices = kernels.selected(find_sequential)(self._words, self._bases, start, stop, keys)
+        first, end = np.searchsorted(self._exception_rows, (start, stop)).tolist()
         if first == end:
-            return rows, places
-        odd, codes = self._odd_rows[first:end], self._odd_codes[first:end]
-        kept = odd[np.minimum(np.searchsorted(odd, rows), len(odd) - 1)] != rows
+            return rows, key_indices
+        exceptions, codes = self._exception_rows[first:end], self._exception_codes[first:end]
+        kept = exceptions[np.minimum(np.searchsorted(exceptions, rows), len(exceptions) - 1)] != rows
         at = np.minimum(np.searchsorted(keys, codes), len(keys) - 1)
-        more = (keys[at] == codes).nonzero()[0]
-        rows, places = np.append(rows[kept], odd[more]), np.append(places[kept], at[more])
+        extra = (keys[at] == codes).nonzero()[0]
+        rows, key_indices = np.append(rows[kept], exceptions[extra]), np.append(key_indices[kept], at[extra])
         order = np.argsort(rows)
-        return rows[order], places[order]
+        return rows[order], key_indices[order]
 
-    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def buffers(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return the underlying arrays and their used sizes."""
         n_words = -(-n_rows // _WORD_ROWS)
-        counted = [(array, array.itemsize * n_words) for array in (self._words, self._bases)]
-        return [*counted, *((array, array.nbytes) for array in (self._odd_rows, self._odd_codes))]
+        bitmap = [(array, array.itemsize * n_words) for array in (self._words, self._bases)]
+        return [*bitmap, *((array, array.nbytes) for array in (self._exception_rows, self._exception_codes))]

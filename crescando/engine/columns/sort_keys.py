@@ -18,7 +18,7 @@ from crescando.engine.columns.scaled import (
     compare_units,
     floor_to,
     floor_units,
-    grow_to,
+    scale_up,
     to_floats,
 )
 from crescando.engine.kernels.comparing import float_keys as float_keys
@@ -29,7 +29,7 @@ Mask = NDArray[np.bool_]
 KEY_MIN, KEY_MAX = -(1 << 63), (1 << 63) - 1
 
 
-def expand(starts: I64, counts: I64) -> I64:
+def expand_ranges(starts: I64, counts: I64) -> I64:
     """Return the concatenated ranges ``start:start + count``."""
     shifts: I64 = (starts + counts - counts.cumsum()).repeat(counts)
     return shifts + np.arange(len(shifts))
@@ -51,12 +51,12 @@ def order_keys(values: NDArray[Any]) -> I64:
 def less_than(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, right_scale: int = 0) -> Mask:
     """Return ``left < right`` for stored numbers of any two types; the scales are those of decimals."""
     mask: Mask
-    left_real, right_real = left.dtype.kind == "f", right.dtype.kind == "f"
-    if left_real and right_real:
+    left_float, right_float = left.dtype.kind == "f", right.dtype.kind == "f"
+    if left_float and right_float:
         mask = (left < right) | (np.isnan(right) & ~np.isnan(left))
-    elif right_real:
+    elif right_float:
         mask = compare_floats(left, right, left_scale) < 0
-    elif left_real:
+    elif left_float:
         mask = compare_floats(right, left, right_scale) > 0
     elif left_scale != right_scale:
         mask = compare_units(left, right, left_scale, right_scale) < 0
@@ -68,12 +68,12 @@ def less_than(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, righ
 def equal_to(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, right_scale: int = 0) -> Mask:
     """Return ``left = right`` for stored numbers of any two types; the scales are those of decimals."""
     mask: Mask
-    left_real, right_real = left.dtype.kind == "f", right.dtype.kind == "f"
-    if left_real and right_real:
+    left_float, right_float = left.dtype.kind == "f", right.dtype.kind == "f"
+    if left_float and right_float:
         mask = (left == right) | (np.isnan(left) & np.isnan(right))
-    elif right_real:
+    elif right_float:
         mask = compare_floats(left, right, left_scale) == 0
-    elif left_real:
+    elif left_float:
         mask = compare_floats(right, left, right_scale) == 0
     elif left_scale != right_scale:
         mask = compare_units(left, right, left_scale, right_scale) == 0
@@ -133,16 +133,16 @@ def _step(at: I64, move: Mask, by: int) -> tuple[I64, Mask]:
 def _locate_in_units(constants: NDArray[Any], scale: int, column_scale: int) -> tuple[I64, Mask, Mask]:
     none = np.zeros(len(constants), np.bool_)
     if constants.dtype.kind == "f":
-        at, cut, too_low, too_high = floor_units(constants, column_scale)
+        at, inexact, too_low, too_high = floor_units(constants, column_scale)
     elif scale > column_scale:
-        at, cut = floor_to(constants, scale, column_scale)
-        return at, none, cut
+        at, inexact = floor_to(constants, scale, column_scale)
+        return at, none, inexact
     else:
-        at, too_low, too_high = grow_to(constants, scale, column_scale)
-        cut = none
+        at, too_low, too_high = scale_up(constants, scale, column_scale)
+        inexact = none
     at[too_high] = KEY_MAX
     at[too_low] = KEY_MIN
-    return at, too_low, too_high | (cut & ~too_low)
+    return at, too_low, too_high | (inexact & ~too_low)
 
 
 def _locate_in_floats(constants: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask]:

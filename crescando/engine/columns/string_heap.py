@@ -14,22 +14,22 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.kernels.coding import PLAIN_ASCII, UNFIT, examine_list
-from crescando.engine.kernels.texts import deal_slices, gather_slices, mark_slices, take_slices
+from crescando.engine.kernels.coding import ALL_ASCII, BAD_OFFSETS, check_strings
+from crescando.engine.kernels.texts import gather_slices, gather_terminated, partition_slices, take_slices
 from crescando.errors import TypeMismatchError
 
 U8 = NDArray[np.uint8]
 I64 = NDArray[np.int64]
 
-Text = str | bytes
+StrOrBytes = str | bytes
 
 NARROW_BYTES = 1 << 32
 """Smaller heaps have 32-bit offsets."""
 
-_NOTHING: U8 = np.zeros(0, np.uint8)
+_NO_BYTES: U8 = np.zeros(0, np.uint8)
 
 
-class Texts(Sequence[Any]):
+class StringArray(Sequence[Any]):
     """An immutable list of strings, in which string i is ``heap[offsets[i]:offsets[i + 1]]``.
 
     `offsets` is uint32 or int64. Elements are bytes if `binary` is set, and otherwise UTF-8 strings.
@@ -44,44 +44,44 @@ class Texts(Sequence[Any]):
         self._decoded: list[Any] | None = None
 
     @staticmethod
-    def of(texts: Iterable[Any]) -> Texts:
+    def of(strings: Iterable[Any]) -> StringArray:
         """Encode Python strings or bytes. Raise `TypeMismatchError` for a mix or a lone surrogate."""
-        if isinstance(texts, Texts):
-            return texts
-        listed = list(texts)
-        if not listed:
-            return NO_TEXTS
-        binary = type(listed[0]) is bytes
+        if isinstance(strings, StringArray):
+            return strings
+        items = list(strings)
+        if not items:
+            return NO_STRINGS
+        binary = type(items[0]) is bytes
         try:
-            data, lengths = (_joined_bytes if binary else _joined_strings)(listed)
+            data, lengths = (_joined_bytes if binary else _joined_strings)(items)
         except TypeError as error:
             raise TypeMismatchError("a string list must contain only str or only bytes values") from error
         except UnicodeEncodeError as error:
-            faulty = next(text for text in listed if any("\ud800" <= each <= "\udfff" for each in text))
+            invalid = next(string for string in items if any("\ud800" <= each <= "\udfff" for each in string))
             raise TypeMismatchError(
-                f"string {faulty!r} contains a lone surrogate and is not valid Unicode"
+                f"string {invalid!r} contains a lone surrogate and is not valid Unicode"
             ) from error
-        found = Texts(data, offsets_of(lengths), binary)
+        found = StringArray(data, offsets_of(lengths), binary)
         # Keep the objects, because an embedded store may read them back in the same process.
-        found._decoded = listed
+        found._decoded = items
         return found
 
     def __len__(self) -> int:
         return len(self.offsets) - 1
 
     @overload
-    def __getitem__(self, place: int) -> Any: ...
+    def __getitem__(self, index: int) -> Any: ...
     @overload
-    def __getitem__(self, place: slice) -> Sequence[Any]: ...
-    def __getitem__(self, place: int | slice) -> Any:
-        if isinstance(place, slice):
-            return self.to_list()[place]
+    def __getitem__(self, index: slice) -> Sequence[Any]: ...
+    def __getitem__(self, index: int | slice) -> Any:
+        if isinstance(index, slice):
+            return self.to_list()[index]
         if self._decoded is not None:
-            return self._decoded[place]
+            return self._decoded[index]
         n = len(self)
-        at = place + n if place < 0 else place
+        at = index + n if index < 0 else index
         if not 0 <= at < n:
-            raise IndexError(f"index {place} is out of range for a list of {n} strings")
+            raise IndexError(f"index {index} is out of range for a list of {n} strings")
         data = self.heap[int(self.offsets[at]) : int(self.offsets[at + 1])].tobytes()
         return data if self.binary else data.decode()
 
@@ -89,7 +89,7 @@ class Texts(Sequence[Any]):
         return iter(self.to_list())
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, Texts):
+        if isinstance(other, StringArray):
             return self.to_list() == other.to_list()
         if isinstance(other, (tuple, list)):
             return self.to_list() == list(other)
@@ -99,17 +99,17 @@ class Texts(Sequence[Any]):
         return hash(tuple(self.to_list()))
 
     def __repr__(self) -> str:
-        return f"Texts.of({self.to_list()!r})"
+        return f"StringArray.of({self.to_list()!r})"
 
     @staticmethod
-    def join(lists: Sequence[Texts]) -> Texts:
+    def join(arrays: Sequence[StringArray]) -> StringArray:
         """Concatenate arrays that are all binary or all UTF-8."""
-        filled = [texts for texts in lists if len(texts.offsets) > 1]
+        filled = [strings for strings in arrays if len(strings.offsets) > 1]
         if len(filled) <= 1:
-            return filled[0] if filled else NO_TEXTS
-        lengths = np.concatenate([texts.lengths for texts in filled])
-        spans = [texts.heap[int(texts.offsets[0]) : int(texts.offsets[-1])] for texts in filled]
-        return Texts(np.concatenate(spans), offsets_of(lengths), filled[0].binary)
+            return filled[0] if filled else NO_STRINGS
+        lengths = np.concatenate([strings.lengths for strings in filled])
+        spans = [strings.heap[int(strings.offsets[0]) : int(strings.offsets[-1])] for strings in filled]
+        return StringArray(np.concatenate(spans), offsets_of(lengths), filled[0].binary)
 
     @property
     def n_bytes(self) -> int:
@@ -137,63 +137,67 @@ class Texts(Sequence[Any]):
         """Return slices of the heap as Python objects."""
         if not self.binary and len(starts):
             # Splitting at a separator that strings rarely contain takes half the time of slicing.
-            marked: str = kernels.selected(mark_slices)(self.heap, starts, lengths).tobytes().decode()
-            parts = marked.split("\0")
+            terminated: str = (
+                kernels.selected(gather_terminated)(self.heap, starts, lengths).tobytes().decode()
+            )
+            parts = terminated.split("\0")
             if len(parts) == len(starts) + 1:
                 parts.pop()
                 return parts
-        return self._cut(kernels.selected(gather_slices)(self.heap, starts, lengths), lengths)
+        return self._split(kernels.selected(gather_slices)(self.heap, starts, lengths), lengths)
 
-    def _cut(self, packed: U8, lengths: I64) -> list[Any]:
+    def _split(self, packed: U8, lengths: I64) -> list[Any]:
         """Split concatenated strings into Python objects."""
         ends = np.cumsum(lengths)
         data = packed.tobytes()
-        whole: Text = data
+        whole: StrOrBytes = data
         if not self.binary:
             whole = data.decode()
             if len(whole) != len(data):
                 # Convert byte offsets to code points by counting the non-continuation bytes.
-                counted = np.cumsum((packed & 0xC0) != 0x80)
-                ends = np.append(0, counted)[ends]
-        start, pieces = 0, []
+                n_chars = np.cumsum((packed & 0xC0) != 0x80)
+                ends = np.append(0, n_chars)[ends]
+        start, items = 0, []
         for stop in ends.tolist():
-            pieces.append(whole[start:stop])
+            items.append(whole[start:stop])
             start = stop
-        return pieces
+        return items
 
-    def take(self, places: NDArray[Any], present: NDArray[np.bool_] | None = None) -> Texts:
+    def take(self, indices: NDArray[Any], present: NDArray[np.bool_] | None = None) -> StringArray:
         """Return a copy of the strings at `indices`, with the empty string where `present` is false."""
-        wide = places.astype(np.int64, copy=False)
+        wide = indices.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
-        heap, borders = kernels.selected(take_slices)(self.heap, self.offsets, wide)
-        taken = Texts(heap, narrowed(borders), self.binary)
-        if self._decoded is not None and present is None and len(places) <= len(self._decoded):
-            known = self._decoded
-            taken._decoded = [known[place] for place in places.tolist()]
+        heap, offsets = kernels.selected(take_slices)(self.heap, self.offsets, wide)
+        taken = StringArray(heap, shrink_offsets(offsets), self.binary)
+        if self._decoded is not None and present is None and len(indices) <= len(self._decoded):
+            decoded = self._decoded
+            taken._decoded = [decoded[index] for index in indices.tolist()]
         return taken
 
-    def deal(self, places: NDArray[Any], present: NDArray[np.bool_] | None, part: U8, n_parts: int) -> Texts:
+    def partition(
+        self, indices: NDArray[Any], present: NDArray[np.bool_] | None, part: U8, n_parts: int
+    ) -> StringArray:
         """Like `take`, but order the result stably by each string's `part`."""
-        wide = places.astype(np.int64, copy=False)
+        wide = indices.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
-        heap, borders = kernels.selected(deal_slices)(self.heap, self.offsets, wide, part, n_parts)
-        return Texts(heap, narrowed(borders), self.binary)
+        heap, offsets = kernels.selected(partition_slices)(self.heap, self.offsets, wide, part, n_parts)
+        return StringArray(heap, shrink_offsets(offsets), self.binary)
 
-    def slice(self, start: int, stop: int) -> Texts:
+    def slice(self, start: int, stop: int) -> StringArray:
         """Return a range of strings that shares this heap."""
         offsets = self.offsets[start : stop + 1]
         first, last = int(offsets[0]), int(offsets[-1])
-        return Texts(self.heap[first:last], offsets - offsets[0], self.binary)
+        return StringArray(self.heap[first:last], offsets - offsets[0], self.binary)
 
-    def lengths_in_points(self) -> I64:
+    def char_lengths(self) -> I64:
         """Return the lengths in code points, or in bytes if the array is binary."""
         if self.binary:
             return self.lengths
-        counted = np.append(0, np.cumsum((self.heap & 0xC0) != 0x80))
-        borders: I64 = counted[self.offsets]
-        return borders[1:] - borders[:-1]
+        n_chars = np.append(0, np.cumsum((self.heap & 0xC0) != 0x80))
+        char_offsets: I64 = n_chars[self.offsets]
+        return char_offsets[1:] - char_offsets[:-1]
 
     def check(self) -> None:
         """Validate an untrusted array; raise `TypeMismatchError` for invalid offsets or invalid UTF-8."""
@@ -204,33 +208,33 @@ class Texts(Sequence[Any]):
             and offsets.dtype in (np.uint32, np.int64)
             and len(offsets) > 0
         )
-        found = UNFIT
+        found = BAD_OFFSETS
         if fits:
-            found = kernels.selected(examine_list)(np.ascontiguousarray(heap), np.ascontiguousarray(offsets))
-        if found == UNFIT:
+            found = kernels.selected(check_strings)(np.ascontiguousarray(heap), np.ascontiguousarray(offsets))
+        if found == BAD_OFFSETS:
             raise TypeMismatchError("string list has invalid offsets")
-        if self.binary or found == PLAIN_ASCII:
+        if self.binary or found == ALL_ASCII:
             return
-        borders = offsets[offsets < len(heap)]
+        starts = offsets[offsets < len(heap)]
         try:
             heap.tobytes().decode()
         except UnicodeDecodeError as error:
             raise TypeMismatchError(f"string is not UTF-8: {error}") from error
-        if bool(((heap[borders] & 0xC0) == 0x80).any()):
+        if bool(((heap[starts] & 0xC0) == 0x80).any()):
             raise TypeMismatchError("string is not UTF-8: it starts inside a code point")
 
     def to_wire(self) -> bytes:
         """Serialise the array."""
-        return b"".join(self.wire_pieces())
+        return b"".join(self.wire_buffers())
 
-    def wire_pieces(self) -> list[bytes | memoryview]:
+    def wire_buffers(self) -> list[bytes | memoryview]:
         """Return the buffers of the wire format without copying the heap.
 
         The format is a binary flag (1 byte), the offset width (1), the string count (8), the offsets and the
         heap.
         """
-        if self is NO_TEXTS:
-            return [_NO_TEXTS_WIRE]
+        if self is NO_STRINGS:
+            return [_NO_STRINGS_WIRE]
         head = bytes([int(self.binary), self.offsets.dtype.itemsize])
         count = len(self).to_bytes(8, "little")
         wide = f"<{self.offsets.dtype.kind}{self.offsets.dtype.itemsize}"
@@ -239,13 +243,13 @@ class Texts(Sequence[Any]):
         return [head + count, offsets.data, np.ascontiguousarray(self.heap[start:stop]).data]
 
     @staticmethod
-    def from_wire(data: bytes) -> Texts:
+    def from_wire(data: bytes) -> StringArray:
         """Deserialise the result of `to_wire`, without running `check`.
 
         Raise `ValueError` if the header is invalid or the offsets are truncated.
         """
-        if data == _NO_TEXTS_WIRE:
-            return NO_TEXTS
+        if data == _NO_STRINGS_WIRE:
+            return NO_STRINGS
         if len(data) < 10 or data[0] > 1 or data[1] not in (4, 8):
             raise ValueError("string list has an unknown header")
         count = int.from_bytes(data[2:10], "little") + 1
@@ -254,13 +258,13 @@ class Texts(Sequence[Any]):
         if stop > len(data):
             raise ValueError("string list is truncated")
         offsets = np.frombuffer(data, dtype, count, 10)
-        return Texts(np.frombuffer(data, np.uint8, -1, stop), offsets, bool(data[0]))
+        return StringArray(np.frombuffer(data, np.uint8, -1, stop), offsets, bool(data[0]))
 
 
-NO_TEXTS = Texts(_NOTHING, np.zeros(1, np.uint32))
+NO_STRINGS = StringArray(_NO_BYTES, np.zeros(1, np.uint32))
 """The empty array, of both strings and bytes."""
 
-_NO_TEXTS_WIRE = Texts(_NOTHING, NO_TEXTS.offsets).to_wire()
+_NO_STRINGS_WIRE = StringArray(_NO_BYTES, NO_STRINGS.offsets).to_wire()
 """Sent with every column that is not a string, so it is worth recognizing."""
 
 
@@ -268,24 +272,24 @@ def offsets_of(lengths: I64) -> NDArray[Any]:
     """Return the offsets of concatenated strings with the given lengths."""
     offsets = np.zeros(len(lengths) + 1, np.int64)
     lengths.cumsum(out=offsets[1:])
-    return narrowed(offsets)
+    return shrink_offsets(offsets)
 
 
-def narrowed(offsets: I64) -> NDArray[Any]:
+def shrink_offsets(offsets: I64) -> NDArray[Any]:
     """Return the offsets as uint32 if they fit."""
     return offsets.astype(np.uint32) if int(offsets[-1]) < NARROW_BYTES else offsets
 
 
-def _joined_bytes(texts: list[Any]) -> tuple[U8, I64]:
-    if set(map(type, texts)) != {bytes}:
+def _joined_bytes(strings: list[Any]) -> tuple[U8, I64]:
+    if set(map(type, strings)) != {bytes}:
         raise TypeError
-    return np.frombuffer(b"".join(texts), np.uint8), np.fromiter(map(len, texts), np.int64, len(texts))
+    return np.frombuffer(b"".join(strings), np.uint8), np.fromiter(map(len, strings), np.int64, len(strings))
 
 
-def _joined_strings(texts: list[Any]) -> tuple[U8, I64]:
-    joined = "".join(texts)
+def _joined_strings(strings: list[Any]) -> tuple[U8, I64]:
+    joined = "".join(strings)
     data = np.frombuffer(joined.encode(), np.uint8)
-    lengths = np.fromiter(map(len, texts), np.int64, len(texts))
+    lengths = np.fromiter(map(len, strings), np.int64, len(strings))
     if len(data) == len(joined):
         return data, lengths
     # Convert lengths in code points to bytes, using the offset of each code point.

@@ -22,9 +22,9 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.decimals import write
-from crescando.engine.expressions.distinct import best_rows, factorise, words
-from crescando.engine.expressions.values import Value, concatenate, from_column, one_zero, to_column
+from crescando.engine.expressions.decimals import format_decimal
+from crescando.engine.expressions.distinct import equality_keys, extreme_rows, factorise
+from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Aggregate, Column
@@ -39,7 +39,7 @@ _MASK = (1 << _LIMB) - 1
 FLOAT_SCALE = 1_074 + 53
 """Float sums are integer multiples of 2**-FLOAT_SCALE, which is below the last bit of every subnormal."""
 
-_COUNT, _NAN, _PLUS, _MINUS = 252, 253, 254, 255
+_COUNT, _NAN, _POS_INF, _NEG_INF = 252, 253, 254, 255
 """Reserved limb numbers, whose entries count the values, NaNs, +inf and -inf."""
 
 _CARRY_MIN = 1 << 40
@@ -147,7 +147,10 @@ class Accumulator:
         `value` is the aggregate's argument, which must have no errors, or None for count(*).
         """
         if value is not None and value.valid is not None:
-            groups, value = groups[value.valid], Value(value.type, value.data[value.valid], pool=value.pool)
+            groups, value = (
+                groups[value.valid],
+                Value(value.type, value.data[value.valid], dictionary=value.dictionary),
+            )
         if len(groups) == 0:
             return
         if self.keeps_values:
@@ -157,11 +160,11 @@ class Accumulator:
             self._emit(np.bincount(groups, minlength=n_groups), _COUNT, first)
             if value is not None and self._function != "count":
                 for start in range(0, len(groups), _ROWS_EXACT):
-                    some = slice(start, start + _ROWS_EXACT)
+                    chunk = slice(start, start + _ROWS_EXACT)
                     if value.type.is_float:
-                        self._add_floats(groups[some], n_groups, value.data[some].astype(np.float64), first)
+                        self._add_floats(groups[chunk], n_groups, value.data[chunk].astype(np.float64), first)
                     else:
-                        self._add_integers(groups[some], n_groups, value.data[some].astype(np.int64), first)
+                        self._add_integers(groups[chunk], n_groups, value.data[chunk].astype(np.int64), first)
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
@@ -169,11 +172,11 @@ class Accumulator:
         """Add values that are distinct within each group, also across calls. Requires `keeps_values`."""
         may_repeat = self._may_repeat
         kept = slice(None) if value.valid is None else value.valid.nonzero()[0]
-        values = one_zero(Value(value.type, value.data[kept], pool=value.pool))
-        self._hold(groups[kept], np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
+        values = normalise_zero(Value(value.type, value.data[kept], dictionary=value.dictionary))
+        self._append(groups[kept], np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
         self._may_repeat = may_repeat
 
-    def add_whole_floats(self, sums: I64) -> None:
+    def add_integral_floats(self, sums: I64) -> None:
         """Add each group's sum of integer-valued floats."""
         limb, shift = divmod(FLOAT_SCALE, _LIMB)
         self.add_digits((sums & _MASK) << shift, limb)
@@ -194,7 +197,7 @@ class Accumulator:
         """Add the result of `float_totals`, whose group 0 has the number `first` here."""
         cells = sums.nonzero()[0]
         group, limbs = np.divmod(cells, FLOAT_LIMBS)
-        self._hold(group + first, limbs.astype(np.uint8), sums[cells], None)
+        self._append(group + first, limbs.astype(np.uint8), sums[cells], None)
 
     def add_states(self, states: States, first: int) -> None:
         """Add partial states, whose group 0 has the number `first` here.
@@ -207,16 +210,16 @@ class Accumulator:
         if (states.function, states.type) != (self._function, self._kind):
             raise ValueError("cannot merge partial states of different aggregates")
         values = None if states.values is None else from_column(states.values)
-        self._hold(states.group + first, states.limb, states.digit, values)
+        self._append(states.group + first, states.limb, states.digit, values)
 
-    def join(self, others: Accumulator, first: int) -> None:
+    def join(self, other: Accumulator, first: int) -> None:
         """Add the entries of another accumulator, whose group 0 has the number `first` here."""
-        self._may_repeat |= others._may_repeat or bool(self.n_entries and others.n_entries)
-        self._groups.extend(groups + first for groups in others._groups)
-        self._limbs.extend(others._limbs)
-        self._digits.extend(others._digits)
-        self._values.extend(others._values)
-        self._n_pending += others.n_entries
+        self._may_repeat |= other._may_repeat or bool(self.n_entries and other.n_entries)
+        self._groups.extend(groups + first for groups in other._groups)
+        self._limbs.extend(other._limbs)
+        self._digits.extend(other._digits)
+        self._values.extend(other._values)
+        self._n_pending += other.n_entries
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
@@ -226,17 +229,17 @@ class Accumulator:
         """
         drops = np.count_nonzero(numbers < 0)
         self._may_repeat |= merges
-        for place, piece in enumerate(self._groups):
-            group = numbers[piece]
-            self._groups[place] = group
+        for index, chunk in enumerate(self._groups):
+            group = numbers[chunk]
+            self._groups[index] = group
             if drops:
                 kept = (group >= 0).nonzero()[0]
-                self._groups[place] = group[kept]
+                self._groups[index] = group[kept]
                 if self.keeps_values:
-                    self._values[place] = self._values[place].take(kept)
+                    self._values[index] = self._values[index].take(kept)
                 else:
-                    self._limbs[place] = self._limbs[place][kept]
-                    self._digits[place] = self._digits[place][kept]
+                    self._limbs[index] = self._limbs[index][kept]
+                    self._digits[index] = self._digits[index][kept]
         self._n_pending, self._n_reduced = sum(map(len, self._groups)), 0
         if self._n_pending > _PENDING_MIN:
             self._reduce()
@@ -256,7 +259,7 @@ class Accumulator:
         values = to_column(self._values[0]) if self._values else None
         return States(self._function, self._kind, group, np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
 
-    def _hold(self, group: I64, limb: Limbs, digit: I64, value: Value | None) -> None:
+    def _append(self, group: I64, limb: Limbs, digit: I64, value: Value | None) -> None:
         if len(group) == 0:
             return
         self._groups.append(group)
@@ -273,7 +276,7 @@ class Accumulator:
         group = digits.nonzero()[0]
         if len(group):
             limbs = np.full(len(group), limb, np.uint8)
-            self._hold(group + first, limbs, digits[group].astype(np.int64), None)
+            self._append(group + first, limbs, digits[group].astype(np.int64), None)
 
     def _add_integers(self, groups: I64, n_groups: int, numbers: I64, first: int) -> None:
         largest = max(int(numbers.max()), -int(numbers.min()))
@@ -293,8 +296,8 @@ class Accumulator:
         if not finite.all():
             for limb, mask in (
                 (_NAN, np.isnan(numbers)),
-                (_PLUS, numbers == np.inf),
-                (_MINUS, numbers == -np.inf),
+                (_POS_INF, numbers == np.inf),
+                (_NEG_INF, numbers == -np.inf),
             ):
                 self._emit(np.bincount(groups[mask], minlength=n_groups), limb, first)
             groups, numbers = groups[finite], numbers[finite]
@@ -306,20 +309,20 @@ class Accumulator:
             return
         limbs, digits = float_digits(numbers)
         rows, cells = factorise([groups * FLOAT_LIMBS + limbs])
-        for place, digit in enumerate(digits):
+        for index, digit in enumerate(digits):
             sums = np.bincount(cells, digit).astype(np.int64)
-            self._hold(groups[rows] + first, (limbs[rows] + place).astype(np.uint8), sums, None)
+            self._append(groups[rows] + first, (limbs[rows] + index).astype(np.uint8), sums, None)
 
     def _add_values(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
-        value = one_zero(value)  # The result must not depend on which zero came first.
-        rows = self._chosen(groups, n_groups, value)
-        self._hold(groups[rows] + first, np.zeros(0, np.uint8), np.zeros(0, np.int64), value.take(rows))
+        value = normalise_zero(value)  # The result must not depend on which zero came first.
+        rows = self._rows_to_keep(groups, n_groups, value)
+        self._append(groups[rows] + first, np.zeros(0, np.uint8), np.zeros(0, np.int64), value.take(rows))
 
-    def _chosen(self, groups: I64, n_groups: int, value: Value) -> I64:
+    def _rows_to_keep(self, groups: I64, n_groups: int, value: Value) -> I64:
         """Return the rows worth keeping: each group's extreme, or one for each of its distinct values."""
         if self._function == "count_distinct":
-            return factorise([groups, *words(value)])[0]
-        return best_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
+            return factorise([groups, *equality_keys(value)])[0]
+        return extreme_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
 
     def _reduce(self) -> None:
         """Merge all entries into one chunk, sorted by group and without redundant entries."""
@@ -327,23 +330,23 @@ class Accumulator:
             return
         groups = np.concatenate(self._groups)
         if self.keeps_values:
-            whole = concatenate(self._values, [len(piece.data) for piece in self._values])
+            values = concatenate(self._values, [len(chunk.data) for chunk in self._values])
             if self._may_repeat or self._function != "count_distinct":
-                rows = self._chosen(groups, int(groups.max()) + 1, whole)
+                rows = self._rows_to_keep(groups, int(groups.max()) + 1, values)
                 rows, self._may_repeat = rows[np.argsort(groups[rows], kind="stable")], False
             else:
                 rows = np.argsort(groups, kind="stable")
-            self._groups, self._values = [groups[rows]], [whole.take(rows)]
+            self._groups, self._values = [groups[rows]], [values.take(rows)]
             self._n_reduced = len(rows)
         else:
             limbs, digits = np.concatenate(self._limbs), np.concatenate(self._digits)
-            groups, limbs, digits = _add_up(groups, limbs, digits)
+            groups, limbs, digits = _sum_digits(groups, limbs, digits)
             large = (limbs < _COUNT) & ((digits >= _CARRY_MIN) | (digits <= -_CARRY_MIN))
             if large.any():
                 at = large.nonzero()[0]
                 carried = digits[at] >> np.int64(_LIMB)
                 digits[at] &= np.int64(_MASK)
-                groups, limbs, digits = _add_up(
+                groups, limbs, digits = _sum_digits(
                     np.append(groups, groups[at]),
                     np.append(limbs, limbs[at] + np.uint8(1)),
                     np.append(digits, carried),
@@ -353,7 +356,7 @@ class Accumulator:
         self._n_pending = 0
 
 
-def _add_up(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64]:
+def _sum_digits(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64]:
     """Sum the digits that share a group and limb; return the nonzero entries in that order."""
     cells = (groups << np.int64(8)) | limbs
     if not (cells[1:] > cells[:-1]).all():
@@ -386,9 +389,17 @@ def merge_states(states: Sequence[States], numbers: Sequence[I64]) -> States:
     if not states:
         raise ValueError("merging requires at least one partial state")
     accumulator = Accumulator(states[0].function, states[0].type)
-    for piece, number in zip(states, numbers, strict=True):
+    for partial, number in zip(states, numbers, strict=True):
         accumulator.add_states(
-            States(piece.function, piece.type, number[piece.group], piece.limb, piece.digit, piece.values), 0
+            States(
+                partial.function,
+                partial.type,
+                number[partial.group],
+                partial.limb,
+                partial.digit,
+                partial.values,
+            ),
+            0,
         )
     return accumulator.states()
 
@@ -402,34 +413,34 @@ def finish(states: States, n_groups: int) -> Column:
     if states.function == "count_distinct":
         return Column(kind, np.bincount(states.group, minlength=n_groups).astype(np.int64))
     if states.function in ("min", "max"):
-        return _spread(states, n_groups, kind)
-    count = _entries(states, _COUNT, n_groups)
+        return _extremes(states, n_groups, kind)
+    count = _counter(states, _COUNT, n_groups)
     if states.function == "count":
         return Column(kind, count)
     valid = count > 0
     if states.type.is_float:
         numbers = _float_totals(states, n_groups)
     else:
-        whole = _integer_totals(states, n_groups)
+        integer_sums = _integer_totals(states, n_groups)
         if states.function == "sum":
-            return Column(kind, _checked(whole, kind), None if valid.all() else valid)
+            return Column(kind, _check_sums(integer_sums, kind), None if valid.all() else valid)
         numbers = None
     if states.function == "avg":
-        over = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
-        totals = whole if numbers is None else numbers.tolist()
-        numbers = np.array([total / n for total, n in zip(totals, over, strict=True)], np.float64)
+        divisors = [n * 10**states.type.scale for n in np.maximum(count, 1).tolist()]
+        totals = integer_sums if numbers is None else numbers.tolist()
+        numbers = np.array([total / n for total, n in zip(totals, divisors, strict=True)], np.float64)
     assert numbers is not None
     return Column(kind, numbers, None if valid.all() else valid)
 
 
-def _entries(states: States, limb: int, n_groups: int) -> I64:
+def _counter(states: States, limb: int, n_groups: int) -> I64:
     found = np.zeros(n_groups, np.int64)
     at = (states.limb == limb).nonzero()[0]
     found[states.group[at]] = states.digit[at]
     return found
 
 
-def _spread(states: States, n_groups: int, kind: DataType) -> Column:
+def _extremes(states: States, n_groups: int, kind: DataType) -> Column:
     """Return the min or max of each group, or NULL where it has none."""
     if states.values is None:
         return Column(kind, np.zeros(n_groups, PHYSICAL[kind]), np.zeros(n_groups, np.bool_))
@@ -450,25 +461,25 @@ def _integer_totals(states: States, n_groups: int) -> list[int]:
     return totals
 
 
-def _checked(totals: list[int], kind: DataType) -> I64:
+def _check_sums(totals: list[int], kind: DataType) -> I64:
     low, high = (-UNITS_MAX, UNITS_MAX) if kind.is_decimal else (_INT64_MIN, _INT64_MAX)
     for total in totals:
         if not low <= total <= high:
-            shown = write(total, kind.scale) if kind.is_decimal else total
+            shown = format_decimal(total, kind.scale) if kind.is_decimal else total
             raise ReadFailedError(f"sum overflow: {shown} does not fit {kind.value}")
     return np.array(totals, np.int64)
 
 
 def _float_totals(states: States, n_groups: int) -> NDArray[np.float64]:
-    numbers = np.array([_rounded(total) for total in _integer_totals(states, n_groups)], np.float64)
-    nan, plus, minus = (_entries(states, limb, n_groups) > 0 for limb in (_NAN, _PLUS, _MINUS))
+    numbers = np.array([_to_float(total) for total in _integer_totals(states, n_groups)], np.float64)
+    nan, plus, minus = (_counter(states, limb, n_groups) > 0 for limb in (_NAN, _POS_INF, _NEG_INF))
     numbers[plus] = np.inf
     numbers[minus] = -np.inf
     numbers[nan | (plus & minus)] = np.nan
     return numbers
 
 
-def _rounded(total: int) -> float:
+def _to_float(total: int) -> float:
     try:
         return total / (1 << FLOAT_SCALE)
     except OverflowError:

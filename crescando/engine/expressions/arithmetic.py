@@ -17,10 +17,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.expressions.values import Errors, raised
+from crescando.engine.expressions.values import Errors, errors_where
 from crescando.engine.statement.functions import Cause
 
-Raised = tuple[NDArray[Any], Errors | None]
+Checked = tuple[NDArray[Any], Errors | None]
 Array = NDArray[Any]
 
 _SAFE_FACTOR = 1 << 31
@@ -32,34 +32,34 @@ _EXACT_FLOAT = 1 << 53
 _EXACT_TENS = np.array([float(10**n) for n in range(23)])
 
 
-def widen(array: Array, real: bool) -> Array:
+def widen(array: Array, is_float: bool) -> Array:
     """Return an operand as int64 or float64."""
-    return array.astype(np.float64 if real else np.int64, copy=False)
+    return array.astype(np.float64 if is_float else np.int64, copy=False)
 
 
-def add(left: Array, right: Array, real: bool) -> Raised:
+def add(left: Array, right: Array, is_float: bool) -> Checked:
     """Return ``left + right``."""
-    a, b = widen(left, real), widen(right, real)
-    if real:
+    a, b = widen(left, is_float), widen(right, is_float)
+    if is_float:
         return a + b, None
     total = a + b
-    return total, raised(((a ^ total) & (b ^ total)) < 0, Cause.OVERFLOW)
+    return total, errors_where(((a ^ total) & (b ^ total)) < 0, Cause.OVERFLOW)
 
 
-def subtract(left: Array, right: Array, real: bool) -> Raised:
+def subtract(left: Array, right: Array, is_float: bool) -> Checked:
     """Return ``left - right``."""
-    a, b = widen(left, real), widen(right, real)
-    if real:
+    a, b = widen(left, is_float), widen(right, is_float)
+    if is_float:
         return a - b, None
     difference = a - b
-    return difference, raised(((a ^ b) & (a ^ difference)) < 0, Cause.OVERFLOW)
+    return difference, errors_where(((a ^ b) & (a ^ difference)) < 0, Cause.OVERFLOW)
 
 
-def multiply(left: Array, right: Array, real: bool) -> Raised:
+def multiply(left: Array, right: Array, is_float: bool) -> Checked:
     """Return ``left * right``."""
-    a, b = widen(left, real), widen(right, real)
+    a, b = widen(left, is_float), widen(right, is_float)
     product = a * b
-    if real:
+    if is_float:
         return product, None
     if _is_small(left) and _is_small(right):
         return product, None
@@ -70,27 +70,27 @@ def multiply(left: Array, right: Array, real: bool) -> Raised:
     a, b = np.broadcast_to(a, product.shape), np.broadcast_to(b, product.shape)
     for row in close.nonzero()[0].tolist():
         overflow[row] = int(a[row]) * int(b[row]) != int(product[row])
-    return product, raised(overflow, Cause.OVERFLOW)
+    return product, errors_where(overflow, Cause.OVERFLOW)
 
 
 def _is_small(array: Array) -> bool:
     return bool(array.max(initial=0) < _SAFE_FACTOR and array.min(initial=0) > -_SAFE_FACTOR)
 
 
-def divide(left: Array, right: Array, real: bool) -> Raised:
+def divide(left: Array, right: Array, is_float: bool) -> Checked:
     """Return SQL's ``left / right``, which truncates integers toward zero."""
-    a, b = widen(left, real), widen(right, real)
+    a, b = widen(left, is_float), widen(right, is_float)
     if b.shape == (1,) and b[0] > 0:
         # NumPy divides by a scalar with multiplications, which is faster.
-        return a / b if real else (a + ((a >> 63) & (b[0] - 1))) // b[0], None
+        return a / b if is_float else (a + ((a >> 63) & (b[0] - 1))) // b[0], None
     zero = b == 0
     divisor = np.where(zero, np.ones(1, b.dtype), b)
-    error = raised(zero, Cause.DIVISION_BY_ZERO)
-    if real:
+    error = errors_where(zero, Cause.DIVISION_BY_ZERO)
+    if is_float:
         return a / divisor, error
     overflow = (a == _INT64_MIN) & (divisor == -1)
     if overflow.any():
-        error = merge_causes(error, zero, overflow)
+        error = division_errors(error, zero, overflow)
         divisor = np.where(overflow, 1, divisor)
     floor = a // divisor
     inexact = (floor * divisor) != a
@@ -98,24 +98,24 @@ def divide(left: Array, right: Array, real: bool) -> Raised:
     return floor + (inexact & negative), error
 
 
-def floor_divide(left: Array, right: Array, real: bool) -> Raised:
+def floor_divide(left: Array, right: Array, is_float: bool) -> Checked:
     """Return Python's ``left // right``."""
-    a, b = widen(left, real), widen(right, real)
+    a, b = widen(left, is_float), widen(right, is_float)
     zero = b == 0
     divisor = np.where(zero, np.ones(1, b.dtype), b)
-    error = raised(zero, Cause.DIVISION_BY_ZERO)
-    if not real:
+    error = errors_where(zero, Cause.DIVISION_BY_ZERO)
+    if not is_float:
         overflow = (a == _INT64_MIN) & (divisor == -1)
         if overflow.any():
-            error = merge_causes(error, zero, overflow)
+            error = division_errors(error, zero, overflow)
             divisor = np.where(overflow, 1, divisor)
     return np.floor_divide(a, divisor), error
 
 
-def true_divide(left: Array, right: Array, real: bool) -> Raised:
+def true_divide(left: Array, right: Array, is_float: bool) -> Checked:
     """Return Python's ``left / right``, correctly rounded for integer operands too."""
-    if real:
-        return divide(left, right, real)
+    if is_float:
+        return divide(left, right, is_float)
     a, b = widen(left, False), widen(right, False)
     zero = b == 0
     divisor = np.where(zero, 1, b)
@@ -126,65 +126,65 @@ def true_divide(left: Array, right: Array, real: bool) -> Raised:
         a, divisor = np.broadcast_to(a, large.shape), np.broadcast_to(divisor, large.shape)
         for row in large.nonzero()[0].tolist():
             quotient[row] = int(a[row]) / int(divisor[row])
-    return quotient, raised(zero, Cause.DIVISION_BY_ZERO)
+    return quotient, errors_where(zero, Cause.DIVISION_BY_ZERO)
 
 
-def remainder(left: Array, right: Array, real: bool) -> Raised:
+def remainder(left: Array, right: Array, is_float: bool) -> Checked:
     """Return SQL's ``left % right``, which has the dividend's sign and is exact for floats too."""
-    a, b = widen(left, real), widen(right, real)
+    a, b = widen(left, is_float), widen(right, is_float)
     zero = b == 0
     # Replace -1 by 1: the remainder is 0 either way, and the smallest integer cannot trap.
-    replaced = zero if real else zero | (b == -1)
+    replaced = zero if is_float else zero | (b == -1)
     divisor = np.where(replaced, np.ones(1, b.dtype), b)
-    return np.fmod(a, divisor), raised(zero, Cause.DIVISION_BY_ZERO)
+    return np.fmod(a, divisor), errors_where(zero, Cause.DIVISION_BY_ZERO)
 
 
-def merge_causes(error: Errors | None, zero: Mask, overflow: Mask) -> Errors | None:
+def division_errors(error: Errors | None, zero: Mask, overflow: Mask) -> Errors | None:
     """Return the errors of a division; division by zero takes precedence over overflow."""
     merged = np.where(zero, np.uint8(Cause.DIVISION_BY_ZERO), overflow * np.uint8(Cause.OVERFLOW))
     return merged if error is not None or overflow.any() else None
 
 
-def negate(array: Array) -> Raised:
+def negate(array: Array) -> Checked:
     """Return ``-array`` in its own integer type, or as float64."""
     if array.dtype.kind == "f":
         return -array.astype(np.float64), None
-    return -array, raised(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
+    return -array, errors_where(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
 
 
-def absolute(array: Array) -> Raised:
+def absolute(array: Array) -> Checked:
     """Return the absolute value in its own integer type, or as float64."""
     if array.dtype.kind == "f":
         return np.abs(array.astype(np.float64)), None
-    return np.abs(array), raised(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
+    return np.abs(array), errors_where(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
 
 
-def floor(array: Array) -> Raised:
+def floor(array: Array) -> Checked:
     """Round floats down; integers are unchanged."""
     if array.dtype.kind == "f":
         return np.floor(array.astype(np.float64)), None
     return array, None
 
 
-def ceil(array: Array) -> Raised:
+def ceil(array: Array) -> Checked:
     """Round floats up; integers are unchanged."""
     if array.dtype.kind == "f":
         return np.ceil(array.astype(np.float64)), None
     return array, None
 
 
-def sign(array: Array) -> Raised:
+def sign(array: Array) -> Checked:
     """Return -1, 0 or 1 as int64 or float64; NaN stays NaN."""
     return np.sign(widen(array, array.dtype.kind == "f")), None
 
 
-def square_root(array: Array) -> Raised:
+def square_root(array: Array) -> Checked:
     """Return the square roots of float64 values; a negative one is an error."""
     negative = array < 0
-    return np.sqrt(np.where(negative, 0.0, array)), raised(negative, Cause.INVALID_ARGUMENT)
+    return np.sqrt(np.where(negative, 0.0, array)), errors_where(negative, Cause.INVALID_ARGUMENT)
 
 
-BINARY: dict[str, Callable[[Array, Array, bool], Raised]] = {
+BINARY: dict[str, Callable[[Array, Array, bool], Checked]] = {
     "+": add,
     "-": subtract,
     "*": multiply,
@@ -194,7 +194,7 @@ BINARY: dict[str, Callable[[Array, Array, bool], Raised]] = {
     "%": remainder,
 }
 
-UNARY: dict[str, Callable[[Array], Raised]] = {
+UNARY: dict[str, Callable[[Array], Checked]] = {
     "neg": negate,
     "abs": absolute,
     "floor": floor,
@@ -203,21 +203,21 @@ UNARY: dict[str, Callable[[Array], Raised]] = {
 }
 
 
-def round_half_away(array: Array, digits: Array | None) -> Raised:
+def round_half_away(array: Array, digits: Array | None) -> Checked:
     """Round to `digits` decimal places. Ties, judged by the exact binary value, round away from zero."""
     return _quantize(array, digits, toward_zero=False)
 
 
-def truncate(array: Array, digits: Array | None) -> Raised:
+def truncate(array: Array, digits: Array | None) -> Checked:
     """Truncate to `digits` decimal places. A float is taken as it prints, so that 0.29 stays 0.29."""
     return _quantize(array, digits, toward_zero=True)
 
 
-def _quantize(array: Array, digits: Array | None, *, toward_zero: bool) -> Raised:
+def _quantize(array: Array, digits: Array | None, *, toward_zero: bool) -> Checked:
     places = np.zeros(1, np.int64) if digits is None else np.clip(digits.astype(np.int64), -400, 400)
     array, places = np.broadcast_arrays(array, places)
-    whole = array.dtype.kind != "f"
-    if whole:
+    is_integer = array.dtype.kind != "f"
+    if is_integer:
         result, done = array.copy(), places >= 0
     else:
         result, done = _quantize_floats(array.astype(np.float64), places, toward_zero=toward_zero)
@@ -228,7 +228,7 @@ def _quantize(array: Array, digits: Array | None, *, toward_zero: bool) -> Raise
         exact = Decimal(repr(value) if toward_zero else value)
         rounded = exact.quantize(Decimal(1).scaleb(-n), context=context)
         try:
-            result[row] = int(rounded) if whole else float(rounded)
+            result[row] = int(rounded) if is_integer else float(rounded)
         except OverflowError:
             error[row] = Cause.OVERFLOW
     error[np.isinf(result) & ~done] = Cause.OVERFLOW

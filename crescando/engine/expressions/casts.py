@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.decimals import digit_errors, from_decimal, to_decimal
-from crescando.engine.expressions.values import Errors, Value, raised, with_raised
+from crescando.engine.expressions.values import Errors, Value, errors_where, with_errors
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
 from crescando.schema import DataType
 
@@ -40,9 +40,9 @@ def convert(value: Value, target: DataType) -> Value:
     else:
         bounds = np.iinfo(PHYSICAL[target])
         wide = source.astype(np.int64, copy=False)
-        error = raised((wide < bounds.min) | (wide > bounds.max), Cause.OUT_OF_RANGE)
+        error = errors_where((wide < bounds.min) | (wide > bounds.max), Cause.OUT_OF_RANGE)
         data = source.astype(PHYSICAL[target])
-    return with_raised(value, target, data, error)
+    return with_errors(value, target, data, error)
 
 
 def _to_float(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Errors | None]:
@@ -50,7 +50,7 @@ def _to_float(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Err
         data = source.astype(PHYSICAL[target])
     if target is not DataType.FLOAT32:
         return data, None
-    return data, raised(np.isinf(data) & ~np.isinf(source.astype(np.float64)), Cause.OVERFLOW)
+    return data, errors_where(np.isinf(data) & ~np.isinf(source.astype(np.float64)), Cause.OVERFLOW)
 
 
 def _truncate(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Errors | None]:
@@ -59,13 +59,13 @@ def _truncate(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Err
     # The upper bound is exclusive, because 2**63 is a float64 and 2**63 - 1 is not.
     fits = (whole >= float(bounds.min)) & (whole < float(bounds.max // 2 + 1) * 2.0)
     data = np.where(fits, whole, 0.0).astype(PHYSICAL[target])
-    return data, raised(~fits, Cause.INVALID_CONVERSION)
+    return data, errors_where(~fits, Cause.INVALID_CONVERSION)
 
 
 def domain_errors(kind: DataType, data: NDArray[Any]) -> Errors | None:
     """Return errors for dates and timestamps outside the years 1 to 9999, and for oversized decimals."""
     if kind is DataType.DATE:
-        return raised((data < DATE_MIN) | (data > DATE_MAX), Cause.OUT_OF_RANGE)
+        return errors_where((data < DATE_MIN) | (data > DATE_MAX), Cause.OUT_OF_RANGE)
     if kind.is_timestamp:
-        return raised((data < TIMESTAMP_MIN) | (data > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
+        return errors_where((data < TIMESTAMP_MIN) | (data > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
     return digit_errors(kind, data) if kind.is_decimal else None

@@ -17,8 +17,8 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.columns.string_heap import Texts
-from crescando.engine.expressions.decimals import beyond
+from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.expressions.decimals import exceeds_precision
 from crescando.engine.expressions.values import Value, concatenate, from_column, interned
 from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Column, Parameter
@@ -27,7 +27,7 @@ from crescando.schema import DataType
 
 
 @dataclass(frozen=True, slots=True)
-class Lists:
+class InLists:
     """One IN list per operation, concatenated.
 
     Operation i has the non-NULL values ``offsets[i]:offsets[i + 1]``, and also a NULL if ``has_null[i]`` is
@@ -39,25 +39,25 @@ class Lists:
     has_null: NDArray[np.bool_]
 
 
-Piece = Sequence[tuple[Any, ...]] | Operations
+ParameterBatch = Sequence[tuple[Any, ...]] | Operations
 """The parameters of consecutive operations: one tuple each, or a columnar batch."""
 
 
 class Constants:
     """The parameters of `n` operations. Each parameter is converted to a column on first use."""
 
-    def __init__(self, given: Sequence[Piece]) -> None:
-        self._given = given
-        self.n = sum(map(len, given))
+    def __init__(self, batches: Sequence[ParameterBatch]) -> None:
+        self._batches = batches
+        self.n = sum(map(len, batches))
         self._scalars: dict[Parameter, Value] = {}
-        self._lists: dict[Parameter, Lists] = {}
+        self._lists: dict[Parameter, InLists] = {}
 
     def scalar(self, parameter: Parameter) -> Value:
         """Return one scalar parameter of every operation."""
         found = self._scalars.get(parameter)
         if found is None:
-            pieces = [_scalar(list(some), parameter) for _, some in groupby(self._given, _is_run)]
-            found = pieces[0] if len(pieces) == 1 else concatenate(pieces, [len(p.data) for p in pieces])
+            values = [_scalar(list(run), parameter) for _, run in groupby(self._batches, _is_columnar)]
+            found = values[0] if len(values) == 1 else concatenate(values, [len(p.data) for p in values])
             # Scan threads may convert concurrently, and must end up with the same dictionary.
             found = self._scalars.setdefault(parameter, found)
         return found
@@ -65,19 +65,19 @@ class Constants:
     def items(self, index: int) -> list[Any]:
         """Return one checked scalar parameter of every operation as Python objects."""
         items: list[Any] = []
-        for piece in self._given:
+        for batch in self._batches:
             items += (
-                piece.parameters[index].to_list()
-                if isinstance(piece, Operations)
-                else [row[index] for row in piece]
+                batch.parameters[index].to_list()
+                if isinstance(batch, Operations)
+                else [row[index] for row in batch]
             )
         return items
 
-    def many(self, parameter: Parameter) -> Lists:
+    def in_lists(self, parameter: Parameter) -> InLists:
         """Return one IN list parameter of every operation."""
         found = self._lists.get(parameter)
         if found is None:
-            found = self._lists[parameter] = self._gather(parameter)
+            found = self._lists[parameter] = self._build_lists(parameter)
         return found
 
     def check(self, parameters: Sequence[Parameter]) -> bool:
@@ -85,69 +85,69 @@ class Constants:
         try:
             for parameter in parameters:
                 if parameter.many:
-                    self.many(parameter)
-                elif not self._is_evidently_valid(parameter):
+                    self.in_lists(parameter)
+                elif not self._quick_check(parameter):
                     self.scalar(parameter)
         except (TypeMismatchError, IndexError):
             return False
         return True
 
-    def _is_evidently_valid(self, parameter: Parameter) -> bool:
+    def _quick_check(self, parameter: Parameter) -> bool:
         """Check the common types without building arrays, which most small groups never need."""
         index, kind = parameter.index, parameter.type
         accepted, bound = _ACCEPTED.get(kind, int), _BOUNDS.get(kind)
         if self.n > _LOOP_MAX or kind is DataType.FLOAT32:
             return False
-        for piece in self._given:
-            if isinstance(piece, Operations):
-                _check_column(piece.parameters[index], kind)
+        for batch in self._batches:
+            if isinstance(batch, Operations):
+                _check_column(batch.parameters[index], kind)
                 continue
-            for row in piece:
+            for row in batch:
                 item = row[index]
                 if item is not None and (type(item) is not accepted or (bound and abs(row[index]) >= bound)):
                     return False
         return True
 
-    def _gather(self, parameter: Parameter) -> Lists:
+    def _build_lists(self, parameter: Parameter) -> InLists:
         flat: list[Any] = []
         lengths = np.zeros(self.n, np.int64)
         has_null = np.zeros(self.n, np.bool_)
-        for place, items in enumerate(self._lists_of(parameter)):
+        for index, items in enumerate(self._lists_of(parameter)):
             if type(items) is not tuple:
                 raise TypeMismatchError(f"parameter {parameter.index} must be a tuple of values")
             if None in items:
-                has_null[place] = True
+                has_null[index] = True
                 items = [item for item in items if item is not None]
             flat.extend(items)
-            lengths[place] = len(items)
+            lengths[index] = len(items)
         offsets = np.zeros(self.n + 1, np.int64)
         np.cumsum(lengths, out=offsets[1:])
-        return Lists(offsets, as_value(flat, parameter.type), has_null)
+        return InLists(offsets, as_value(flat, parameter.type), has_null)
 
     def _lists_of(self, parameter: Parameter) -> Iterator[Any]:
-        for piece in self._given:
-            if isinstance(piece, Operations):
+        for batch in self._batches:
+            if isinstance(batch, Operations):
                 raise TypeMismatchError(
                     "a columnar batch takes only scalar parameters; send IN lists individually"
                 )
-            for row in piece:
+            for row in batch:
                 yield row[parameter.index]
 
 
-def _is_run(piece: Piece) -> bool:
-    return isinstance(piece, Operations)
+def _is_columnar(batch: ParameterBatch) -> bool:
+    return isinstance(batch, Operations)
 
 
-def _scalar(pieces: list[Piece], parameter: Parameter) -> Value:
+def _scalar(batches: list[ParameterBatch], parameter: Parameter) -> Value:
     """Return one parameter of every operation in `batches`, which are all columnar or all tuples."""
     index, columns = parameter.index, []
     rows: list[Any] = []
-    for piece in pieces:
-        if isinstance(piece, Operations):
-            _check_column(piece.parameters[index], parameter.type)
-            columns.append(piece.parameters[index])
+    for batch in batches:
+        if isinstance(batch, Operations):
+            _check_column(batch.parameters[index], parameter.type)
+            columns.append(batch.parameters[index])
         else:
-            rows.extend([row[index] for row in piece])
+            rows.extend([row[index] for row in batch])
     return from_column(Column.join(columns)) if columns else as_value(rows, parameter.type)
 
 
@@ -159,13 +159,13 @@ def _check_column(column: Column, kind: DataType) -> None:
             f"a column of type {kind.value} must hold {PHYSICAL[kind]}, not {column.values.dtype}"
         )
     if kind.is_textual and len(column):
-        column.texts.check()
-        if len(column.texts) and column.texts.binary is not (kind is DataType.BYTES):
+        column.strings.check()
+        if len(column.strings) and column.strings.binary is not (kind is DataType.BYTES):
             raise TypeMismatchError(f"dictionary contains values that are not of type {kind.value}")
         codes = column.values if column.valid is None else column.values[column.valid]
         if len(codes) and not (int(codes.min()) >= 0 and int(codes.max()) < len(column.dictionary)):
             raise TypeMismatchError("string column has codes outside its dictionary")
-    if kind.is_decimal and beyond(column.values, kind).any():
+    if kind.is_decimal and exceeds_precision(column.values, kind).any():
         raise TypeMismatchError(f"a constant does not fit {kind.value}")
 
 
@@ -203,29 +203,29 @@ def as_value(items: list[Any], kind: DataType) -> Value:
     if found - {accepted}:
         raise TypeMismatchError(f"constants of type {kind.value} must be {accepted.__qualname__} objects")
     if kind.is_textual:
-        pool, codes = interned(Texts.of(items), kind)
-        return Value(kind, codes, valid, None, pool)
+        dictionary, codes = interned(StringArray.of(items), kind)
+        return Value(kind, codes, valid, None, dictionary)
     try:
         dtype = np.dtype(np.float64) if kind.is_float else PHYSICAL[kind]
         data = np.array(items, dtype)
     except OverflowError as error:
         raise TypeMismatchError(f"a constant does not fit {kind.value}") from error
-    if kind.is_decimal and beyond(data, kind).any():
+    if kind.is_decimal and exceeds_precision(data, kind).any():
         raise TypeMismatchError(f"a constant does not fit {kind.value}")
     if kind is DataType.FLOAT32:
-        if not _are_single(data).all():
+        if not _fit_float32(data).all():
             raise TypeMismatchError(f"a constant does not fit {kind.value}")
         data = data.astype(np.float32)
     return Value(kind, data, valid)
 
 
-def _are_single(data: NDArray[Any]) -> NDArray[np.bool_]:
+def _fit_float32(data: NDArray[Any]) -> NDArray[np.bool_]:
     """Return a mask of the float64 values that float32 represents exactly, including NaN."""
     with np.errstate(over="ignore"):
         single: NDArray[np.bool_] = (data.astype(np.float32) == data) | np.isnan(data)
     return single
 
 
-def is_single(value: float) -> bool:
+def is_float32(value: float) -> bool:
     """Return whether a float is a valid FLOAT32 constant."""
-    return bool(_are_single(np.array([value]))[0])
+    return bool(_fit_float32(np.array([value]))[0])

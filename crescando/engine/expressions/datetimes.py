@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.arithmetic import add
-from crescando.engine.expressions.values import Errors, raised
+from crescando.engine.expressions.values import Errors, errors_where
 from crescando.engine.statement.functions import (
     DATE_MAX,
     DATE_MIN,
@@ -32,7 +32,7 @@ _UNIT_MONTHS = {"year": 12, "quarter": 3, "month": 1}
 _TABLE_ROWS_MIN = 256
 
 Array = NDArray[Any]
-Raised = tuple[Array, Errors | None]
+Checked = tuple[Array, Errors | None]
 
 
 def civil(days: I64) -> tuple[I64, I64, I64]:
@@ -53,7 +53,7 @@ def civil(days: I64) -> tuple[I64, I64, I64]:
     return year, month, day
 
 
-def days_of(year: I64, month: I64) -> I64:
+def month_start(year: I64, month: I64) -> I64:
     """Return the date of the first day of each month."""
     shifted = year - (month <= 2)
     era = shifted // 400
@@ -99,7 +99,7 @@ def _by_day(function: Callable[[I64], I64], days: I64) -> I64:
 
 def _first_day(n_months: int, days: I64) -> I64:
     year, month, _ = civil(days)
-    return days_of(year, month - (month - 1) % n_months)
+    return month_start(year, month - (month - 1) % n_months)
 
 
 def _monday(days: I64) -> I64:
@@ -108,7 +108,7 @@ def _monday(days: I64) -> I64:
 
 def _day_of_year(days: I64) -> I64:
     year = civil(days)[0]
-    return days - days_of(year, np.ones_like(year)) + 1
+    return days - month_start(year, np.ones_like(year)) + 1
 
 
 _DATE_FIELDS: dict[str, Callable[[I64], I64]] = {
@@ -139,33 +139,35 @@ def extract(part: str, kind: DataType, data: Array) -> I64:
     return seconds // 60 % 60 if part == "minute" else seconds % 60
 
 
-def add_days(dates: Array, days: Array) -> Raised:
+def add_days(dates: Array, days: Array) -> Checked:
     """Add days to dates."""
     limit = 2 * (DATE_MAX - DATE_MIN)
-    moved = dates.astype(np.int64) + np.clip(days.astype(np.int64), -limit, limit)
-    outside = (moved < DATE_MIN) | (moved > DATE_MAX)
-    return np.where(outside, 0, moved).astype(np.int32), raised(outside, Cause.OUT_OF_RANGE)
+    shifted = dates.astype(np.int64) + np.clip(days.astype(np.int64), -limit, limit)
+    outside = (shifted < DATE_MIN) | (shifted > DATE_MAX)
+    return np.where(outside, 0, shifted).astype(np.int32), errors_where(outside, Cause.OUT_OF_RANGE)
 
 
 def _time_of_day(kind: DataType, data: Array) -> I64:
     return data.astype(np.int64, copy=False) % DAY_US if kind.is_timestamp else np.zeros(1, np.int64)
 
 
-def add_months(kind: DataType, data: Array, months: Array) -> Raised:
+def add_months(kind: DataType, data: Array, months: Array) -> Checked:
     """Add calendar months; a day that the target month lacks becomes its last day."""
     year, month, day = civil(_days(kind, data))
     target = year * 12 + month - 1 + np.clip(months.astype(np.int64), -120_000, 120_000)
-    first, following = (days_of(each // 12, each % 12 + 1) for each in (target, target + 1))
+    first, following = (month_start(each // 12, each % 12 + 1) for each in (target, target + 1))
     days = np.minimum(first + day, following) - 1
-    moved = days * DAY_US + _time_of_day(kind, data) if kind.is_timestamp else days.astype(np.int32)
-    return moved, raised((days < DATE_MIN) | (days > DATE_MAX), Cause.OUT_OF_RANGE)
+    shifted = days * DAY_US + _time_of_day(kind, data) if kind.is_timestamp else days.astype(np.int32)
+    return shifted, errors_where((days < DATE_MIN) | (days > DATE_MAX), Cause.OUT_OF_RANGE)
 
 
-def add_micros(timestamps: Array, micros: Array) -> Raised:
+def add_micros(timestamps: Array, micros: Array) -> Checked:
     """Add microseconds to timestamps."""
-    moved, overflow = add(timestamps, micros, False)
-    outside = (moved < TIMESTAMP_MIN) | (moved > TIMESTAMP_MAX)
-    return moved, raised(outside if overflow is None else outside | (overflow != 0), Cause.OUT_OF_RANGE)
+    shifted, overflow = add(timestamps, micros, False)
+    outside = (shifted < TIMESTAMP_MIN) | (shifted > TIMESTAMP_MAX)
+    return shifted, errors_where(
+        outside if overflow is None else outside | (overflow != 0), Cause.OUT_OF_RANGE
+    )
 
 
 def days_between(later: Array, earlier: Array) -> Array:
@@ -173,10 +175,10 @@ def days_between(later: Array, earlier: Array) -> Array:
     return later.astype(np.int64) - earlier.astype(np.int64)
 
 
-def to_timestamp(dates: Array) -> Raised:
+def to_timestamp(dates: Array) -> Checked:
     """Return the midnight at which each date starts."""
     wide = np.clip(dates.astype(np.int64), DATE_MIN - 1, DATE_MAX + 1) * DAY_US
-    return wide, raised((wide < TIMESTAMP_MIN) | (wide > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
+    return wide, errors_where((wide < TIMESTAMP_MIN) | (wide > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
 
 
 def to_date(timestamps: Array) -> Array:

@@ -24,21 +24,21 @@ from crescando.engine.columns.scaled import (
     UNITS_MAX,
     floor_to,
     floor_units,
-    grow_to,
     round_to,
+    scale_up,
     to_floats,
 )
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.arithmetic import Raised, add, divide, merge_causes, multiply, subtract
-from crescando.engine.expressions.values import Errors, Value, raised
+from crescando.engine.expressions.arithmetic import Checked, add, divide, division_errors, multiply, subtract
+from crescando.engine.expressions.values import Errors, Value, errors_where
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
 Array = NDArray[Any]
 
 _EXACT = 1 << 53
-_TEXT = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+))(?:[eE]([+-]?[0-9]+))?", re.ASCII)
-_TEXT_MAX = 400
+_NUMBER = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+))(?:[eE]([+-]?[0-9]+))?", re.ASCII)
+_LENGTH_MAX = 400
 """Longer strings are rejected, which bounds the cost of parsing."""
 
 _EXPONENT_MAX = 1_000
@@ -47,53 +47,53 @@ _EXPONENT_MAX = 1_000
 _CONTEXT = Context(prec=2_000, rounding=ROUND_HALF_UP)
 
 
-def binary(op: str, target: DataType, left: Value, right: Value) -> Raised:
+def binary(op: str, target: DataType, left: Value, right: Value) -> Checked:
     """Apply an operator to two exact numbers of which at least one is a decimal."""
     return _BINARY[op](target, left, right)
 
 
-def _sum(work: Callable[[Array, Array, bool], Raised]) -> Callable[[DataType, Value, Value], Raised]:
-    def run(target: DataType, left: Value, right: Value) -> Raised:
+def _sum(function: Callable[[Array, Array, bool], Checked]) -> Callable[[DataType, Value, Value], Checked]:
+    def run(target: DataType, left: Value, right: Value) -> Checked:
         # At most one operand is scaled up. If it overflows int64, the other cannot bring the sum into range.
-        a, a_lost = _grown(left, target.scale)
-        b, b_lost = _grown(right, target.scale)
-        total, error = work(a, b, False)
-        lost = a_lost | b_lost | beyond(total, target)
+        a, a_over = _scaled_up(left, target.scale)
+        b, b_over = _scaled_up(right, target.scale)
+        total, error = function(a, b, False)
+        overflow = a_over | b_over | exceeds_precision(total, target)
         if error is not None:
-            lost = lost | (error != 0)
-        return total, raised(lost, Cause.OVERFLOW)
+            overflow = overflow | (error != 0)
+        return total, errors_where(overflow, Cause.OVERFLOW)
 
     return run
 
 
-def _multiply(target: DataType, left: Value, right: Value) -> Raised:
+def _multiply(target: DataType, left: Value, right: Value) -> Checked:
     product, error = multiply(left.data, right.data, False)
-    lost = beyond(product, target)
-    return product, raised(lost if error is None else lost | (error != 0), Cause.OVERFLOW)
+    overflow = exceeds_precision(product, target)
+    return product, errors_where(overflow if error is None else overflow | (error != 0), Cause.OVERFLOW)
 
 
-def _true_divide(target: DataType, left: Value, right: Value) -> Raised:
+def _true_divide(target: DataType, left: Value, right: Value) -> Checked:
     scale = max(left.type.scale, right.type.scale)
-    a, a_lost = _grown(left, scale)
-    b, b_lost = _grown(right, scale)
+    a, a_over = _scaled_up(left, scale)
+    b, b_over = _scaled_up(right, scale)
     zero = b == 0
     divisor = np.where(zero, 1, b)
     quotient: Array = a.astype(np.float64) / divisor.astype(np.float64)
     # Above 2**53, converting an operand would round it, so the quotient would be rounded twice.
-    hard = a_lost | b_lost | (a > _EXACT) | (a < -_EXACT) | (divisor > _EXACT) | (divisor < -_EXACT)
+    slow = a_over | b_over | (a > _EXACT) | (a < -_EXACT) | (divisor > _EXACT) | (divisor < -_EXACT)
 
     def divided(x: int, y: int) -> float:
         return x / y if y else 0.0
 
-    _by_row(quotient, hard & ~(zero & ~b_lost), left, right, scale, divided)
-    return quotient, raised(zero & ~b_lost, Cause.DIVISION_BY_ZERO)
+    _recompute_rows(quotient, slow & ~(zero & ~b_over), left, right, scale, divided)
+    return quotient, errors_where(zero & ~b_over, Cause.DIVISION_BY_ZERO)
 
 
-def _floor_divide(target: DataType, left: Value, right: Value) -> Raised:
+def _floor_divide(target: DataType, left: Value, right: Value) -> Checked:
     scale = max(left.type.scale, right.type.scale)
-    a, a_lost = _grown(left, scale)
-    b, b_lost = _grown(right, scale)
-    zero = (b == 0) & ~b_lost
+    a, a_over = _scaled_up(left, scale)
+    b, b_over = _scaled_up(right, scale)
+    zero = (b == 0) & ~b_over
     overflow = (a == np.iinfo(np.int64).min) & (b == -1)
     floor = np.floor_divide(np.where(overflow, 0, a), np.where(b == 0, 1, b))
     large: Mask = np.zeros(floor.shape, np.bool_)
@@ -101,15 +101,17 @@ def _floor_divide(target: DataType, left: Value, right: Value) -> Raised:
     def divided(x: int, y: int) -> int:
         return x // y if y else 0
 
-    _by_row(floor, a_lost | b_lost | overflow, left, right, scale, divided, large)
-    causes = merge_causes(raised(zero, Cause.DIVISION_BY_ZERO), zero, large | beyond(floor, target))
+    _recompute_rows(floor, a_over | b_over | overflow, left, right, scale, divided, large)
+    causes = division_errors(
+        errors_where(zero, Cause.DIVISION_BY_ZERO), zero, large | exceeds_precision(floor, target)
+    )
     return floor, causes
 
 
-def _remainder(target: DataType, left: Value, right: Value) -> Raised:
-    a, a_lost = _grown(left, target.scale)
-    b, b_lost = _grown(right, target.scale)
-    zero = (b == 0) & ~b_lost
+def _remainder(target: DataType, left: Value, right: Value) -> Checked:
+    a, a_over = _scaled_up(left, target.scale)
+    b, b_over = _scaled_up(right, target.scale)
+    zero = (b == 0) & ~b_over
     # Replace -1 by 1: the remainder is 0 either way, and the smallest integer cannot trap.
     rest = np.fmod(a, np.where((b == 0) | (b == -1), 1, b))
     large: Mask = np.zeros(rest.shape, np.bool_)
@@ -120,12 +122,14 @@ def _remainder(target: DataType, left: Value, right: Value) -> Raised:
         magnitude = abs(x) % abs(y)
         return -magnitude if x < 0 else magnitude
 
-    _by_row(rest, a_lost | b_lost, left, right, target.scale, divided, large)
-    causes = merge_causes(raised(zero, Cause.DIVISION_BY_ZERO), zero, large | beyond(rest, target))
+    _recompute_rows(rest, a_over | b_over, left, right, target.scale, divided, large)
+    causes = division_errors(
+        errors_where(zero, Cause.DIVISION_BY_ZERO), zero, large | exceeds_precision(rest, target)
+    )
     return rest, causes
 
 
-_BINARY: dict[str, Callable[[DataType, Value, Value], Raised]] = {
+_BINARY: dict[str, Callable[[DataType, Value, Value], Checked]] = {
     "+": _sum(add),
     "-": _sum(subtract),
     "*": _multiply,
@@ -136,13 +140,13 @@ _BINARY: dict[str, Callable[[DataType, Value, Value], Raised]] = {
 }
 
 
-def _by_row(
+def _recompute_rows(
     result: Array,
     rows: Mask,
     left: Value,
     right: Value,
     scale: int,
-    work: Callable[[int, int], Any],
+    function: Callable[[int, int], Any],
     large: Mask | None = None,
 ) -> None:
     """Recompute the masked rows of `result` with Python integers; flag results above 18 digits in `large`."""
@@ -152,54 +156,54 @@ def _by_row(
     a, b = np.broadcast_to(left.data, result.shape), np.broadcast_to(right.data, result.shape)
     left_factor, right_factor = 10 ** (scale - left.type.scale), 10 ** (scale - right.type.scale)
     for row in where.tolist():
-        value = work(int(a[row]) * left_factor, int(b[row]) * right_factor)
+        value = function(int(a[row]) * left_factor, int(b[row]) * right_factor)
         if large is not None and abs(value) > UNITS_MAX:
             large[row] = True
         else:
             result[row] = value
 
 
-def _grown(value: Value, scale: int) -> tuple[I64, Mask]:
-    units, too_low, too_high = grow_to(value.data, value.type.scale, scale)
+def _scaled_up(value: Value, scale: int) -> tuple[I64, Mask]:
+    units, too_low, too_high = scale_up(value.data, value.type.scale, scale)
     return units, too_low | too_high
 
 
-def beyond(units: Array, target: DataType) -> Mask:
+def exceeds_precision(units: Array, target: DataType) -> Mask:
     """Return a mask of the numbers that have more digits than a decimal type allows."""
     limit = 10**target.precision
     outside: Mask = (units >= limit) | (units <= -limit)
     return outside
 
 
-def floor(value: Value) -> Raised:
+def floor(value: Value) -> Checked:
     """Round down to scale 0."""
     return floor_to(value.data, value.type.scale, 0)[0], None
 
 
-def ceil(value: Value) -> Raised:
+def ceil(value: Value) -> Checked:
     """Round up to scale 0."""
     return -floor_to(-value.data, value.type.scale, 0)[0], None
 
 
-def truncate(value: Value, digits: Array | None) -> Raised:
+def truncate(value: Value, digits: Array | None) -> Checked:
     """Truncate to `digits` decimal places; the scale is unchanged."""
     scale, units = value.type.scale, value.data.astype(np.int64)
     places = 0 if digits is None else np.clip(digits.astype(np.int64), scale - 18, scale)
     return units - np.fmod(units, POWERS[scale - places]), None
 
 
-def round_half_away(value: Value, digits: Array | None) -> Raised:
+def round_half_away(value: Value, digits: Array | None) -> Checked:
     """Round to `digits` decimal places, which may be negative; the scale is unchanged."""
     scale = value.type.scale
     places = np.zeros(1, np.int64) if digits is None else np.clip(digits.astype(np.int64), -400, scale)
     rounded = round_to(value.data, scale, places)
     # Restore the scale. This adds at most one digit, and a factor of 10**19 occurs only for a result of 0.
-    lost = np.minimum(scale - places, 19)
-    units = rounded * np.where(lost > 18, 0, POWERS[np.minimum(lost, 18)])
-    return units, raised(np.abs(units) > UNITS_MAX, Cause.OVERFLOW)
+    dropped = np.minimum(scale - places, 19)
+    units = rounded * np.where(dropped > 18, 0, POWERS[np.minimum(dropped, 18)])
+    return units, errors_where(np.abs(units) > UNITS_MAX, Cause.OVERFLOW)
 
 
-def to_decimal(value: Value, target: DataType) -> Raised:
+def to_decimal(value: Value, target: DataType) -> Checked:
     """Cast numbers to a decimal type. Ties, judged by a float's exact binary value, round away from zero."""
     if value.type.is_float:
         units, outside = _from_floats(value.data.astype(np.float64), target)
@@ -207,13 +211,13 @@ def to_decimal(value: Value, target: DataType) -> Raised:
     else:
         units, outside = _rescaled(value, target)
         cause = Cause.OUT_OF_RANGE
-    outside = outside | beyond(units, target)
-    return np.where(outside, 0, units).astype(PHYSICAL[target]), raised(outside, cause)
+    outside = outside | exceeds_precision(units, target)
+    return np.where(outside, 0, units).astype(PHYSICAL[target]), errors_where(outside, cause)
 
 
 def _rescaled(value: Value, target: DataType) -> tuple[I64, Mask]:
     if target.scale >= value.type.scale:
-        return _grown(value, target.scale)
+        return _scaled_up(value, target.scale)
     units = round_to(value.data, value.type.scale, target.scale)
     return units, np.zeros(units.shape, np.bool_)
 
@@ -221,14 +225,14 @@ def _rescaled(value: Value, target: DataType) -> tuple[I64, Mask]:
 def _from_floats(floats: Array, target: DataType) -> tuple[I64, Mask]:
     """Round floats to units by counting half units, which is exact because doubling a float is."""
     with np.errstate(over="ignore"):
-        halves, cut, too_low, too_high = floor_units(floats * 2.0, target.scale)
+        halves, inexact, too_low, too_high = floor_units(floats * 2.0, target.scale)
     # An odd count of halves rounds up, except for an exact negative tie, which rounds away from zero.
     up = (halves + 1) >> 1
-    tie_below = (halves < 0) & (halves & 1 == 1) & ~cut
+    tie_below = (halves < 0) & (halves & 1 == 1) & ~inexact
     return np.where(tie_below, halves >> 1, up), too_low | too_high
 
 
-def from_decimal(value: Value, target: DataType) -> Raised:
+def from_decimal(value: Value, target: DataType) -> Checked:
     """Cast decimals to a float type or, by truncation, to an integer type."""
     if target.is_float:
         floats = to_floats(value.data, value.type.scale)
@@ -236,10 +240,10 @@ def from_decimal(value: Value, target: DataType) -> Raised:
     bounds = np.iinfo(PHYSICAL[target])
     whole, _ = divide(value.data, np.full(1, 10**value.type.scale), False)
     outside = (whole < bounds.min) | (whole > bounds.max)
-    return whole.astype(PHYSICAL[target]), raised(outside, Cause.OUT_OF_RANGE)
+    return whole.astype(PHYSICAL[target]), errors_where(outside, Cause.OUT_OF_RANGE)
 
 
-def write(units: int, scale: int) -> str:
+def format_decimal(units: int, scale: int) -> str:
     """Format a decimal with exactly `scale` digits after the point."""
     if scale == 0:
         return str(units)
@@ -247,9 +251,9 @@ def write(units: int, scale: int) -> str:
     return f"{'-' if units < 0 else ''}{digits[:-scale]}.{digits[-scale:]}"
 
 
-def read(text: str, target: DataType) -> int | Cause:
+def parse_decimal(string: str, target: DataType) -> int | Cause:
     """Parse a string into decimal units, rounding ties away from zero, or return the error's cause."""
-    found = None if len(text) > _TEXT_MAX else _TEXT.fullmatch(text)
+    found = None if len(string) > _LENGTH_MAX else _NUMBER.fullmatch(string)
     if found is None:
         return Cause.INVALID_CONVERSION
     exponent = max(min(int(found[2] or 0), _EXPONENT_MAX), -_EXPONENT_MAX)
@@ -260,4 +264,4 @@ def read(text: str, target: DataType) -> int | Cause:
 
 def digit_errors(kind: DataType, units: Array) -> Errors | None:
     """Return errors for the numbers that have more digits than their type allows."""
-    return raised(beyond(units, kind), Cause.OUT_OF_RANGE)
+    return errors_where(exceeds_precision(units, kind), Cause.OUT_OF_RANGE)

@@ -16,9 +16,9 @@ from crescando.engine.expressions.values import Value
 _SPAN_MAX = 1 << 62
 
 
-def words(value: Value) -> list[I64]:
+def equality_keys(value: Value) -> list[I64]:
     """Return integer columns that are equal exactly where the values are; NULLs add a second column."""
-    data = value.data.astype(np.int64) if value.pool is not None else order_keys(value.data)
+    data = value.data.astype(np.int64) if value.dictionary is not None else order_keys(value.data)
     if value.valid is None:
         return [data]
     return [value.valid.astype(np.int64), np.where(value.valid, data, np.int64(0))]
@@ -32,9 +32,9 @@ def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
     if len(columns[0]) == 0:
         none = np.zeros(0, np.int64)
         return none, none
-    number, span = _narrow(columns[0])
+    number, span = _rebase(columns[0])
     for column in columns[1:]:
-        codes, width = _narrow(column)
+        codes, width = _rebase(column)
         if span * width > _SPAN_MAX:
             first, number = _densify(number, span)
             span = len(first)
@@ -46,7 +46,7 @@ def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
     return _densify(number, span)
 
 
-def _narrow(column: I64) -> tuple[I64, int]:
+def _rebase(column: I64) -> tuple[I64, int]:
     """Shift a column to start at 0, or replace it by ranks if its range is too wide; also return the span."""
     low, high = int(column.min()), int(column.max())
     if high - low >= _SPAN_MAX:
@@ -69,7 +69,7 @@ def _densify(number: I64, span: int) -> tuple[I64, I64]:
     return first, dense
 
 
-def best_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:
+def extreme_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:
     """Return for each non-empty group the first row with its least or greatest key."""
     best = np.full(n_groups, KEY_MIN if greatest else KEY_MAX, np.int64)
     (np.maximum if greatest else np.minimum).at(best, groups, keys)

@@ -17,13 +17,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.dictionary import Pool, unify_equality, unify_order
+from crescando.engine.columns.dictionary import Dictionary, unify_equality, unify_order
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
-from crescando.engine.expressions import datetimes as moments
+from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import decimals, predicates, string_cost
 from crescando.engine.expressions import string_functions as strings
-from crescando.engine.expressions import strings as texts
+from crescando.engine.expressions import strings as string_ops
 from crescando.engine.expressions.arithmetic import (
     BINARY,
     UNARY,
@@ -42,11 +42,11 @@ from crescando.engine.expressions.values import (
     Errors,
     Value,
     both_valid,
-    first_cause,
-    new_pool,
-    raised,
+    broadcast_array,
+    errors_where,
+    merge_errors,
+    new_dictionary,
     recode,
-    stretched,
 )
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
@@ -61,9 +61,9 @@ def evaluate(term: Term, frame: Frame) -> Value:
         return frame.column(term.column)
     if isinstance(term, Parameter):
         return frame.parameter(term)
-    rule = _SPECIAL.get(term.op)
-    if rule is not None:
-        return rule(term, frame)
+    handler = _SPECIAL.get(term.op)
+    if handler is not None:
+        return handler(term, frame)
     if term.type is DataType.FLOAT64 and frame.n_rows >= ROWS_MIN:
         planned = frame.evaluator.plan(term)
         if planned is not None:
@@ -75,43 +75,45 @@ def evaluate(term: Term, frame: Frame) -> Value:
         and not term.type.is_textual
         and string_cost.calls(term.args, string_cost.GROWING)
     ):
-        pieces = string_cost.partition(term.args, frame, evaluate)
-        if pieces is not None:
-            return _in_pieces(term, frame, pieces)
+        chunks = string_cost.partition(term.args, frame, evaluate)
+        if chunks is not None:
+            return _in_chunks(term, frame, chunks)
     return _STRICT[term.op](term, [evaluate(argument, frame) for argument in term.args])
 
 
-def _in_pieces(term: Apply, frame: Frame, pieces: list[I64]) -> Value:
+def _in_chunks(term: Apply, frame: Frame, chunks: list[I64]) -> Value:
     """Evaluate a strict non-string expression in chunks, to bound the memory of its intermediate strings."""
     parts = []
-    for piece in pieces:
-        rows = piece if frame.rows is None else frame.rows[piece]
-        operations = frame.operations if isinstance(frame.operations, int) else frame.operations[piece]
-        some = Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
-        parts.append(_STRICT[term.op](term, [evaluate(each, some) for each in term.args]).spread(len(piece)))
+    for chunk in chunks:
+        rows = chunk if frame.rows is None else frame.rows[chunk]
+        operations = frame.operations if isinstance(frame.operations, int) else frame.operations[chunk]
+        subframe = Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
+        parts.append(
+            _STRICT[term.op](term, [evaluate(each, subframe) for each in term.args]).broadcast(len(chunk))
+        )
     data = np.empty(frame.n_rows, parts[0].data.dtype)
     valid, error = np.ones(frame.n_rows, np.bool_), np.zeros(frame.n_rows, np.uint8)
-    for piece, part in zip(pieces, parts, strict=True):
-        data[piece] = part.data
+    for chunk, part in zip(chunks, parts, strict=True):
+        data[chunk] = part.data
         if part.valid is not None:
-            valid[piece] = part.valid
+            valid[chunk] = part.valid
         if part.error is not None:
-            error[piece] = part.error
+            error[chunk] = part.error
     return Value(term.type, data, None if valid.all() else valid, error if error.any() else None)
 
 
-def _fused(text: str, operands: tuple[Term, ...], frame: Frame) -> Value:
+def _fused(program: str, operands: tuple[Term, ...], frame: Frame) -> Value:
     values = [evaluate(operand, frame) for operand in operands]
-    valid, error = _combined(values)
-    arrays = [convert(value, DataType.FLOAT64).spread(frame.n_rows).data for value in values]
-    return Value(DataType.FLOAT64, frame.evaluator.run(text, arrays, frame.n_rows), valid, error)
+    valid, error = _merge_masks(values)
+    arrays = [convert(value, DataType.FLOAT64).broadcast(frame.n_rows).data for value in values]
+    return Value(DataType.FLOAT64, frame.evaluator.run(program, arrays, frame.n_rows), valid, error)
 
 
-def _combined(values: list[Value]) -> tuple[Mask | None, Errors | None]:
+def _merge_masks(values: list[Value]) -> tuple[Mask | None, Errors | None]:
     valid, error = values[0].valid, values[0].error
     for value in values[1:]:
         valid = both_valid(valid, value.valid)
-        error = first_cause(error, value.error)
+        error = merge_errors(error, value.error)
     return valid, error
 
 
@@ -120,16 +122,16 @@ def _result(
     values: list[Value],
     data: NDArray[Any],
     error: Errors | None = None,
-    pool: Pool | None = None,
+    dictionary: Dictionary | None = None,
 ) -> Value:
     """Build a strict operator's result, keeping new errors only on rows whose arguments are all known."""
-    valid, before = _combined(values)
+    valid, before = _merge_masks(values)
     if error is not None:
         if valid is not None:
             error = np.where(valid, error, np.uint8(0))
         if before is not None:
             error = np.where(before == 0, error, np.uint8(0))
-    return Value(kind, data, valid, first_cause(before, error), pool)
+    return Value(kind, data, valid, merge_errors(before, error), dictionary)
 
 
 def compare(op: str, left: Value, right: Value) -> Mask:
@@ -137,7 +139,7 @@ def compare(op: str, left: Value, right: Value) -> Mask:
     a, b = left.data, right.data
     if left.type.is_textual:
         unify = unify_equality if op in ("=", "<>") else unify_order
-        a, b = unify(left.strings(), a, right.strings(), b)
+        a, b = unify(left.get_dictionary(), a, right.get_dictionary(), b)
     m, n = left.type.scale, right.type.scale
     if op == "=":
         return equal_to(a, b, m, n)
@@ -156,20 +158,26 @@ def _compare(term: Apply, values: list[Value]) -> Value:
 
 def _string_function(term: Apply, values: list[Value]) -> Value:
     found = strings.map_distinct(strings.FUNCTIONS[term.op], values, term.type)
-    return _result(term.type, values, found.data, found.error, found.pool)
+    return _result(term.type, values, found.data, found.error, found.dictionary)
 
 
 def _like(term: Apply, values: list[Value]) -> Value:
     if len(values) == 3:
         return _string_function(term, values)
-    text, pattern = values
-    return _result(BOOL, values, texts.like(text.strings(), text.data, pattern.strings(), pattern.data))
+    string, pattern = values
+    return _result(
+        BOOL,
+        values,
+        string_ops.like(string.get_dictionary(), string.data, pattern.get_dictionary(), pattern.data),
+    )
 
 
 def _ilike(term: Apply, values: list[Value]) -> Value:
     if len(values) == 2 and len(values[1].data) == 1:
-        (pattern,) = values[1].strings().decode(values[1].data)
-        found = texts.like_quickly(values[0].strings(), values[0].data, pattern, ignore_case=True)
+        (pattern,) = values[1].get_dictionary().decode(values[1].data)
+        found = string_ops.like_by_automaton(
+            values[0].get_dictionary(), values[0].data, pattern, ignore_case=True
+        )
         if found is not None:
             return _result(BOOL, values, found)
     return _string_function(term, values)
@@ -179,7 +187,7 @@ def _in(term: Apply, frame: Frame) -> Value:
     value = evaluate(term.args[0], frame)
     parameter = term.args[1]
     assert isinstance(parameter, Parameter)
-    lists = frame.constants.many(parameter)
+    lists = frame.constants.in_lists(parameter)
     found = is_member(value, lists, frame.operations)
     empty = (lists.offsets[1:] == lists.offsets[:-1]) & ~lists.has_null
     # x IN () is FALSE even for NULL. Otherwise a miss is UNKNOWN if x is NULL or the list has a NULL.
@@ -187,7 +195,7 @@ def _in(term: Apply, frame: Frame) -> Value:
     if value.valid is not None:
         known = np.where(value.valid, known, empty[frame.operations])
         found = found & value.valid
-    return Value(BOOL, found, stretched(known, found.shape), value.error)
+    return Value(BOOL, found, broadcast_array(known, found.shape), value.error)
 
 
 def _is_null(term: Apply, values: list[Value]) -> Value:
@@ -240,7 +248,7 @@ def _junction(terms: tuple[Term, ...], frame: Frame, *, dominant: bool) -> Value
             clean = value.error == 0
             hit = hit & clean
             null = None if null is None else null & clean
-            error = first_cause(error, value.error)
+            error = merge_errors(error, value.error)
         if null is not None:
             hit = hit & ~null
             unknown = unknown | null
@@ -265,8 +273,8 @@ def _binary(term: Apply, values: list[Value]) -> Value:
     elif left.type.is_exact and right.type.is_exact:
         data, error = decimals.binary(term.op, term.type, left, right)
     else:
-        real = [convert(value, DataType.FLOAT64).data for value in values]
-        data, error = BINARY[term.op](real[0], real[1], True)
+        floats = [convert(value, DataType.FLOAT64).data for value in values]
+        data, error = BINARY[term.op](floats[0], floats[1], True)
     return _result(term.type, values, data, error)
 
 
@@ -289,48 +297,54 @@ def _round(term: Apply, values: list[Value]) -> Value:
     return _result(term.type, values, data, error)
 
 
-def _real_function(term: Apply, values: list[Value]) -> Value:
-    reals = [convert(value, DataType.FLOAT64).data for value in values]
-    data, error = square_root(*reals) if term.op == "sqrt" else power(*reals)
+def _float_function(term: Apply, values: list[Value]) -> Value:
+    floats = [convert(value, DataType.FLOAT64).data for value in values]
+    data, error = square_root(*floats) if term.op == "sqrt" else power(*floats)
     return _result(term.type, values, data, error)
 
 
 def _concat(term: Apply, values: list[Value]) -> Value:
     left, right = values
-    pool, codes, error = texts.concatenate_texts(left.strings(), left.data, right.strings(), right.data)
-    return _result(term.type, values, codes, error, pool)
+    dictionary, codes, error = string_ops.concatenate_strings(
+        left.get_dictionary(), left.data, right.get_dictionary(), right.data
+    )
+    return _result(term.type, values, codes, error, dictionary)
 
 
-def _map_text(term: Apply, values: list[Value]) -> Value:
-    pool, codes = texts.change_case(values[0].strings(), values[0].data, upper=term.op == "upper")
-    return _result(term.type, values, codes, None, pool)
+def _change_case(term: Apply, values: list[Value]) -> Value:
+    dictionary, codes = string_ops.change_case(
+        values[0].get_dictionary(), values[0].data, upper=term.op == "upper"
+    )
+    return _result(term.type, values, codes, None, dictionary)
 
 
 def _length(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, texts.lengths(values[0].strings(), values[0].data))
+    return _result(term.type, values, string_ops.lengths(values[0].get_dictionary(), values[0].data))
 
 
 def _substr(term: Apply, values: list[Value]) -> Value:
     counts = values[2].data if len(values) == 3 else None
-    pool, codes, error = texts.substrings(values[0].strings(), values[0].data, values[1].data, counts)
-    return _result(term.type, values, codes, error, pool)
+    dictionary, codes, error = string_ops.substrings(
+        values[0].get_dictionary(), values[0].data, values[1].data, counts
+    )
+    return _result(term.type, values, codes, error, dictionary)
 
 
 def _date_add(term: Apply, values: list[Value]) -> Value:
-    data, error = moments.add_days(values[0].data, values[1].data)
+    data, error = dates.add_days(values[0].data, values[1].data)
     return _result(term.type, values, data, error)
 
 
 def _date_diff(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, moments.days_between(values[0].data, values[1].data))
+    return _result(term.type, values, dates.days_between(values[0].data, values[1].data))
 
 
 def _add_months(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *moments.add_months(term.type, values[0].data, values[1].data))
+    return _result(term.type, values, *dates.add_months(term.type, values[0].data, values[1].data))
 
 
 def _add_micros(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *moments.add_micros(values[0].data, values[1].data))
+    return _result(term.type, values, *dates.add_micros(values[0].data, values[1].data))
 
 
 def _micros_between(term: Apply, values: list[Value]) -> Value:
@@ -339,8 +353,8 @@ def _micros_between(term: Apply, values: list[Value]) -> Value:
 
 def _calendar(term: Apply, values: list[Value]) -> Value:
     verb, _, unit = term.op.partition("_")
-    work = moments.truncate if verb == "trunc" else moments.extract
-    return _result(term.type, values, work(unit, values[0].type, values[0].data))
+    function = dates.truncate if verb == "trunc" else dates.extract
+    return _result(term.type, values, function(unit, values[0].type, values[0].data))
 
 
 def _cast(term: Apply, values: list[Value]) -> Value:
@@ -348,53 +362,53 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if value.type is target:
         return value
     if value.type is DataType.STRING:
-        data, error = texts.parse(value.strings(), value.data, target)
+        data, error = string_ops.parse(value.get_dictionary(), value.data, target)
         return _result(target, values, data, error)
     if target is DataType.STRING:
-        pool, codes = texts.format_values(value.data, value.type)
-        return _result(target, values, codes, None, pool)
+        dictionary, codes = string_ops.format_values(value.data, value.type)
+        return _result(target, values, codes, None, dictionary)
     if target.is_timestamp and value.type.is_timestamp:
         return _result(target, values, value.data)
     if target.is_timestamp:
-        data, error = moments.to_timestamp(value.data)
+        data, error = dates.to_timestamp(value.data)
         return _result(target, values, data, error)
     if target is DataType.DATE:
-        return _result(target, values, moments.to_date(value.data))
+        return _result(target, values, dates.to_date(value.data))
     return convert(value, target)
 
 
 def _coalesce(term: Apply, frame: Frame) -> Value:
     undecided: Mask = np.ones(1, np.bool_)
     error: Errors | None = None
-    chosen = _Chosen(term.type)
+    merger = _BranchMerger(term.type)
     for argument in term.args:
         value = evaluate(argument, frame)
-        error = first_cause(error, value.error)
-        chosen.take(undecided if value.valid is None else undecided & value.valid, value)
+        error = merge_errors(error, value.error)
+        merger.select(undecided if value.valid is None else undecided & value.valid, value)
         undecided = np.zeros(1, np.bool_) if value.valid is None else undecided & ~value.valid
-    found = chosen.value()
+    found = merger.value()
     # The chosen number may itself overflow the common type.
-    found.error = first_cause(error, found.error)
+    found.error = merge_errors(error, found.error)
     return found
 
 
 def _extreme(term: Apply, frame: Frame) -> Value:
     """Evaluate GREATEST or LEAST, which ignore NULL arguments."""
     op = ">" if term.op == "greatest" else "<"
-    chosen = _Chosen(term.type)
+    merger = _BranchMerger(term.type)
     before: Errors | None = None
     error: Errors | None = None
-    for place, argument in enumerate(term.args):
-        value = evaluate(argument, frame).spread(frame.n_rows)
-        before = first_cause(before, value.error)
+    for index, argument in enumerate(term.args):
+        value = evaluate(argument, frame).broadcast(frame.n_rows)
+        before = merge_errors(before, value.error)
         value = convert(value, term.type)
-        error = first_cause(error, value.error)
+        error = merge_errors(error, value.error)
         better = value.known()
-        if place:
-            best = chosen.value()
+        if index:
+            best = merger.value()
             better = better & (~best.known() | compare(op, value, best))
-        chosen.take(better, value)
-    found = chosen.value()
+        merger.select(better, value)
+    found = merger.value()
     # As for other operators, an argument's error precedes that of a conversion.
     found.error = error if before is None or error is None else np.where(before != 0, before, error)
     return found
@@ -402,33 +416,33 @@ def _extreme(term: Apply, frame: Frame) -> Value:
 
 def _nullif(term: Apply, values: list[Value]) -> Value:
     left, right = values
-    _, error = _combined(values)
+    _, error = _merge_masks(values)
     same = compare("=", left, right)
     if right.valid is not None:
         same = same & right.valid
     valid = both_valid(left.valid, ~same)
-    return Value(term.type, stretched(left.data, same.shape), valid, error, left.pool)
+    return Value(term.type, broadcast_array(left.data, same.shape), valid, error, left.dictionary)
 
 
 def _case(term: Apply, frame: Frame) -> Value:
     undecided: Mask = np.ones(frame.n_rows, np.bool_)
     failed: Errors = np.zeros(frame.n_rows, np.uint8)
-    chosen = _Chosen(term.type)
+    merger = _BranchMerger(term.type)
     for condition, branch in zip(term.args[:-1:2], term.args[1:-1:2], strict=True):
-        value = evaluate(condition, frame).spread(frame.n_rows)
+        value = evaluate(condition, frame).broadcast(frame.n_rows)
         if value.error is not None:
             failed = np.where(undecided, value.error, failed)
             undecided = undecided & (value.error == 0)
-        holds = value.data if value.valid is None else value.data & value.valid
-        chosen.take(undecided & holds, evaluate(branch, frame))
-        undecided = undecided & ~holds
-    chosen.take(undecided, evaluate(term.args[-1], frame))
-    found = chosen.value()
-    found.error = first_cause(found.error, failed if failed.any() else None)
+        is_true = value.data if value.valid is None else value.data & value.valid
+        merger.select(undecided & is_true, evaluate(branch, frame))
+        undecided = undecided & ~is_true
+    merger.select(undecided, evaluate(term.args[-1], frame))
+    found = merger.value()
+    found.error = merge_errors(found.error, failed if failed.any() else None)
     return found
 
 
-class _Chosen:
+class _BranchMerger:
     """Builds the result of CASE, COALESCE, GREATEST or LEAST by selecting one branch for each row.
 
     Branches are cast to the result type and merged one at a time, so thousands of them need the memory of
@@ -438,37 +452,37 @@ class _Chosen:
 
     def __init__(self, kind: DataType) -> None:
         self._kind = kind
-        self._pool: Pool | None = None
-        self._is_own = False
+        self._dictionary: Dictionary | None = None
+        self._is_private = False
         self._data: NDArray[Any] = np.zeros(1, np.int64 if kind.is_textual else PHYSICAL[kind])
         self._valid: Mask = np.zeros(1, np.bool_)
         self._error: Errors = np.zeros(1, np.uint8)
 
-    def take(self, mask: Mask, value: Value) -> None:
+    def select(self, mask: Mask, value: Value) -> None:
         """Overwrite the masked rows with a branch's value."""
-        value = self._in_one_pool(value) if self._kind.is_textual else convert(value, self._kind)
+        value = self._recoded(value) if self._kind.is_textual else convert(value, self._kind)
         self._data = np.where(mask, value.data, self._data)
         self._valid = np.where(mask, True if value.valid is None else value.valid, self._valid)
         error = 0 if value.error is None else value.error
         self._error = np.where(mask, error, self._error).astype(np.uint8, copy=False)
 
-    def _in_one_pool(self, value: Value) -> Value:
-        if self._pool is None:
-            self._pool = value.strings()
-        if value.pool is self._pool:
+    def _recoded(self, value: Value) -> Value:
+        if self._dictionary is None:
+            self._dictionary = value.get_dictionary()
+        if value.dictionary is self._dictionary:
             return value
-        if not self._is_own:
-            own = new_pool(self._kind)
-            known = Value(self._kind, self._data, None, None, self._pool)
-            self._data, self._pool, self._is_own = recode(known, own).data, own, True
-        return recode(value, self._pool)
+        if not self._is_private:
+            private = new_dictionary(self._kind)
+            known = Value(self._kind, self._data, None, None, self._dictionary)
+            self._data, self._dictionary, self._is_private = recode(known, private).data, private, True
+        return recode(value, self._dictionary)
 
     def value(self) -> Value:
         """Return the merged result."""
         shape = np.broadcast_shapes(self._data.shape, self._valid.shape, self._error.shape)
         valid = None if self._valid.all() else self._valid
         error = self._error if self._error.any() else None
-        return Value(self._kind, stretched(self._data, shape), valid, error, self._pool)
+        return Value(self._kind, broadcast_array(self._data, shape), valid, error, self._dictionary)
 
 
 _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
@@ -486,7 +500,7 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     **dict.fromkeys(BINARY, _binary),
     **dict.fromkeys(UNARY, _unary),
     **dict.fromkeys(("is_true", "is_false", "is_unknown"), _is_truth),
-    **dict.fromkeys(("lower", "upper"), _map_text),
+    **dict.fromkeys(("lower", "upper"), _change_case),
     **{f"trunc_{unit}": _calendar for unit in TRUNC_UNITS},
     **{f"extract_{field}": _calendar for field in EXTRACT_FIELDS},
     **dict.fromkeys(strings.FUNCTIONS, _string_function),
@@ -496,8 +510,8 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     "not": _not,
     "round": _round,
     "trunc": _round,
-    "sqrt": _real_function,
-    "power": _real_function,
+    "sqrt": _float_function,
+    "power": _float_function,
     "concat": _concat,
     "length": _length,
     "substr": _substr,
@@ -514,7 +528,7 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
 
 def matches(value: Value, n_rows: int) -> tuple[Mask, Errors | None]:
     """Split a predicate's value into the rows where it is TRUE and the errors."""
-    spread = value.spread(n_rows)
+    spread = value.broadcast(n_rows)
     mask = spread.data
     if spread.valid is not None:
         mask = mask & spread.valid
@@ -534,4 +548,4 @@ def satisfied(terms: tuple[Term, ...], frame: Frame) -> tuple[Mask, Errors | Non
 
 def null_error(value: Value) -> Errors | None:
     """Return an error for each NULL row, for a column that is not nullable."""
-    return None if value.valid is None else raised(~value.valid, Cause.NULL_VALUE)
+    return None if value.valid is None else errors_where(~value.valid, Cause.NULL_VALUE)

@@ -17,7 +17,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Parameter
 
 
-class Source(Protocol):
+class RowSource(Protocol):
     """Rows that can be read by column, such as a block of a segment or the results of replayed writes."""
 
     @property
@@ -30,7 +30,7 @@ class Source(Protocol):
         ...
 
 
-class Gathering:
+class GatherSource:
     """A source that can decode selected rows without decoding the whole column."""
 
     __slots__ = ()
@@ -40,11 +40,13 @@ class Gathering:
         raise NotImplementedError
 
 
-def taken(source: Source, column_id: int, rows: I64) -> Value:
+def gather(source: RowSource, column_id: int, rows: I64) -> Value:
     """Return the given rows of one column of any source."""
     # Avoid decoding the whole column where possible.
     return (
-        source.take(column_id, rows) if isinstance(source, Gathering) else source.column(column_id).take(rows)
+        source.take(column_id, rows)
+        if isinstance(source, GatherSource)
+        else source.column(column_id).take(rows)
     )
 
 
@@ -53,7 +55,7 @@ class Selection:
 
     __slots__ = ("_columns", "_rows", "_source")
 
-    def __init__(self, source: Source, rows: I64) -> None:
+    def __init__(self, source: RowSource, rows: I64) -> None:
         self._source = source
         self._rows = rows
         self._columns: dict[int, Value] = {}
@@ -67,7 +69,7 @@ class Selection:
         """Return one column by its catalog id."""
         found = self._columns.get(column_id)
         if found is None:
-            found = self._columns[column_id] = taken(self._source, column_id, self._rows)
+            found = self._columns[column_id] = gather(self._source, column_id, self._rows)
         return found
 
 
@@ -83,7 +85,7 @@ class Frame:
 
     def __init__(
         self,
-        source: Source,
+        source: RowSource,
         constants: Constants,
         rows: I64 | None,
         operations: I64 | int,
@@ -104,7 +106,7 @@ class Frame:
             if self.rows is None:
                 found = self.source.column(column_id)
             else:
-                found = taken(self.source, column_id, self.rows)
+                found = gather(self.source, column_id, self.rows)
             self._columns[column_id] = found
         return found
 

@@ -29,12 +29,12 @@ OPERANDS_MAX = 16
 ROWS_MIN = 32_768
 """Below this, NumPy is faster because its temporaries stay in the cache (measured)."""
 
-_PIECE = 2_000
+_CHUNK_ROWS = 2_000
 """Rows per call. From 2,048 rows on, numexpr wakes its threads (measured by their CPU time)."""
 
 _PROGRAMS_MAX = 1_024
 
-_DECLARED: dict[np.dtype[Any], type[Any]] = {
+_NUMEXPR_TYPES: dict[np.dtype[Any], type[Any]] = {
     np.dtype(code): kind
     for codes, kind in (("?", bool), ("bBhHi", np.int32), ("Iq", np.int64), ("fd", np.float64))
     for code in codes
@@ -56,40 +56,40 @@ class Evaluator:
         if found is not None and found[0] is term:
             return found[1]
         operands: list[Term] = []
-        text, n_operators = _write(term, operands)
+        source, n_operators = _to_source(term, operands)
         planned = None
         if n_operators >= OPERATORS_MIN and len(operands) <= OPERANDS_MAX:
-            planned = text, tuple(operands)
+            planned = source, tuple(operands)
         if len(self._plans) >= _PROGRAMS_MAX:
             self._plans.clear()
         self._plans[id(term)] = term, planned
         return planned
 
     def run(
-        self, text: str, operands: list[NDArray[Any]], n_rows: int, dtype: type[Any] = np.float64
+        self, source: str, operands: list[NDArray[Any]], n_rows: int, dtype: type[Any] = np.float64
     ) -> NDArray[Any]:
         """Run a program on operands of shape (n_rows,), or (1,) for constants."""
-        key = text, *[_DECLARED[operand.dtype] for operand in operands]
-        stock = self._programs.get(key)
-        if stock is None:
+        key = source, *[_NUMEXPR_TYPES[operand.dtype] for operand in operands]
+        idle = self._programs.get(key)
+        if idle is None:
             if len(self._programs) >= _PROGRAMS_MAX:
                 self._programs.clear()
-            stock = self._programs.setdefault(key, [])
+            idle = self._programs.setdefault(key, [])
         try:
-            program = stock.pop()
+            program = idle.pop()
         except IndexError:
-            program = numexpr.NumExpr(text, [(f"x{index}", kind) for index, kind in enumerate(key[1:])])
+            program = numexpr.NumExpr(source, [(f"x{index}", kind) for index, kind in enumerate(key[1:])])
         result = np.empty(n_rows, dtype)
-        for start in range(0, n_rows, _PIECE):
-            piece = slice(start, min(start + _PIECE, n_rows))
-            pieces = [operand if len(operand) == 1 else operand[piece] for operand in operands]
-            program(*pieces, out=result[piece], ex_uses_vml=False)
+        for start in range(0, n_rows, _CHUNK_ROWS):
+            chunk = slice(start, min(start + _CHUNK_ROWS, n_rows))
+            chunks = [operand if len(operand) == 1 else operand[chunk] for operand in operands]
+            program(*chunks, out=result[chunk], ex_uses_vml=False)
         # A program that raised is not reused, because the state of its buffers is unknown.
-        stock.append(program)
+        idle.append(program)
         return result
 
 
-def _write(term: Term, operands: list[Term]) -> tuple[str, int]:
+def _to_source(term: Term, operands: list[Term]) -> tuple[str, int]:
     """Return an expression's numexpr source and operator count, adding each new operand to `operands`."""
     fused = isinstance(term, Apply) and term.op in _FUSED and term.type is DataType.FLOAT64
     if not fused or len(operands) > OPERANDS_MAX:
@@ -98,8 +98,8 @@ def _write(term: Term, operands: list[Term]) -> tuple[str, int]:
         return f"x{operands.index(term)}", 0
     assert isinstance(term, Apply)
     if term.op == "neg":
-        text, count = _write(term.args[0], operands)
-        return f"(-{text})", count + 1
-    left, n_left = _write(term.args[0], operands)
-    right, n_right = _write(term.args[1], operands)
+        source, count = _to_source(term.args[0], operands)
+        return f"(-{source})", count + 1
+    left, n_left = _to_source(term.args[0], operands)
+    right, n_right = _to_source(term.args[1], operands)
     return f"({left} {term.op} {right})", n_left + n_right + 1

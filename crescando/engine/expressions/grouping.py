@@ -23,8 +23,8 @@ from crescando.engine.expressions.aggregate import (
     count_states,
     merge_states,
 )
-from crescando.engine.expressions.distinct import factorise, words
-from crescando.engine.expressions.values import Value, concatenate, from_column, one_zero, to_column
+from crescando.engine.expressions.distinct import equality_keys, factorise
+from crescando.engine.expressions.values import Value, concatenate, from_column, normalise_zero, to_column
 from crescando.engine.statement.shape import Aggregate, Column
 
 GROUPS_MAX = 1 << 22
@@ -72,13 +72,13 @@ class Grouping:
             for accumulator, value in zip(self._accumulators, values, strict=True):
                 accumulator.add(operations, self._n_operations, value)
             return
-        rows, numbers = factorise([operations, *(word for key in keys for word in words(key))])
+        rows, numbers = factorise([operations, *(word for key in keys for word in equality_keys(key))])
         self._operations.append(operations[rows])
-        self._keys.append([one_zero(key.take(rows)) for key in keys])
+        self._keys.append([normalise_zero(key.take(rows)) for key in keys])
         for accumulator, value in zip(self._accumulators, values, strict=True):
             accumulator.add(numbers, len(rows), value, self._n_groups)
         self._n_groups += len(rows)
-        self._compact_if_many()
+        self._maybe_compact()
 
     def add_groups(self, operations: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
         """Add the same distinct, already aggregated groups to each of the given reads."""
@@ -89,7 +89,7 @@ class Grouping:
                 self._operations.append(np.full(len(keys[0].data), operation))
                 self._keys.append(keys)
                 self._n_groups += len(keys[0].data)
-                self._compact_if_many()
+                self._maybe_compact()
 
     def add_aggregated(
         self, owners: I64 | None, keys: list[Value], accumulators: Sequence[Accumulator]
@@ -101,7 +101,7 @@ class Grouping:
             self._operations.append(owners)
             self._keys.append(keys)
             self._n_groups += len(owners)
-            self._compact_if_many()
+            self._maybe_compact()
 
     def join(self, others: Grouping) -> None:
         """Merge in the groups that another part of the scan accumulated for the same reads."""
@@ -114,13 +114,13 @@ class Grouping:
             self._operations.extend(others._operations)
             self._keys.extend(others._keys)
             self._n_groups += others._n_groups
-            self._compact_if_many()
+            self._maybe_compact()
 
-    def _compact_if_many(self) -> None:
+    def _maybe_compact(self) -> None:
         if self._n_groups > max(_PENDING_MIN, 2 * self._n_compacted):
             self._compact()
 
-    def crowded(self, *, is_last: bool = False) -> list[int]:
+    def over_limit(self, *, is_last: bool = False) -> list[int]:
         """Return the reads that have more than `GROUPS_MAX` groups or distinct values so far.
 
         Counting requires a compaction, so it is skipped until the total has doubled, unless `is_last` is set.
@@ -133,19 +133,19 @@ class Grouping:
             [self._n_groups, *(len(accumulator.groups()) for accumulator in self._accumulators)]
         )
         counts = np.bincount(self._owners(), minlength=self._n_operations) if self._n_keys else np.zeros(1)
-        crowded = counts > GROUPS_MAX
+        exceeds = counts > GROUPS_MAX
         for accumulator in self._accumulators:
             if accumulator.keeps_values:
                 owners = accumulator.groups()
                 owners = self._owners()[owners] if self._n_keys else owners
-                crowded = crowded | (np.bincount(owners, minlength=self._n_operations) > GROUPS_MAX)
-        return [int(operation) for operation in crowded.nonzero()[0]]
+                exceeds = exceeds | (np.bincount(owners, minlength=self._n_operations) > GROUPS_MAX)
+        return [int(operation) for operation in exceeds.nonzero()[0]]
 
     def drop(self, operations: Sequence[int]) -> None:
         """Discard the groups of the given reads."""
-        place = np.arange(self._n_operations)
-        place[list(operations)] = -1
-        self._number(place, self._n_operations, keeps_operations=True)
+        slots = np.arange(self._n_operations)
+        slots[list(operations)] = -1
+        self._reorder(slots, self._n_operations, keeps_operations=True)
 
     def _owners(self) -> I64:
         """Return the read of each group."""
@@ -157,19 +157,19 @@ class Grouping:
         """Merge equal groups."""
         if len(self._operations) > 1:
             owners = self._owners()
-            keys = self._joined()
-            rows, numbers = factorise([owners, *(word for key in keys for word in words(key))])
+            keys = self._concatenated_keys()
+            rows, numbers = factorise([owners, *(word for key in keys for word in equality_keys(key))])
             self._operations, self._keys = [owners[rows]], [[key.take(rows) for key in keys]]
             self._n_groups = len(rows)
             for accumulator in self._accumulators:
                 accumulator.renumber(numbers)
         self._n_compacted = self._n_groups
 
-    def _joined(self) -> list[Value]:
-        lengths = [len(piece) for piece in self._operations]
-        return [concatenate([keys[place] for keys in self._keys], lengths) for place in range(self._n_keys)]
+    def _concatenated_keys(self) -> list[Value]:
+        lengths = [len(chunk) for chunk in self._operations]
+        return [concatenate([keys[index] for keys in self._keys], lengths) for index in range(self._n_keys)]
 
-    def lay_out(self, place: I64, n_places: int) -> tuple[I64, list[Value], list[States]]:
+    def finish(self, slots: I64, n_slots: int) -> tuple[I64, list[Value], list[States]]:
         """Finish accumulating, and return the offsets, keys and partial states of all groups, ordered by
         read.
 
@@ -178,28 +178,28 @@ class Grouping:
         ``offsets[s]:offsets[s + 1]``. The list of keys is empty if nothing was grouped.
         """
         if self.counts is not None:
-            counts = np.zeros(n_places + 1, np.int64)
-            counts[np.maximum(place, -1)] = self.counts
-            return np.arange(n_places + 1), [], [count_states(counts[:-1])] * len(self._accumulators)
+            counts = np.zeros(n_slots + 1, np.int64)
+            counts[np.maximum(slots, -1)] = self.counts
+            return np.arange(n_slots + 1), [], [count_states(counts[:-1])] * len(self._accumulators)
         self._compact()
-        offsets = self._number(place, n_places, keeps_operations=False)
+        offsets = self._reorder(slots, n_slots, keeps_operations=False)
         keys = self._keys[0] if self._keys else []
         return offsets, keys, [accumulator.states() for accumulator in self._accumulators]
 
-    def _number(self, place: I64, n_places: int, *, keeps_operations: bool) -> I64:
-        places = place[self._owners()]
-        order = np.argsort(places, kind="stable")
-        order = order[int(np.count_nonzero(places < 0)) :]
-        offsets = np.zeros(n_places + 1, np.int64)
-        np.cumsum(np.bincount(places[order], minlength=n_places), out=offsets[1:])
-        numbers = np.full(len(places), -1)
+    def _reorder(self, slots: I64, n_slots: int, *, keeps_operations: bool) -> I64:
+        group_slots = slots[self._owners()]
+        order = np.argsort(group_slots, kind="stable")
+        order = order[int(np.count_nonzero(group_slots < 0)) :]
+        offsets = np.zeros(n_slots + 1, np.int64)
+        np.cumsum(np.bincount(group_slots[order], minlength=n_slots), out=offsets[1:])
+        numbers = np.full(len(group_slots), -1)
         numbers[order] = order if keeps_operations and not self._n_keys else np.arange(len(order))
         for accumulator in self._accumulators:
             accumulator.renumber(numbers, merges=False)
         if self._n_keys and self._operations:
             self._operations = [self._owners()[order]]
             self._keys = (
-                [[key.take(order) for key in self._joined()]]
+                [[key.take(order) for key in self._concatenated_keys()]]
                 if len(self._keys) > 1
                 else [[key.take(order) for key in self._keys[0]]]
             )
@@ -208,26 +208,27 @@ class Grouping:
 
 
 def merge_groups(
-    pieces: Sequence[tuple[int, Sequence[Column], Sequence[States]]],
+    partials: Sequence[tuple[int, Sequence[Column], Sequence[States]]],
 ) -> tuple[int, list[Column], list[States]]:
     """Merge one read's partial results, of which there is one per scope and at least one.
 
     Each of them, like the result, is ``(n_groups, key columns, states)``.
     """
-    if len(pieces) == 1 and pieces[0][0] == 1:
-        return 1, list(pieces[0][1]), list(pieces[0][2])
-    lengths = [n_groups for n_groups, _, _ in pieces]
+    if len(partials) == 1 and partials[0][0] == 1:
+        return 1, list(partials[0][1]), list(partials[0][2])
+    lengths = [n_groups for n_groups, _, _ in partials]
     starts = np.cumsum([0, *lengths])
-    first = pieces[0][1]
+    first = partials[0][1]
     if first:
-        filled = [place for place, length in enumerate(lengths) if length] or [0]
+        filled = [index for index, length in enumerate(lengths) if length] or [0]
         keys = [
             concatenate(
-                [from_column(pieces[place][1][key]) for place in filled], [lengths[place] for place in filled]
+                [from_column(partials[index][1][key]) for index in filled],
+                [lengths[index] for index in filled],
             )
             for key in range(len(first))
         ]
-        rows, numbers = factorise([word for key in keys for word in words(key)])
+        rows, numbers = factorise([word for key in keys for word in equality_keys(key)])
         keys = [key.take(rows) for key in keys]
         n_groups = len(rows)
     else:
@@ -235,6 +236,7 @@ def merge_groups(
         numbers = np.zeros(int(starts[-1]), np.int64)
     split = [numbers[start:stop] for start, stop in pairwise(starts.tolist())]
     states = [
-        merge_states([piece[2][place] for piece in pieces], split) for place in range(len(pieces[0][2]))
+        merge_states([partial[2][index] for partial in partials], split)
+        for index in range(len(partials[0][2]))
     ]
     return n_groups, [to_column(key) for key in keys], states

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.kernels.base import U32
 from crescando.engine.kernels.query_sets import run_automata
 
@@ -34,37 +34,37 @@ def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -
     """
     if len(escape) > 1:
         raise ValueError("the escape string must be empty or one character")
-    pieces: list[list[str]] = [[]]
+    segments: list[list[str]] = [[]]
     characters = iter(pattern)
     for character in characters:
         if character == escape:
             literal = next(characters, None)
             if literal is None:
                 raise ValueError("the pattern ends with the escape character")
-            pieces[-1].append(re.escape(literal))
+            segments[-1].append(re.escape(literal))
         elif character == "%":
-            pieces.append([])
+            segments.append([])
         else:
-            pieces[-1].append("." if character == "_" else re.escape(character))
+            segments[-1].append("." if character == "_" else re.escape(character))
 
-    def compiled(piece: list[str]) -> re.Pattern[str]:
+    def compiled(segment: list[str]) -> re.Pattern[str]:
         # A segment has a fixed length, so a search is linear in the string's length.
-        return re.compile("".join(piece), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
+        return re.compile("".join(segment), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
 
-    if len(pieces) == 1:
-        whole = compiled(pieces[0])
-        return lambda text: whole.fullmatch(text) is not None
-    first, last = compiled(pieces[0]), compiled(pieces[-1])
-    middle = [compiled(piece) for piece in pieces[1:-1] if piece]
-    n_first, n_last = len(pieces[0]), len(pieces[-1])
+    if len(segments) == 1:
+        whole = compiled(segments[0])
+        return lambda string: whole.fullmatch(string) is not None
+    first, last = compiled(segments[0]), compiled(segments[-1])
+    middle = [compiled(segment) for segment in segments[1:-1] if segment]
+    n_first, n_last = len(segments[0]), len(segments[-1])
 
-    def matches(text: str) -> bool:
-        end = len(text) - n_last
-        if end < n_first or first.match(text) is None or last.match(text, end) is None:
+    def matches(string: str) -> bool:
+        end = len(string) - n_last
+        if end < n_first or first.match(string) is None or last.match(string, end) is None:
             return False
         at = n_first
-        for piece in middle:
-            found = piece.search(text, at, end)
+        for segment in middle:
+            found = segment.search(string, at, end)
             if found is None:
                 return False
             at = found.end()
@@ -121,14 +121,14 @@ class Automata:
             return False
         return len(pattern.encode()) - pattern.count("%") < _WORD_BITS
 
-    def run(self, pool: Pool, codes: NDArray[Any]) -> U32:
+    def run(self, dictionary: Dictionary, codes: NDArray[Any]) -> U32:
         """Return the final state words for the given strings; shape (n_words, len(codes))."""
-        if len(pool) < len(codes) // 2:
-            return self.run(pool, np.arange(len(pool))).take(codes, axis=1)
-        heap, starts, lengths = pool.slices(codes)
+        if len(dictionary) < len(codes) // 2:
+            return self.run(dictionary, np.arange(len(dictionary))).take(codes, axis=1)
+        heap, starts, lengths = dictionary.slices(codes)
         finals = kernels.selected(run_automata)(heap, starts, lengths, self._moves, self._initial)
         if self._ignore_case and len(special := (finals[0] & 2).nonzero()[0]):
-            strings, finals[:, special] = pool.decode(codes[special]), 0
+            strings, finals[:, special] = dictionary.decode(codes[special]), 0
             for pattern, word, bit in zip(self._patterns, self.words, self.bits, strict=True):
                 found = np.fromiter(map(like_matcher(pattern, ignore_case=True), strings), np.uint32)
                 finals[word, special] |= found << np.uint32(bit)

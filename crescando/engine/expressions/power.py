@@ -15,8 +15,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.expressions.arithmetic import Array, Raised
-from crescando.engine.expressions.values import first_cause, raised
+from crescando.engine.expressions.arithmetic import Array, Checked
+from crescando.engine.expressions.values import errors_where, merge_errors
 from crescando.engine.statement.functions import Cause
 
 _Pair = tuple[Any, Any]
@@ -34,7 +34,7 @@ _LOG_SERIES = [_pair(Fraction(2, 2 * k + 1)) for k in range(17)]
 _EXP_SERIES = [_pair(Fraction(1, math.factorial(k))) for k in range(20)]
 
 
-def power(base: Array, exponent: Array) -> Raised:
+def power(base: Array, exponent: Array) -> Checked:
     """Return ``base ** exponent`` for float64 arrays, with PostgreSQL's domain errors."""
     x, y = np.broadcast_arrays(base, exponent)
     with np.errstate(all="ignore"):
@@ -51,7 +51,9 @@ def power(base: Array, exponent: Array) -> Raised:
         result[(x == 1) | (y == 0)] = 1.0
         invalid = ((x == 0) & (y < 0)) | ((x < 0) & (np.floor(y) < y))
     overflow = finite & np.isinf(result) & ~invalid
-    return result, first_cause(raised(invalid, Cause.INVALID_ARGUMENT), raised(overflow, Cause.OVERFLOW))
+    return result, merge_errors(
+        errors_where(invalid, Cause.INVALID_ARGUMENT), errors_where(overflow, Cause.OVERFLOW)
+    )
 
 
 def _positive_power(x: Any, y: Any) -> Any:

@@ -17,7 +17,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import unify_equality, unify_order
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.values import Value, stretched
+from crescando.engine.expressions.values import Value, broadcast_array
 from crescando.engine.statement.shape import Apply, Term
 
 ROWS_MIN = 256
@@ -62,17 +62,17 @@ class Fusion:
     def true_rows(self, terms: Sequence[Term]) -> Mask | None:
         """Return where a conjunction is TRUE, or None if an operand has errors."""
         whole = self._junction(terms, " & ", False)
-        return None if whole is None else stretched(self._run(whole), (self._frame.n_rows,))
+        return None if whole is None else broadcast_array(self._run(whole), (self._frame.n_rows,))
 
     def _run(self, program: _Program) -> Mask:
         template, arrays = program
         operands = {id(array): array for array in arrays}
-        names = {key: f"x{place}" for place, key in enumerate(operands)}
-        text = template.format(*[names[id(array)] for array in arrays])
-        return self._frame.evaluator.run(text, list(operands.values()), max(map(len, arrays)), np.bool_)
+        names = {key: f"x{index}" for index, key in enumerate(operands)}
+        source = template.format(*[names[id(array)] for array in arrays])
+        return self._frame.evaluator.run(source, list(operands.values()), max(map(len, arrays)), np.bool_)
 
     def _junction(self, parts: Sequence[Term], symbol: str, negated: bool) -> _Program | None:
-        texts: list[str] = []
+        templates: list[str] = []
         arrays: list[NDArray[Any]] = []
         for part in parts:
             program = self._translate(part, negated)
@@ -81,10 +81,10 @@ class Fusion:
             if len(program[1]) == _OPERANDS_MAX:
                 program = "{}", [self._run(program)]
             if len(arrays) + len(program[1]) > _OPERANDS_MAX:
-                texts, arrays = ["{}"], [self._run((symbol.join(texts), arrays))]
-            texts.append(program[0])
+                templates, arrays = ["{}"], [self._run((symbol.join(templates), arrays))]
+            templates.append(program[0])
             arrays += program[1]
-        return texts[0] if len(texts) == 1 else f"({symbol.join(texts)})", arrays
+        return templates[0] if len(templates) == 1 else f"({symbol.join(templates)})", arrays
 
     def _translate(self, term: Term, negated: bool) -> _Program | None:
         if isinstance(term, Apply) and term.op == "not":
@@ -93,29 +93,29 @@ class Fusion:
             return self._junction(term.args, " | " if (term.op == "or") != negated else " & ", negated)
         if isinstance(term, Apply) and _is_comparison(term):
             values = [self._evaluate(argument, self._frame) for argument in term.args]
-            text, arrays = _comparison(_NEGATED[term.op] if negated else term.op, *values)
+            source, arrays = _comparison(_NEGATED[term.op] if negated else term.op, *values)
         else:
             values = [self._evaluate(term, self._frame)]
-            text, arrays = "~{}" if negated else "{}", [values[0].data]
+            source, arrays = "~{}" if negated else "{}", [values[0].data]
         for value in values:
             if value.error is not None:
                 return None
             if value.valid is not None:
-                text = f"({text} & {{}})"
+                source = f"({source} & {{}})"
                 arrays.append(value.valid)
-        return text, arrays
+        return source, arrays
 
 
 def _comparison(op: str, left: Value, right: Value) -> _Program:
     pair = left.data, right.data
     if left.data.dtype.kind == "f":
-        text, sides = _FLOAT[op]
-        return text, [pair[side] for side in sides]
+        source, sides = _FLOAT[op]
+        return source, [pair[side] for side in sides]
     if left.data.dtype.kind == "b":  # numexpr does not order Booleans.
         pair = left.data.view(np.int8), right.data.view(np.int8)
     elif left.type.is_textual:
         unify = unify_equality if op in _EXACT else unify_order
-        pair = unify(left.strings(), left.data, right.strings(), right.data)
+        pair = unify(left.get_dictionary(), left.data, right.get_dictionary(), right.data)
     return f"({{}} {_EXACT.get(op, op)} {{}})", list(pair)
 
 

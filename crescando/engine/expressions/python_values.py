@@ -42,8 +42,8 @@ def python_values(column: Column) -> list[Any]:
         return column.to_list()
     # Timestamps and prices often repeat, so each distinct value is converted once.
     distinct, inverse = np.unique(column.values, return_inverse=True)
-    built = [python_value(column.type, value) for value in distinct.tolist()]
-    values: list[Any] = [built[index] for index in inverse.tolist()]
+    converted = [python_value(column.type, value) for value in distinct.tolist()]
+    values: list[Any] = [converted[index] for index in inverse.tolist()]
     if column.valid is not None:
         for row in np.flatnonzero(~column.valid).tolist():
             values[row] = None

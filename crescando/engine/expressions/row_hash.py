@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.expressions.values import Value, distinct_codes, first_cause
+from crescando.engine.expressions.values import Value, distinct_codes, merge_errors
 from crescando.engine.kernels.texts import mix
 from crescando.engine.statement.partition import canonical_words
 from crescando.schema import DataType
@@ -60,15 +60,15 @@ def hash_rows(values: Sequence[Value]) -> Value:
             after = mix((after ^ words) + np.uint64(_STEP))
         if value.valid is not None:
             after = np.where(value.valid, after, mix(state + np.uint64(_NULL_STEP)))
-        state, error = after, first_cause(error, value.error)
+        state, error = after, merge_errors(error, value.error)
     return Value(DataType.INT64, state.view(np.int64), None, error)
 
 
 def _words(value: Value) -> list[Any]:
-    if value.pool is None:
+    if value.dictionary is None:
         return [canonical_words(value.type, value.data)]
-    if not len(value.pool):
+    if not len(value.dictionary):
         return [np.zeros(len(value.data), np.uint64)] * 2
-    used, index = distinct_codes(value.data, len(value.pool))
-    digests = np.frombuffer(b"".join(map(_string_digest, value.pool.take(used).to_list())), "<u8")
+    used, index = distinct_codes(value.data, len(value.dictionary))
+    digests = np.frombuffer(b"".join(map(_string_digest, value.dictionary.take(used).to_list())), "<u8")
     return [digests[0::2][index], digests[1::2][index]]

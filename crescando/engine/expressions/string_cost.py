@@ -13,16 +13,16 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.functions import TEXT_MAX
+from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import Apply, Parameter, Term
 
 Evaluate = Callable[[Term, Frame], Value]
 
-PIECE_COST = 1 << 24
+CHUNK_COST = 1 << 24
 
 GROWING = frozenset(("repeat", "lpad", "rpad", "replace", "concat"))
 _COSTLY = GROWING | {"like", "ilike"}
-_RESULT_MAX = 4.0 * TEXT_MAX
+_RESULT_MAX = 4.0 * STRING_LENGTH_MAX
 _FORMATTED_MAX = 48.0
 
 
@@ -62,8 +62,12 @@ class _Estimate:
             if not term.type.is_textual or (isinstance(term, Parameter) and term.many):
                 return 0.0
             value = self._evaluate(term, self._frame)
-            pool = value.strings()
-            return pool.slices(value.data)[2].astype(np.float64) if self._per_row else float(pool.longest)
+            dictionary = value.get_dictionary()
+            return (
+                dictionary.slices(value.data)[2].astype(np.float64)
+                if self._per_row
+                else float(dictionary.longest)
+            )
         sizes = [self._size(argument) for argument in term.args]
         if term.op in ("like", "ilike"):
             self.cost = self.cost + sizes[0] * sizes[1]
@@ -98,10 +102,10 @@ def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I
     costly, n_rows = calls(terms, _COSTLY), frame.n_rows
     if not costly or n_rows == 0:
         return None
-    if _Estimate(costly, frame, evaluate, per_row=False).cost * n_rows <= PIECE_COST:
+    if _Estimate(costly, frame, evaluate, per_row=False).cost * n_rows <= CHUNK_COST:
         return None
     costs = np.broadcast_to(_Estimate(costly, frame, evaluate, per_row=True).cost, n_rows)
-    if costs.sum() <= PIECE_COST:
+    if costs.sum() <= CHUNK_COST:
         return None
 
     groups = np.zeros(n_rows, np.int64)
@@ -113,12 +117,12 @@ def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I
     order = np.argsort(groups, kind="stable")
     starts = np.flatnonzero(np.diff(groups[order], prepend=-1))
     totals = np.concatenate(([0.0], np.cumsum(costs[order[starts]])))
-    if totals[-1] <= PIECE_COST:
+    if totals[-1] <= CHUNK_COST:
         return None
     cuts: list[int] = []
     at = 0
     while True:
-        at = max(at + 1, int(np.searchsorted(totals, totals[at] + PIECE_COST, "right")) - 1)
+        at = max(at + 1, int(np.searchsorted(totals, totals[at] + CHUNK_COST, "right")) - 1)
         if at >= len(starts):
             return np.split(order, cuts)
         cuts.append(int(starts[at]))

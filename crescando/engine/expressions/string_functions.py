@@ -12,12 +12,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.patterns import like_matcher
 from crescando.engine.expressions.values import Value, distinct_codes
-from crescando.engine.statement.functions import TEXT_MAX, Cause
+from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.schema import DataType
 
 _matcher = lru_cache(maxsize=64)(like_matcher)
@@ -35,21 +35,25 @@ def _replace(string: str, old: str, new: str) -> str | Cause:
     if not old:
         return string
     growth = string.count(old) * (len(new) - len(old))
-    return Cause.OVERFLOW if growth > 0 and len(string) + growth > TEXT_MAX else string.replace(old, new)
+    return (
+        Cause.OVERFLOW
+        if growth > 0 and len(string) + growth > STRING_LENGTH_MAX
+        else string.replace(old, new)
+    )
 
 
 def _pad(string: str, length: int, fill: str = " ", *, left: bool) -> str | Cause:
     missing = length - len(string)
     if missing <= 0 or not fill:
         return string[: max(length, 0)]
-    if length > TEXT_MAX:
+    if length > STRING_LENGTH_MAX:
         return Cause.OVERFLOW
     padding = (fill * (missing // len(fill) + 1))[:missing]
     return padding + string if left else string + padding
 
 
 def _repeat(string: str, count: int) -> str | Cause:
-    return Cause.OVERFLOW if len(string) * count > TEXT_MAX else string * count
+    return Cause.OVERFLOW if len(string) * count > STRING_LENGTH_MAX else string * count
 
 
 def _split_part(string: str, delimiter: str, n: int) -> str | Cause:
@@ -91,10 +95,10 @@ def map_distinct(function: Callable[..., Any], values: Sequence[Value], kind: Da
     # The last argument is the most significant, so that each LIKE pattern is compiled once.
     for value in reversed(values):
         if len(value.data) > 1:
-            if value.pool is None:
+            if value.dictionary is None:
                 distinct, codes = np.unique(value.data, return_inverse=True)
             else:
-                distinct, codes = distinct_codes(value.data, len(value.pool))
+                distinct, codes = distinct_codes(value.data, len(value.dictionary))
             if n_distinct > 1:
                 distinct, codes = np.unique(index * len(distinct) + codes, return_inverse=True)
             index, n_distinct = codes, len(distinct)
@@ -105,13 +109,13 @@ def map_distinct(function: Callable[..., Any], values: Sequence[Value], kind: Da
     causes = np.array([each if type(each) is Cause else 0 for each in results], np.uint8)
     for failed in causes.nonzero()[0].tolist():
         results[failed] = "" if kind is DataType.STRING else 0
-    pool = Pool() if kind is DataType.STRING else None
-    data = np.array(results, PHYSICAL[kind]) if pool is None else pool.intern(results)
-    return Value(kind, data[index], None, causes[index] if causes.any() else None, pool)
+    dictionary = Dictionary() if kind is DataType.STRING else None
+    data = np.array(results, PHYSICAL[kind]) if dictionary is None else dictionary.intern(results)
+    return Value(kind, data[index], None, causes[index] if causes.any() else None, dictionary)
 
 
 def _arguments(value: Value, rows: I64) -> list[Any]:
     is_constant = len(value.data) == 1
     data = value.data if is_constant else value.data[rows]
-    items: list[Any] = value.strings().decode(data) if value.type.is_textual else data.tolist()
+    items: list[Any] = value.get_dictionary().decode(data) if value.type.is_textual else data.tolist()
     return items * len(rows) if is_constant else items

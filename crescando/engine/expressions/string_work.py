@@ -11,7 +11,7 @@ from crescando.engine.expressions.string_cost import partition
 from crescando.engine.statement.shape import Term
 
 
-def pieces(terms: Sequence[Term], frame: Frame) -> list[I64] | None:
+def chunks(terms: Sequence[Term], frame: Frame) -> list[I64] | None:
     """Partition a frame's rows, or return None if the expressions are cheap to evaluate on all of them.
 
     Each chunk costs at most `string_cost.CHUNK_COST` or is one distinct combination of arguments.

@@ -17,11 +17,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, order_keys
-from crescando.engine.columns.string_heap import Texts
-from crescando.engine.kernels.grouping import number_codes
+from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.kernels.grouping import factorize_codes
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
@@ -44,7 +44,7 @@ class Value:
     data: NDArray[Any]
     valid: Mask | None = None
     error: Errors | None = None
-    pool: Pool | None = None
+    dictionary: Dictionary | None = None
 
     def take(self, rows: NDArray[Any]) -> Value:
         """Return a copy of the given rows."""
@@ -53,7 +53,7 @@ class Value:
             self.data[rows],
             None if self.valid is None else self.valid[rows],
             None if self.error is None else self.error[rows],
-            self.pool,
+            self.dictionary,
         )
 
     def slice(self, start: int, stop: int) -> Value:
@@ -63,10 +63,10 @@ class Value:
             self.data[start:stop],
             None if self.valid is None else self.valid[start:stop],
             None if self.error is None else self.error[start:stop],
-            self.pool,
+            self.dictionary,
         )
 
-    def spread(self, n: int) -> Value:
+    def broadcast(self, n: int) -> Value:
         """Return the value with constant arrays repeated to length `n`."""
         if (
             len(self.data) == n
@@ -76,21 +76,21 @@ class Value:
             return self
         return Value(
             self.type,
-            stretched(self.data, (n,)),
-            None if self.valid is None else stretched(self.valid, (n,)),
-            None if self.error is None else stretched(self.error, (n,)),
-            self.pool,
+            broadcast_array(self.data, (n,)),
+            None if self.valid is None else broadcast_array(self.valid, (n,)),
+            None if self.error is None else broadcast_array(self.error, (n,)),
+            self.dictionary,
         )
 
-    def strings(self) -> Pool:
+    def get_dictionary(self) -> Dictionary:
         """Return the dictionary of a string value."""
-        assert self.pool is not None
-        return self.pool
+        assert self.dictionary is not None
+        return self.dictionary
 
     def keys(self) -> NDArray[Any]:
         """Return integers that sort as the values do: int64 order keys, or int32 ranks for strings."""
         if self.type.is_textual:
-            ranks: NDArray[Any] = self.strings().ranks()[self.data]
+            ranks: NDArray[Any] = self.get_dictionary().ranks()[self.data]
             return ranks
         return order_keys(self.data)
 
@@ -103,13 +103,13 @@ class Value:
         return known
 
 
-def stretched(array: NDArray[Any], shape: tuple[int, ...]) -> NDArray[Any]:
+def broadcast_array(array: NDArray[Any], shape: tuple[int, ...]) -> NDArray[Any]:
     """Broadcast an array to `shape`. The result may be a read-only view."""
     if array.shape == shape:
         return array
-    spread = np.broadcast_to(array, shape)
+    view = np.broadcast_to(array, shape)
     # A view this short counts as contiguous, so it would reach a compiled kernel uncopied and read-only.
-    return spread if spread.size > 1 else spread.copy()
+    return view if view.size > 1 else view.copy()
 
 
 def both_valid(left: Mask | None, right: Mask | None) -> Mask | None:
@@ -119,7 +119,7 @@ def both_valid(left: Mask | None, right: Mask | None) -> Mask | None:
     return left if right is None else left & right
 
 
-def first_cause(left: Errors | None, right: Errors | None) -> Errors | None:
+def merge_errors(left: Errors | None, right: Errors | None) -> Errors | None:
     """Merge row errors. The smallest cause wins, so the result does not depend on argument order."""
     if left is None:
         return right
@@ -131,40 +131,40 @@ def first_cause(left: Errors | None, right: Errors | None) -> Errors | None:
     return combined
 
 
-def raised(where: Mask, cause: Cause) -> Errors | None:
+def errors_where(where: Mask, cause: Cause) -> Errors | None:
     """Return errors with `cause` on the masked rows, or None if there are none."""
     if not where.any():
         return None
     return where.astype(np.uint8) * np.uint8(cause)
 
 
-def with_raised(source: Value, target: DataType, data: NDArray[Any], error: Errors | None) -> Value:
+def with_errors(source: Value, target: DataType, data: NDArray[Any], error: Errors | None) -> Value:
     """Build the result of a unary operator on `source`, ignoring new errors on its NULL and ERROR rows."""
     if error is not None:
         known = source.known()
         error = np.where(known, error, np.uint8(0))
-    return Value(target, data, source.valid, first_cause(source.error, error), source.pool)
+    return Value(target, data, source.valid, merge_errors(source.error, error), source.dictionary)
 
 
-def interned(texts: Texts, kind: DataType) -> tuple[Pool, NDArray[Any]]:
+def interned(strings: StringArray, kind: DataType) -> tuple[Dictionary, NDArray[Any]]:
     """Return a new dictionary of the strings, and the code of each."""
-    pool = new_pool(kind)
-    if len(texts) == 1:
+    dictionary = new_dictionary(kind)
+    if len(strings) == 1:
         # Common for a shape with one operation; a single string needs no hashing.
-        return pool, pool.begin_with(texts)
-    pool.expect(len(texts))
-    return pool, pool.intern_texts(texts)
+        return dictionary, dictionary.init_single(strings)
+    dictionary.reserve(len(strings))
+    return dictionary, dictionary.intern_array(strings)
 
 
 def from_column(column: Column) -> Value:
     """Convert a `Column` to a `Value`; strings get a new dictionary."""
     if not column.type.is_textual:
         return Value(column.type, column.values, column.valid)
-    pool, codes = interned(column.texts, column.type)
+    dictionary, codes = interned(column.strings, column.type)
     if len(codes) == 0:
-        return Value(column.type, np.zeros(len(column), np.int64), column.valid, None, pool)
-    inside = column.values if column.valid is None else np.where(column.valid, column.values, 0)
-    return Value(column.type, codes[inside], column.valid, None, pool)
+        return Value(column.type, np.zeros(len(column), np.int64), column.valid, None, dictionary)
+    safe_codes = column.values if column.valid is None else np.where(column.valid, column.values, 0)
+    return Value(column.type, codes[safe_codes], column.valid, None, dictionary)
 
 
 def to_column(value: Value) -> Column:
@@ -175,11 +175,11 @@ def to_column(value: Value) -> Column:
     data = value.data
     if valid is not None:
         data = np.where(valid, data, np.zeros(1, data.dtype))
-    pool = value.pool
-    if pool is None or not value.type.is_textual:
+    dictionary = value.dictionary
+    if dictionary is None or not value.type.is_textual:
         return Column(value.type, np.ascontiguousarray(data, PHYSICAL[value.type]), valid)
-    used, codes = kernels.selected(number_codes)(np.ascontiguousarray(data, np.int32), len(pool))
-    return Column(value.type, codes, valid, pool.take(used))
+    used, codes = kernels.selected(factorize_codes)(np.ascontiguousarray(data, np.int32), len(dictionary))
+    return Column(value.type, codes, valid, dictionary.take(used))
 
 
 def as_integers(data: NDArray[Any]) -> NDArray[Any]:
@@ -192,17 +192,17 @@ def as_integers(data: NDArray[Any]) -> NDArray[Any]:
 _SAME_WIDTH = {1: np.uint8, 2: np.int16, 4: np.int32, 8: np.int64}
 
 
-def distinct_codes(codes: NDArray[Any], n_texts: int) -> tuple[I64, I64]:
+def distinct_codes(codes: NDArray[Any], n_strings: int) -> tuple[I64, I64]:
     """Return the distinct codes in ascending order, and each row's index among them."""
-    if n_texts > 16 * len(codes) + 1024:
+    if n_strings > 16 * len(codes) + 1024:
         used, where = np.unique(codes, return_inverse=True)
         return used.astype(np.int64), where.astype(np.int64)
-    seen = np.zeros(n_texts, np.bool_)
+    seen = np.zeros(n_strings, np.bool_)
     seen[codes] = True
     used = seen.nonzero()[0]
-    if len(used) == n_texts:
+    if len(used) == n_strings:
         return used, codes.astype(np.int64, copy=False)
-    index = np.empty(n_texts, np.int64)
+    index = np.empty(n_strings, np.int64)
     index[used] = np.arange(len(used))
     return used, index[codes]
 
@@ -217,10 +217,10 @@ def overlay(value: Value, rows: I64, other: Value) -> Value:
     if valid is not None or other.valid is not None:
         valid = np.ones(len(data), np.bool_) if valid is None else valid.copy()
         valid[rows] = True if other.valid is None else other.valid
-    return Value(value.type, data, valid, None, value.pool)
+    return Value(value.type, data, valid, None, value.dictionary)
 
 
-def one_zero(value: Value) -> Value:
+def normalise_zero(value: Value) -> Value:
     """Replace -0.0 by 0.0, so that equal floats have one representation."""
     if not value.type.is_float:
         return value
@@ -230,47 +230,47 @@ def one_zero(value: Value) -> Value:
 def concatenate(values: Sequence[Value], lengths: Sequence[int]) -> Value:
     """Concatenate values of one type, broadcasting each to its length."""
     kind = values[0].type
-    whole = [value.spread(n) for value, n in zip(values, lengths, strict=True)]
-    if len(whole) == 1:
-        return whole[0]
-    pool: Pool | None = None
+    parts = [value.broadcast(n) for value, n in zip(values, lengths, strict=True)]
+    if len(parts) == 1:
+        return parts[0]
+    dictionary: Dictionary | None = None
     if kind.is_textual:
-        pool = whole[0].strings()
-        if any(value.pool is not pool for value in whole):
-            pool = new_pool(kind)
-            whole = [recode(value, pool) for value in whole]
+        dictionary = parts[0].get_dictionary()
+        if any(value.dictionary is not dictionary for value in parts):
+            dictionary = new_dictionary(kind)
+            parts = [recode(value, dictionary) for value in parts]
     valid = None
-    if any(value.valid is not None for value in whole):
+    if any(value.valid is not None for value in parts):
         valid = np.concatenate(
-            [np.ones(len(v.data), np.bool_) if v.valid is None else v.valid for v in whole]
+            [np.ones(len(v.data), np.bool_) if v.valid is None else v.valid for v in parts]
         )
     error = None
-    if any(value.error is not None for value in whole):
+    if any(value.error is not None for value in parts):
         error = np.concatenate(
-            [np.zeros(len(v.data), np.uint8) if v.error is None else v.error for v in whole]
+            [np.zeros(len(v.data), np.uint8) if v.error is None else v.error for v in parts]
         )
-    return Value(kind, np.concatenate([value.data for value in whole]), valid, error, pool)
+    return Value(kind, np.concatenate([value.data for value in parts]), valid, error, dictionary)
 
 
-def recode(value: Value, pool: Pool) -> Value:
+def recode(value: Value, dictionary: Dictionary) -> Value:
     """Re-encode a string value in another dictionary, adding the strings that it uses."""
-    source = value.strings()
-    if source is pool:
+    source = value.get_dictionary()
+    if source is dictionary:
         return value
     used, index = distinct_codes(value.data, len(source))
-    codes = pool.intern_from(source, used)
-    return Value(value.type, codes[index], value.valid, value.error, pool)
+    codes = dictionary.intern_from(source, used)
+    return Value(value.type, codes[index], value.valid, value.error, dictionary)
 
 
-def new_pool(kind: DataType) -> Pool:
+def new_dictionary(kind: DataType) -> Dictionary:
     """Return a new dictionary for strings or for bytes."""
-    return Pool(binary=kind is DataType.BYTES)
+    return Dictionary(binary=kind is DataType.BYTES)
 
 
 def empty(kind: DataType) -> Value:
     """Return a value with no rows."""
-    pool = new_pool(kind) if kind.is_textual else None
-    return Value(kind, np.zeros(0, PHYSICAL[kind]), None, None, pool)
+    dictionary = new_dictionary(kind) if kind.is_textual else None
+    return Value(kind, np.zeros(0, PHYSICAL[kind]), None, None, dictionary)
 
 
 def sort_keys(value: Value, *, is_descending: bool) -> list[I64]:

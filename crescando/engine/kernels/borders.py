@@ -25,7 +25,7 @@ _ANCHOR_BYTES = 4
 
 LENGTH_MAX = 255
 
-_PLACES = np.arange(GROUP)
+_SLOTS = np.arange(GROUP)
 
 
 @kernel
@@ -34,21 +34,21 @@ def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
     if offsets.dtype != np.uint8:
         starts = offsets[codes].astype(np.int64)
         return starts, offsets[codes + 1].astype(np.int64) - starts
-    groups, places = offsets.reshape(-1, GROUP_BYTES)[codes >> 4], codes & 15
+    groups, slots = offsets.reshape(-1, GROUP_BYTES)[codes >> 4], codes & 15
     anchors = np.ascontiguousarray(groups[:, :_ANCHOR_BYTES]).view("<u4").reshape(-1)
     lengths = groups[:, _ANCHOR_BYTES:].astype(np.int64)
-    before = np.where(places[:, None] > _PLACES, lengths, 0).sum(axis=1)
-    return anchors + before, lengths[np.arange(len(codes)), places]
+    before = np.where(slots[:, None] > _SLOTS, lengths, 0).sum(axis=1)
+    return anchors + before, lengths[np.arange(len(codes)), slots]
 
 
-def end_of(offsets: NDArray[Any], n_texts: int) -> int:
+def end_of(offsets: NDArray[Any], n_strings: int) -> int:
     """Return the heap offset at which the first `n_strings` strings end."""
     if offsets.dtype != np.uint8:
-        return int(offsets[n_texts])
-    return int(slices_of(offsets, np.array([n_texts]))[0][0])
+        return int(offsets[n_strings])
+    return int(slices_of(offsets, np.array([n_strings]))[0][0])
 
 
-def note_texts(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> None:
+def write_offsets(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> None:
     """Record the offsets of new strings, whose codes start at `first` and whose bytes start at `begin`."""
     stop = first + len(lengths)
     ends = begin + np.cumsum(lengths)
@@ -62,13 +62,13 @@ def note_texts(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> N
     groups[(codes[last] >> 4) + 1, :_ANCHOR_BYTES] = anchors
 
 
-def group_bytes(n_texts: int) -> int:
+def grouped_size(n_strings: int) -> int:
     """Return the size in bytes of the grouped layout."""
-    return GROUP_BYTES * (n_texts // GROUP + 1)
+    return GROUP_BYTES * (n_strings // GROUP + 1)
 
 
 @kernel
-def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
+def add_lengths(sizes: I64, offsets: NDArray[Any], codes: I32) -> None:
     """Add the byte length of each code's string to `sizes`, in place. Negative codes add nothing."""
     _, lengths = slices_of(offsets, np.maximum(codes, 0).astype(np.int64))
-    weight += np.where(codes >= 0, lengths, 0)
+    sizes += np.where(codes >= 0, lengths, 0)

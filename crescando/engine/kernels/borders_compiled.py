@@ -17,7 +17,7 @@ from crescando.engine.kernels.unaligned import load_word, prefetch
 
 _ONE, _EIGHT = np.uint64(1), np.uint64(8)
 _ALL, _LOWER = np.uint64(0xFFFF_FFFF_FFFF_FFFF), np.uint64(0xFFFF_FFFF)
-_EVEN, _SUMMED, _TOP = np.uint64(0x00FF_00FF_00FF_00FF), np.uint64(0x0001_0001_0001_0001), np.uint64(48)
+_EVEN, _SUM_LANES, _TOP = np.uint64(0x00FF_00FF_00FF_00FF), np.uint64(0x0001_0001_0001_0001), np.uint64(48)
 
 
 OFFSET_TYPES = types.uint32, types.int64, types.uint8
@@ -30,20 +30,20 @@ def _group(code: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def begin_of(offsets: Any, code: Any) -> Any:
+def start_of(offsets: Any, code: Any) -> Any:
     """Return the heap offset at which a string starts."""
     if offsets.itemsize > 1:
         return np.int64(offsets[code])
-    at, place = _group(code), np.int64(code) & 15
+    at, slot = _group(code), np.int64(code) & 15
     # Sum the lengths of the group's earlier strings, which are the bytes of two words.
     first, second = load_word(offsets, at + 4), load_word(offsets, at + 12)
-    if place < 8:
-        first &= (_ONE << (np.uint64(place) * _EIGHT)) - _ONE
+    if slot < 8:
+        first &= (_ONE << (np.uint64(slot) * _EIGHT)) - _ONE
         second = np.uint64(0)
     else:
-        second &= (_ONE << (np.uint64(place - 8) * _EIGHT)) - _ONE
+        second &= (_ONE << (np.uint64(slot - 8) * _EIGHT)) - _ONE
     pairs = (first & _EVEN) + ((first >> _EIGHT) & _EVEN) + (second & _EVEN) + ((second >> _EIGHT) & _EVEN)
-    return np.int64(load_word(offsets, at) & _LOWER) + np.int64((pairs * _SUMMED) >> _TOP)
+    return np.int64(load_word(offsets, at) & _LOWER) + np.int64((pairs * _SUM_LANES) >> _TOP)
 
 
 @njit(cache=True, nogil=True, inline="always")
@@ -55,7 +55,7 @@ def length_of(offsets: Any, code: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def note_text(offsets: Any, code: Any, end: Any, length: Any) -> Any:
+def write_offset(offsets: Any, code: Any, end: Any, length: Any) -> Any:
     """Record the offset of a new string, given its end and its length."""
     if offsets.itemsize > 1:
         offsets[code + 1] = end
@@ -68,7 +68,7 @@ def note_text(offsets: Any, code: Any, end: Any, length: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def prefetch_border(offsets: Any, code: Any) -> Any:
+def prefetch_offset(offsets: Any, code: Any) -> Any:
     """Prefetch the offset entry of a string."""
     if offsets.itemsize > 1:
         prefetch(offsets, code)
@@ -86,15 +86,15 @@ def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
     """Locate strings in the heap; see `string_offsets.slices_of`."""
     starts, lengths = np.empty(codes.size, np.int64), np.empty(codes.size, np.int64)
     for i in range(codes.size):
-        starts[i] = begin_of(offsets, codes[i])
+        starts[i] = start_of(offsets, codes[i])
         lengths[i] = length_of(offsets, codes[i])
     return starts, lengths
 
 
 @compiled(*[f"void(int64[::1], {offset}[::1], int32[::1])" for offset in ("uint32", "int64", "uint8")])
-def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
+def add_lengths(sizes: I64, offsets: NDArray[Any], codes: I32) -> None:
     """Add string lengths to `sizes`; see `string_offsets.add_lengths`."""
     for i in range(codes.size):
         code = np.int64(codes[i])
         if code >= 0:
-            weight[i] += length_of(offsets, code)
+            sizes[i] += length_of(offsets, code)

@@ -12,13 +12,13 @@ from crescando.engine.kernels.base import I32, I64, U8, Mask
 from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import load_bytes, load_word
 
-_NUMBERED_BITS = 8
+_INITIAL_BITS = 8
 """The base-2 logarithm of the initial capacity for distinct strings."""
 
 _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _WORD_BYTES = np.int64(8)
 _MIX = np.uint64(0xBF58_476D_1CE4_E5B9)
-_NOTHING, _ONE = np.uint64(0), np.uint64(1)
+_ZERO, _ONE = np.uint64(0), np.uint64(1)
 
 _HIGH_BITS = np.uint64(0x8080_8080_8080_8080)
 
@@ -26,29 +26,29 @@ _CODES, _MASK = readable(types.int32), readable(types.boolean)
 
 
 @compiled(*(types.int64(readable(types.uint8), readable(offsets)) for offsets in (types.uint32, types.int64)))
-def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
+def check_strings(heap: U8, offsets: NDArray[Any]) -> int:
     """Validate offsets and detect non-ASCII bytes; see `string_codes.check_strings`."""
     n = offsets.size - 1
     if np.int64(offsets[0]) != 0 or np.int64(offsets[n]) != heap.size:
         return -1
-    falls = False
+    descends = False
     for i in range(n):
-        falls |= offsets[i + 1] < offsets[i]
-    if falls:
+        descends |= offsets[i + 1] < offsets[i]
+    if descends:
         return -1
-    every = np.uint64(0)
-    whole = heap.size >> 3
-    for i in range(whole):
-        every |= load_word(heap, np.int64(i << 3))
-    for i in range(whole << 3, heap.size):
-        every |= np.uint64(heap[i])
-    return 1 if every & _HIGH_BITS else 0
+    combined = np.uint64(0)
+    n_words = heap.size >> 3
+    for i in range(n_words):
+        combined |= load_word(heap, np.int64(i << 3))
+    for i in range(n_words << 3, heap.size):
+        combined |= np.uint64(heap[i])
+    return 1 if combined & _HIGH_BITS else 0
 
 
 @njit(cache=True, nogil=True)
 def _hash_long(heap: Any, start: Any, length: Any) -> Any:
     """Hash a string of more than eight bytes. Not inlining it into the main loop measured faster."""
-    state, at, last = _NOTHING, start, start + length - 8
+    state, at, last = _ZERO, start, start + length - 8
     while at < last:
         state = (state ^ load_word(heap, at)) * _MIX
         state ^= state >> np.uint64(32)
@@ -58,7 +58,7 @@ def _hash_long(heap: Any, start: Any, length: Any) -> Any:
 
 
 @njit(cache=True, nogil=True)
-def _same_long(heap: Any, one: Any, other: Any, length: Any) -> Any:
+def _equal_long(heap: Any, one: Any, other: Any, length: Any) -> Any:
     """Return whether two strings of the same length, more than eight bytes, are equal."""
     last = length - 8
     for done in range(0, last, 8):
@@ -73,7 +73,7 @@ def _first_slot(key: Any, length: Any, shift: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, boundscheck=False, error_model="numpy")
-def _number_some(
+def _factorize_from(
     heap: Any,
     offsets: Any,
     valid: Any,
@@ -98,7 +98,7 @@ def _number_some(
         start = np.int64(offsets[at])
         length = np.int64(offsets[at + 1]) - start
         # A short string is its own key; a long one is hashed.
-        key = _NOTHING
+        key = _ZERO
         if length:
             key = load_bytes(heap, start, min(length, _WORD_BYTES))
         if length > _WORD_BYTES:
@@ -111,7 +111,7 @@ def _number_some(
                 and sizes[number] == length
                 and (
                     length <= _WORD_BYTES
-                    or _same_long(heap, np.int64(offsets[np.uint64(firsts[number])]), start, length)
+                    or _equal_long(heap, np.int64(offsets[np.uint64(firsts[number])]), start, length)
                 )
             ):
                 break
@@ -126,16 +126,16 @@ def _number_some(
     return numbers.size, count
 
 
-def _number_signature(offsets: Any) -> Any:
+def _factorize_signature(offsets: Any) -> Any:
     result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int32[::1], types.int64[::1]))(readable(types.uint8), readable(offsets), _MASK)
 
 
-@compiled(_number_signature(types.uint32), _number_signature(types.int64))
-def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64]:
+@compiled(_factorize_signature(types.uint32), _factorize_signature(types.int64))
+def factorize_strings(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64]:
     """Number the distinct strings; see `string_codes.factorize_strings`."""
     numbers = np.empty(offsets.size - 1, np.int32)
-    bits, row, count = _NUMBERED_BITS, np.int64(0), np.int64(0)
+    bits, row, count = _INITIAL_BITS, np.int64(0), np.int64(0)
     firsts = np.empty(1 << bits, np.int64)
     keys, sizes = np.empty(firsts.size, np.uint64), np.empty(firsts.size, np.int64)
     while True:
@@ -146,7 +146,7 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
             while table[slot]:
                 slot = (slot + _ONE) & last
             table[slot] = number + 1
-        row, count = _number_some(
+        row, count = _factorize_from(
             heap, offsets, valid, row, count, numbers, firsts, keys, sizes, table, shift
         )
         if row == numbers.size:
@@ -157,15 +157,15 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
 
 
 @compiled(types.boolean(_CODES, _MASK, types.int64))
-def are_within(codes: I32, valid: Mask, n_texts: int) -> bool:
+def codes_in_range(codes: I32, valid: Mask, n_strings: int) -> bool:
     """Check the range of codes; see `string_codes.codes_in_range`."""
     outside = False
     if valid.size == 0:
         for row in range(codes.size):
-            outside |= (codes[row] < 0) | (codes[row] >= n_texts)
+            outside |= (codes[row] < 0) | (codes[row] >= n_strings)
     else:
         for row in range(codes.size):
-            outside |= valid[row] & ((codes[row] < 0) | (codes[row] >= n_texts))
+            outside |= valid[row] & ((codes[row] < 0) | (codes[row] >= n_strings))
     return not outside
 
 
@@ -175,15 +175,15 @@ def _used_signature() -> Any:
 
 
 @compiled(_used_signature())
-def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
+def used_codes(codes: I32, valid: Mask, n_strings: int) -> tuple[I64, bool]:
     """List the distinct codes; see `string_codes.used_codes`."""
-    if valid.size == 0 and codes.size == n_texts:
+    if valid.size == 0 and codes.size == n_strings:
         in_order = True
         for row in range(codes.size):
             in_order &= codes[row] == row
         if in_order:
-            return np.arange(n_texts), True
-    seen = np.zeros(n_texts, np.bool_)
+            return np.arange(n_strings), True
+    seen = np.zeros(n_strings, np.bool_)
     if valid.size == 0:
         for row in range(codes.size):
             seen[codes[row]] = True
@@ -192,11 +192,11 @@ def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
             if valid[row]:
                 seen[codes[row]] = True
     count = 0
-    for code in range(n_texts):
+    for code in range(n_strings):
         count += seen[code]
     used = np.empty(count, np.int64)
     count = 0
-    for code in range(n_texts):
+    for code in range(n_strings):
         if seen[code]:
             used[count] = code
             count += 1
@@ -204,13 +204,13 @@ def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
 
 
 @compiled(types.int32[::1](_CODES, _CODES, _MASK))
-def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
+def remap_codes(mapping: I32, codes: I32, valid: Mask) -> I32:
     """Translate codes; see `string_codes.remap_codes`."""
-    spread = np.empty(codes.size, np.int32)
+    mapped = np.empty(codes.size, np.int32)
     if valid.size == 0:
         for row in range(codes.size):
-            spread[row] = known[codes[row]]
+            mapped[row] = mapping[codes[row]]
     else:
         for row in range(codes.size):
-            spread[row] = known[codes[row]] if valid[row] else 0
-    return spread
+            mapped[row] = mapping[codes[row]] if valid[row] else 0
+    return mapped

@@ -36,7 +36,7 @@ these have `float_keys`."""
 
 Columns = Sequence[Encoded | None]
 
-_CROSS_ROWS_MAX = 2_048
+_BROADCAST_ROWS_MAX = 2_048
 """Up to this many rows, broadcasting over all operations is faster than a loop over them."""
 
 _DENSE = 256
@@ -52,17 +52,17 @@ def sweep(
     All instructions must be `COMPARE`, and the first of each must have a column.
     The order of the pairs is unspecified.
     """
-    find = _cross if n_rows <= _CROSS_ROWS_MAX else _one_by_one
-    held: list[tuple[I64, I64]] = []
-    n_held = 0
+    find = _sweep_broadcast if n_rows <= _BROADCAST_ROWS_MAX else _sweep_each
+    buffered: list[tuple[I64, I64]] = []
+    n_buffered = 0
     for pairs in find(columns, n_rows, starts, table, operations, n_pairs):
-        held.append(pairs)
-        n_held += len(pairs[0])
-        if n_held >= n_pairs:
-            yield _joined(held)
-            held, n_held = [], 0
-    if n_held:
-        yield _joined(held)
+        buffered.append(pairs)
+        n_buffered += len(pairs[0])
+        if n_buffered >= n_pairs:
+            yield _concatenate(buffered)
+            buffered, n_buffered = [], 0
+    if n_buffered:
+        yield _concatenate(buffered)
 
 
 @kernel
@@ -75,8 +75,8 @@ def select(
     """
     bitmaps = np.zeros((len(operations), -(-n_rows // 64)), np.uint64)
     loaded: dict[int, NDArray[Any]] = {}
-    known: dict[int, Mask] = {}
-    for place, operation in enumerate(operations.tolist()):
+    not_null: dict[int, Mask] = {}
+    for position, operation in enumerate(operations.tolist()):
         mask, unions = np.ones(n_rows, np.bool_), []
         for index, low, high, kind in table[starts[operation] : starts[operation + 1]].tolist():
             if kind == OR_BEGIN:
@@ -90,26 +90,26 @@ def select(
                 numbers, _, _, valid, first = column
                 if kind <= HAS_BIT:
                     if index not in loaded:
-                        loaded[index] = _loaded(column, numbers[first : first + n_rows])
+                        loaded[index] = _load(column, numbers[first : first + n_rows])
                     if kind == HAS_BIT:
                         mask = mask & (loaded[index].view(np.uint32) & (1 << low) != high << low)
                     else:
                         hit = _between(column, loaded[index], low, high)
                         mask = mask & (~hit if kind == OUTSIDE else hit)
                 if kind in (COMPARE, IS_NULL, NOT_NULL) and valid is not None:
-                    if index not in known:
-                        some = np.unpackbits(valid[first >> 3 : first + n_rows + 7 >> 3], bitorder="little")
-                        known[index] = some[first & 7 :][:n_rows].view(np.bool_)
-                    mask = mask & (~known[index] if kind == IS_NULL else known[index])
+                    if index not in not_null:
+                        subset = np.unpackbits(valid[first >> 3 : first + n_rows + 7 >> 3], bitorder="little")
+                        not_null[index] = subset[first & 7 :][:n_rows].view(np.bool_)
+                    mask = mask & (~not_null[index] if kind == IS_NULL else not_null[index])
                 elif kind == IS_NULL:
                     mask = np.zeros(n_rows, np.bool_)
-        bitmaps[place].view(np.uint8)[: -(-n_rows // 8)] = np.packbits(mask, bitorder="little")
+        bitmaps[position].view(np.uint8)[: -(-n_rows // 8)] = np.packbits(mask, bitorder="little")
     if among is not None:
         bitmaps &= among
     return bitmaps, np.bitwise_count(bitmaps).sum(axis=1, dtype=np.int64)
 
 
-def _joined(chunks: list[tuple[I64, I64]]) -> tuple[I64, I64]:
+def _concatenate(chunks: list[tuple[I64, I64]]) -> tuple[I64, I64]:
     rows, operations = zip(*chunks, strict=True)
     return chunks[0] if len(chunks) == 1 else (np.concatenate(rows), np.concatenate(operations))
 
@@ -126,31 +126,33 @@ def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64
         for index in np.bincount(tested).nonzero()[0].tolist():
             column = columns[index]
             if column is not None:
-                some = pending[tested == index]
-                kept[some] = _within(column, rows[some], table[at[some], 1], table[at[some], 2])
+                subset = pending[tested == index]
+                kept[subset] = _within(column, rows[subset], table[at[subset], 1], table[at[subset], 2])
         at[pending] -= 1
         pending = pending[kept[pending] & (at[pending] >= first[pending])]
     return rows[kept], operations[kept]
 
 
-def _cross(
+def _sweep_broadcast(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
 ) -> Iterator[tuple[I64, I64]]:
     """Test the first comparisons of many operations at once, then verify the candidates."""
     step = max(n_pairs // max(n_rows, 1), 1)
     for start in range(0, len(operations), step):
-        some = operations[start : start + step]
-        leading, hits = table[starts[some]], np.empty((len(some), n_rows), np.bool_)
+        subset = operations[start : start + step]
+        leading, hits = table[starts[subset]], np.empty((len(subset), n_rows), np.bool_)
         for index in np.bincount(leading[:, 0]).nonzero()[0].tolist():
-            column, led = columns[index], leading[:, 0] == index
+            column, selected = columns[index], leading[:, 0] == index
             assert column is not None
-            hits[led] = _within(column, np.arange(n_rows), leading[led, 1:2], leading[led, 2:3])
+            hits[selected] = _within(
+                column, np.arange(n_rows), leading[selected, 1:2], leading[selected, 2:3]
+            )
         owners, rows = hits.nonzero()
         if len(rows):
-            yield verify(columns, starts, table, rows, some[owners])
+            yield verify(columns, starts, table, rows, subset[owners])
 
 
-def _one_by_one(
+def _sweep_each(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
 ) -> Iterator[tuple[I64, I64]]:
     """Compare whole columns, without decoding them, until few rows survive; then gather."""
@@ -166,8 +168,8 @@ def _one_by_one(
             if rows is None and mask is not None and np.count_nonzero(mask) * _DENSE < n_rows:
                 rows = mask.nonzero()[0]
             if rows is None and index not in loaded:
-                loaded[index] = _loaded(column, numbers[first : first + n_rows])
-            numbers = loaded[index] if rows is None else _loaded(column, numbers[first:][rows])
+                loaded[index] = _load(column, numbers[first : first + n_rows])
+            numbers = loaded[index] if rows is None else _load(column, numbers[first:][rows])
             hit = _between(column, numbers, low, high)
             if rows is None:
                 mask = hit if mask is None else mask & hit
@@ -179,14 +181,14 @@ def _one_by_one(
         for valid, first in nullable:
             rows = rows[take_bits(valid, rows + first)]
         for start in range(0, len(rows), n_pairs):
-            some = rows[start : start + n_pairs]
-            yield some, np.full(len(some), operation)
+            subset = rows[start : start + n_pairs]
+            yield subset, np.full(len(subset), operation)
 
 
 def _within(column: Encoded, rows: I64, low: I64, high: I64) -> Mask:
     numbers, base, scale, valid, first = column
     rows = rows + first
-    keys = _loaded(column, numbers[rows]).astype(np.int64, copy=False)
+    keys = _load(column, numbers[rows]).astype(np.int64, copy=False)
     keys = keys * scale + base if scale > 0 else keys
     inside: Mask = (keys >= low) & (keys <= high)
     return inside if valid is None else inside & take_bits(valid, rows)
@@ -200,7 +202,7 @@ def _between(column: Encoded, loaded: NDArray[Any], low: int, high: int) -> Mask
     return hit
 
 
-def _loaded(column: Encoded, numbers: NDArray[Any]) -> NDArray[Any]:
+def _load(column: Encoded, numbers: NDArray[Any]) -> NDArray[Any]:
     """Convert stored numbers of a column to plain integers or, for floats, to keys."""
     scale = column[2]
     if numbers.ndim == 2:

@@ -33,7 +33,7 @@ from crescando.engine.kernels.lanes import count_bits
 _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""
 
-_ADDRESS, _WIDTH, _LEAST, _BASE, _SCALE, _VALID, _FIRST = range(7)
+_ADDRESS, _WIDTH, _MINIMUM, _BASE, _SCALE, _VALID, _FIRST = range(7)
 """The fields of a column descriptor. `_MINIMUM` is the smallest representable number."""
 
 _NONE, _SOME, _EVERY = range(3)
@@ -90,7 +90,7 @@ def _float_key(context: Any, number: Any) -> Any:
     return types.int64(number), generate
 
 
-def _tester(width: int, form: str = "integers") -> Any:
+def _tester(width: int, mode: str = "integers") -> Any:
     """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, with one result bit each.
 
     In mode "floats" it tests their keys, and in mode "bits" it tests ``number & low != span``.
@@ -117,13 +117,13 @@ def _tester(width: int, form: str = "integers") -> Any:
                     lanes = [back + 3 * i + j for i in range(n) for j in (0, 0, 1, 2)]
                     padded = _shuffle(builder, packed, lanes)
                     numbers = builder.ashr(builder.bitcast(padded, vector), ir.Constant(vector, [8] * n))
-                elif form == "floats":
+                elif mode == "floats":
                     numbers = _float_keys(
                         builder, _load(builder, at, ir.VectorType(ir.DoubleType(), n)), vector
                     )
                 else:
                     numbers = _load(builder, at, vector)
-                if form == "bits":
+                if mode == "bits":
                     hits = builder.icmp_unsigned("!=", builder.and_(numbers, lows), spans)
                 else:
                     hits = builder.icmp_unsigned("<=", builder.sub(numbers, lows), spans)
@@ -142,9 +142,9 @@ _test_floats, _test_bits = _tester(8, "floats"), _tester(4, "bits")
 
 
 @njit("int64(int64, int64, int64)", **_OPTIONS)
-def _number(address: int, width: int, least: int) -> Any:
+def _number(address: int, width: int, minimum: int) -> Any:
     if width == 1:
-        return _load1(address) if least else _load1(address) & 255
+        return _load1(address) if minimum else _load1(address) & 255
     if width == 2:
         return _load2(address)
     if width == 3:
@@ -169,19 +169,19 @@ def _verify(columns: I64, starts: I64, table: I64, rows: I64, operations: I64) -
     """Move the matching pairs to the front and return their number."""
     n_kept = 0
     for pair in range(rows.size):
-        row, operation, holds = rows[pair], operations[pair], True
+        row, operation, passes = rows[pair], operations[pair], True
         for at in range(starts[operation], starts[operation + 1]):
             c = table[at, 0]
             width = columns[c, _WIDTH]
             if width:
-                number = _number(columns[c, _ADDRESS] + row * width, width, columns[c, _LEAST])
+                number = _number(columns[c, _ADDRESS] + row * width, width, columns[c, _MINIMUM])
                 key = _key(number, columns[c, _BASE], columns[c, _SCALE])
-                holds = (table[at, 1] <= key) & (key <= table[at, 2])
-                holds = holds and _is_valid(columns[c, _VALID], columns[c, _FIRST] + row)
-                if not holds:
+                passes = (table[at, 1] <= key) & (key <= table[at, 2])
+                passes = passes and _is_valid(columns[c, _VALID], columns[c, _FIRST] + row)
+                if not passes:
                     break
         rows[n_kept], operations[n_kept] = row, operation
-        n_kept += holds
+        n_kept += passes
     return n_kept
 
 
@@ -198,21 +198,21 @@ def _first_above(key: int, low: int, high: int, scale: int) -> int:
 
 
 @njit("UniTuple(int64, 3)(int64, int64, int64, int64, int64, int64, int64)", **_OPTIONS)
-def _encode(low: int, high: int, kind: int, width: int, least: int, base: int, scale: int) -> Any:
+def _encode(low: int, high: int, kind: int, width: int, minimum: int, base: int, scale: int) -> Any:
     """Convert a test of keys to one of stored numbers: a verdict, and `low` and `span` for a tester."""
     if kind == HAS_BIT:
         return _SOME, 1 << low, high << low
-    greatest = ~least if least else 255
+    maximum = ~minimum if minimum else 255
     if scale < 0 and low <= high:
-        low = _first_above(low - 1, least, greatest + 1, scale) if low > -NAN_KEY else least
-        high = _first_above(high, least, greatest + 1, scale) - 1
+        low = _first_above(low - 1, minimum, maximum + 1, scale) if low > -NAN_KEY else minimum
+        high = _first_above(high, minimum, maximum + 1, scale) - 1
     elif scale > 0 and width < 8:
-        low, high = max(low, base + scale * least), min(high, base + scale * greatest)
+        low, high = max(low, base + scale * minimum), min(high, base + scale * maximum)
         if low <= high:
             low, high = -((base - low) // scale), (high - base) // scale
     if low > high:
         return _EVERY if kind == OUTSIDE else _NONE, 0, 0
-    if low == least and high == greatest:
+    if low == minimum and high == maximum:
         return _NONE if kind == OUTSIDE else _EVERY, 0, 0
     span = np.uint64(high) - np.uint64(low)
     if kind == OUTSIDE:  # The complement is an interval that wraps around.
@@ -221,27 +221,27 @@ def _encode(low: int, high: int, kind: int, width: int, least: int, base: int, s
 
 
 @njit("uint64(uint64)", **_OPTIONS)
-def _lowest(word: Any) -> Any:
+def _lowest_bit(word: Any) -> Any:
     return count_bits(~word & (word - _ONE))
 
 
 @njit(inline="always")
-def _narrow(
-    test: Any, width: int, address: int, last: int, low: int, span: int, words: Any, left: Any
+def _filter(
+    test: Any, width: int, address: int, last: int, low: int, span: int, words: Any, live: Any
 ) -> Any:
     """Clear the bits of the rows that fail a comparison; `live` and the result flag the nonzero words.
 
     No store address depends on a comparison, because later loads may have to wait for it.
     """
     kept = np.uint64(0)
-    if count_bits(left) > min(16 * width, 63) and last >= _CHUNK - 64:
+    if count_bits(live) > min(16 * width, 63) and last >= _CHUNK - 64:
         for i in range(64):
             words[i] &= test(address + 64 * i * width, low, span)
         kept = ~_test8(np.int64(words.ctypes.data), 0, 0)
     else:
-        todo = left
+        todo = live
         while todo:
-            j = _lowest(todo)
+            j = _lowest_bit(todo)
             offset: Any = 64 * np.int64(j)
             words[j] &= test(address + min(offset, last) * width, low, span)
             kept |= np.uint64(words[j] != 0) << j
@@ -250,25 +250,25 @@ def _narrow(
 
 
 @njit("uint64(int64, int64, int64, boolean, int64, uint64)", **_OPTIONS)
-def _narrow_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: int, left: Any) -> Any:
+def _filter_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: int, live: Any) -> Any:
     """Keep the NULL rows of a chunk, or the others; `words` is an address. See `_filter`."""
     kept, flip = np.uint64(0), _ALL if keeps_nulls else np.uint64(0)
-    while left:
-        j = _lowest(left)
+    while live:
+        j = _lowest_bit(live)
         offset: Any = np.int64(j)
         row = first + min(64 * offset, last)
         if row < 0:  # The bitmap begins inside this word.
-            known = np.uint64(0)
+            not_null = np.uint64(0)
             for bit in range(-row, 64):
-                known |= np.uint64(_is_valid(valid, row + bit)) << np.uint64(bit)
+                not_null |= np.uint64(_is_valid(valid, row + bit)) << np.uint64(bit)
         else:
-            known = np.uint64(_load8(valid + (row >> 3))) >> np.uint64(row & 7)
+            not_null = np.uint64(_load8(valid + (row >> 3))) >> np.uint64(row & 7)
             if row & 7:
-                known |= np.uint64(_load1(valid + (row >> 3) + 8)) << np.uint64(64 - (row & 7))
-        word = np.uint64(_load8(words + 8 * offset)) & (known ^ flip)
+                not_null |= np.uint64(_load1(valid + (row >> 3) + 8)) << np.uint64(64 - (row & 7))
+        word = np.uint64(_load8(words + 8 * offset)) & (not_null ^ flip)
         _store(words + 8 * offset, word)
         kept |= np.uint64(word != 0) << j
-        left &= left - _ONE
+        live &= live - _ONE
     return kept
 
 
@@ -302,29 +302,29 @@ def _sweep(
                     table[at, 2],
                     kind,
                     columns[c, _WIDTH],
-                    columns[c, _LEAST],
+                    columns[c, _MINIMUM],
                     columns[c, _BASE],
                     columns[c, _SCALE],
                 )
     words = np.empty(64, np.uint64)
     # For each open union: the rows that entered it, and those that its finished branches kept.
     unions = np.empty((DEPTH_MAX, 128), np.uint64)
-    here: Any = np.int64(words.ctypes.data)
+    words_at: Any = np.int64(words.ctypes.data)
     n_pairs, resume = 0, cursor % operations.size
     for start in range(cursor // operations.size * _CHUNK, n_rows, _CHUNK):
         n_words = (min(n_rows - start, _CHUNK) + 63) // 64
         # The last word overlaps its predecessor rather than reading past the end.
         last = n_rows - 64 - start
         overlap = np.uint64(max(64 * (n_words - 1) - last, 0))
-        for place in range(resume, operations.size):
+        for position in range(resume, operations.size):
             if bitmaps.shape[0] == 0 and n_pairs + _CHUNK > pairs.shape[1]:
-                return n_pairs, start // _CHUNK * operations.size + place
-            operation, left, depth = operations[place], _ALL >> np.uint64(64 - n_words), 0
+                return n_pairs, start // _CHUNK * operations.size + position
+            operation, live, depth = operations[position], _ALL >> np.uint64(64 - n_words), 0
             for i in range(64):
                 words[i] = _ALL if i < n_words else np.uint64(0)
             if among.shape[0]:
                 for i in range(n_words):
-                    words[i] = among[np.uint64(min(place, among.shape[0] - 1)), np.uint64(start // 64 + i)]
+                    words[i] = among[np.uint64(min(position, among.shape[0] - 1)), np.uint64(start // 64 + i)]
             words[n_words - 1] <<= overlap
             for at in range(starts[operation], starts[operation + 1]):
                 c, kind = table[at, 0], table[at, 3]
@@ -342,10 +342,10 @@ def _sweep(
                         for i in range(64):
                             words[i] |= unions[top, 64 + i]
                     depth -= kind == OR_END
-                    left = ~_test8(here, 0, 0)
+                    live = ~_test8(words_at, 0, 0)
                     continue
-                address, width, least = columns[c, _ADDRESS], columns[c, _WIDTH], columns[c, _LEAST]
-                if width == 0 or left == 0:
+                address, width, minimum = columns[c, _ADDRESS], columns[c, _WIDTH], columns[c, _MINIMUM]
+                if width == 0 or live == 0:
                     continue
                 address += start * width
                 verdict, low, span = tests[at, 0], tests[at, 1], tests[at, 2]
@@ -353,59 +353,59 @@ def _sweep(
                     verdict = _NONE if kind == IS_NULL and columns[c, _VALID] == 0 else _EVERY
                     if columns[c, _VALID]:
                         first = columns[c, _FIRST] + start
-                        left = _narrow_nulls(columns[c, _VALID], first, last, kind == IS_NULL, here, left)
+                        live = _filter_nulls(columns[c, _VALID], first, last, kind == IS_NULL, words_at, live)
                 if verdict == _EVERY:
                     continue
                 if verdict == _NONE:
-                    left = np.uint64(0)
+                    live = np.uint64(0)
                     for i in range(64):
                         words[i] = 0
                 elif n_rows < 64:
                     word = np.uint64(0)
                     for row in range(n_rows):
-                        number = _number(address + row * width, width, least)
+                        number = _number(address + row * width, width, minimum)
                         number = number if columns[c, _SCALE] else _float_key(number)
                         hit = np.uint64(number) - np.uint64(low) <= np.uint64(span)
                         hit = number & low != span if kind == HAS_BIT else hit
                         word |= np.uint64(hit) << np.uint64(64 - n_rows + row)
                     words[0] &= word
-                    left = np.uint64(words[0] != 0)
+                    live = np.uint64(words[0] != 0)
                 elif width == 1:
-                    left = _narrow(_test1, 1, address, last, low, span, words, left)
+                    live = _filter(_test1, 1, address, last, low, span, words, live)
                 elif width == 2:
-                    left = _narrow(_test2, 2, address, last, low, span, words, left)
+                    live = _filter(_test2, 2, address, last, low, span, words, live)
                 elif width == 3:
-                    left = _narrow(_test3, 3, address, last, low, span, words, left)
+                    live = _filter(_test3, 3, address, last, low, span, words, live)
                 elif kind == HAS_BIT:
-                    left = _narrow(_test_bits, 4, address, last, low, span, words, left)
+                    live = _filter(_test_bits, 4, address, last, low, span, words, live)
                 elif width == 4:
-                    left = _narrow(_test4, 4, address, last, low, span, words, left)
+                    live = _filter(_test4, 4, address, last, low, span, words, live)
                 elif columns[c, _SCALE]:
-                    left = _narrow(_test8, 8, address, last, low, span, words, left)
+                    live = _filter(_test8, 8, address, last, low, span, words, live)
                 else:
-                    left = _narrow(_test_floats, 8, address, last, low, span, words, left)
+                    live = _filter(_test_floats, 8, address, last, low, span, words, live)
             # By now few words are left to check for NULL.
-            for at in range(starts[operation], starts[operation + 1] if left else 0):
+            for at in range(starts[operation], starts[operation + 1] if live else 0):
                 c = table[at, 0]
                 if table[at, 3] == COMPARE and columns[c, _VALID]:
-                    left = _narrow_nulls(
-                        columns[c, _VALID], columns[c, _FIRST] + start, last, False, here, left
+                    live = _filter_nulls(
+                        columns[c, _VALID], columns[c, _FIRST] + start, last, False, words_at, live
                     )
             if bitmaps.shape[0]:
                 words[n_words - 1] >>= overlap
                 count = np.uint64(0)
                 for i in range(n_words):
-                    bitmaps[np.uint64(place), np.uint64(start // 64 + i)] = words[i]
+                    bitmaps[np.uint64(position), np.uint64(start // 64 + i)] = words[i]
                     count += count_bits(words[i])
-                pairs[0, place] += np.int64(count)
+                pairs[0, position] += np.int64(count)
                 continue
-            while left:
-                j = _lowest(left)
+            while live:
+                j = _lowest_bit(live)
                 offset: Any = 64 * np.int64(j)
                 row, word = start + min(offset, last), words[j]
-                left &= left - _ONE
+                live &= live - _ONE
                 while word:
-                    pairs[0, n_pairs] = row + np.int64(_lowest(word))
+                    pairs[0, n_pairs] = row + np.int64(_lowest_bit(word))
                     pairs[1, n_pairs] = operation
                     n_pairs += 1
                     word &= word - _ONE
@@ -421,9 +421,9 @@ def _describe(columns: Columns) -> I64:
             continue
         numbers, base, scale, valid, first = column
         width = numbers.itemsize if numbers.ndim == 1 else 3
-        least = 0 if width == 1 and numbers.dtype.kind == "u" else -1 << 8 * width - 1
+        minimum = 0 if width == 1 and numbers.dtype.kind == "u" else -1 << 8 * width - 1
         nulls = 0 if valid is None else valid.ctypes.data
-        descriptors.append((numbers.ctypes.data + first * width, width, least, base, scale, nulls, first))
+        descriptors.append((numbers.ctypes.data + first * width, width, minimum, base, scale, nulls, first))
     return np.array(descriptors, np.int64).reshape(-1, 7)
 
 
@@ -433,16 +433,16 @@ def sweep(
     """Yield the matching pairs; see `comparing.sweep`."""
     described, cursor = _describe(columns), 0 if len(operations) else -1
     # Most sweeps find little, and a large buffer would need fresh pages each time.
-    room = min(2_048 + 64 * len(operations), n_pairs)
+    capacity = min(2_048 + 64 * len(operations), n_pairs)
     while cursor >= 0:
-        pairs = np.empty((2, room + _CHUNK), np.int64)
+        pairs = np.empty((2, capacity + _CHUNK), np.int64)
         n, cursor = _sweep(
             described, n_rows, starts, table, operations, cursor, pairs, _NO_BITMAPS, _NO_BITMAPS
         )
         if n:
             found = pairs[:, :n] if cursor >= 0 else pairs[:, :n].copy()
             yield found[0], found[1]
-        room = min(8 * room, n_pairs)
+        capacity = min(8 * capacity, n_pairs)
 
 
 def select(

@@ -14,7 +14,7 @@ _ONE, _THREE, _EIGHT, _SIXTY_THREE = np.uint64(1), np.uint64(3), np.uint64(8), n
 _BYTE = np.uint64(0xFF)
 _FULL = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
-_COUNTED = np.cumsum(np.arange(256)[:, None] >> np.arange(8) & 1, axis=1).astype(np.int32).reshape(-1)
+_PREFIX_COUNTS = np.cumsum(np.arange(256)[:, None] >> np.arange(8) & 1, axis=1).astype(np.int32).reshape(-1)
 """Entry ``8 * byte + i`` is the number of set bits among bits 0 to i of that byte."""
 
 _CODES, _MASK = readable(types.int32), readable(types.boolean)
@@ -22,7 +22,7 @@ _WORDS, _BASES, _ROWS = types.uint64[::1], types.int32[::1], readable(types.int6
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _count(word: Any) -> Any:
+def _popcount(word: Any) -> Any:
     word -= (word >> _ONE) & np.uint64(0x5555_5555_5555_5555)
     word = (word & np.uint64(0x3333_3333_3333_3333)) + (
         (word >> np.uint64(2)) & np.uint64(0x3333_3333_3333_3333)
@@ -31,26 +31,28 @@ def _count(word: Any) -> Any:
     return np.int64((word * np.uint64(0x0101_0101_0101_0101)) >> np.uint64(56))
 
 
-def _count_up_signature() -> Any:
+def _encode_signature() -> Any:
     result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int64, types.int64[::1]))(_CODES, _MASK, types.int64, types.int64, _WORDS, _BASES)
 
 
-@compiled(_count_up_signature())
-def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: I32) -> tuple[int, I64]:
+@compiled(_encode_signature())
+def encode_sequential(
+    codes: I32, valid: Mask, first: int, last: int, words: U64, bases: I32
+) -> tuple[int, I64]:
     """Append codes; see `sequential_codes.encode_sequential`."""
-    odd = np.empty(codes.size, np.int64)
-    n_odd = np.int64(0)
+    exceptions = np.empty(codes.size, np.int64)
+    n_exceptions = np.int64(0)
     highest: Any = np.int64(last)
     has_nulls = valid.size > 0
     start: Any = np.int64(0)
     while start < codes.size:
-        place = (first + start) >> 6
+        index = (first + start) >> 6
         at = np.uint64(first + start) & _SIXTY_THREE
         stop: Any = min(start + 64 - np.int64(at), codes.size)
         if at:
-            word = words[place] & ((_ONE << at) - _ONE)
-            code = np.int64(bases[place]) + _count(word)
+            word = words[index] & ((_ONE << at) - _ONE)
+            code = np.int64(bases[index]) + _popcount(word)
         else:
             word = np.uint64(0)
             code = highest
@@ -58,38 +60,38 @@ def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: 
                 if codes[i] > highest and not (has_nulls and not valid[i]):
                     code = np.int64(codes[i]) - 1
                     break
-            bases[place] = code
+            bases[index] = code
         for i in range(start, stop):
             if not (has_nulls and not valid[i]):
-                is_fresh = codes[i] > highest
-                if is_fresh:
+                is_new = codes[i] > highest
+                if is_new:
                     highest = np.int64(codes[i])
                     word |= _ONE << at
-                code += np.int64(is_fresh)
-                odd[n_odd] = first + i
-                n_odd += np.int64(code != codes[i])
+                code += np.int64(is_new)
+                exceptions[n_exceptions] = first + i
+                n_exceptions += np.int64(code != codes[i])
             at += _ONE
-        words[place] = word
+        words[index] = word
         start = stop
-    return highest, odd[:n_odd].copy()
+    return highest, exceptions[:n_exceptions].copy()
 
 
 @compiled(types.void(_WORDS, _BASES, types.int64, _BASES))
-def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
+def decode_sequential(words: U64, bases: I32, first: int, into: I32) -> None:
     """Decode consecutive rows; see `sequential_codes.decode_sequential`."""
     start: Any = np.int64(0)
     while start < into.size:
-        place = (first + start) >> 6
+        index = (first + start) >> 6
         at = np.uint64(first + start) & _SIXTY_THREE
         stop: Any = min(start + 64 - np.int64(at), into.size)
-        code = bases[place] + np.int32(_count(words[place] & ((_ONE << at) - _ONE)))
-        rest = words[place] >> at
+        code = bases[index] + np.int32(_popcount(words[index] & ((_ONE << at) - _ONE)))
+        rest = words[index] >> at
         while stop - start >= 8:
             # Unsigned indices avoid numba's check for negative ones.
             byte, to = (rest & _BYTE) << _THREE, np.uint64(start)
             for i in range(8):
-                into[to + np.uint64(i)] = code + _COUNTED[byte + np.uint64(i)]
-            code += _COUNTED[byte + np.uint64(7)]
+                into[to + np.uint64(i)] = code + _PREFIX_COUNTS[byte + np.uint64(i)]
+            code += _PREFIX_COUNTS[byte + np.uint64(7)]
             rest >>= _EIGHT
             start += 8
         while start < stop:
@@ -100,44 +102,44 @@ def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
 
 
 @compiled(types.int32[::1](_WORDS, _BASES, _CODES, _CODES, _ROWS))
-def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I64) -> I32:
+def take_sequential(words: U64, bases: I32, exception_rows: I32, exception_codes: I32, rows: I64) -> I32:
     """Decode the given rows; see `sequential_codes.take_sequential`."""
     codes = np.empty(rows.size, np.int32)
     for i in range(rows.size):
         row = rows[i]
         upto = words[row >> 6] & (_FULL >> (_SIXTY_THREE - (np.uint64(row) & _SIXTY_THREE)))
-        codes[i] = bases[row >> 6] + _count(upto)
-    if odd_rows.size == 0:
+        codes[i] = bases[row >> 6] + _popcount(upto)
+    if exception_rows.size == 0:
         return codes
-    falls = False
+    descends = False
     for i in range(1, rows.size):
-        falls |= rows[i] < rows[i - 1]
+        descends |= rows[i] < rows[i - 1]
     low = np.int64(0)
     for i in range(rows.size):
-        if falls:
-            low, n = np.int64(0), odd_rows.size
+        if descends:
+            low, n = np.int64(0), exception_rows.size
             while n > 1:
                 half = n >> 1
-                low += half * np.int64(odd_rows[low + half] <= rows[i])
+                low += half * np.int64(exception_rows[low + half] <= rows[i])
                 n -= half
         else:
-            while low + 1 < odd_rows.size and odd_rows[low] < rows[i]:
+            while low + 1 < exception_rows.size and exception_rows[low] < rows[i]:
                 low += 1
-        if odd_rows[low] == rows[i]:
-            codes[i] = odd_codes[low]
+        if exception_rows[low] == rows[i]:
+            codes[i] = exception_codes[low]
     return codes
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _place_of(word: Any, count: Any) -> Any:
+def _nth_set_bit(word: Any, count: Any) -> Any:
     """Return the position of a word's `count`-th set bit, counting from 1."""
     for _ in range(count - 1):
         word &= word - _ONE
-    return _count((word & (~word + _ONE)) - _ONE)
+    return _popcount((word & (~word + _ONE)) - _ONE)
 
 
 @compiled(types.int64(_WORDS, _BASES, types.int64, types.int64, types.int64))
-def _first_from(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
+def _lower_bound(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
     """Return the first row in words ``low:high`` whose code is at least `code`, or the row after them."""
     first, end = low, high
     while first < end:
@@ -149,8 +151,8 @@ def _first_from(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
     # Of the words whose base is below the code, only the last can reach it.
     if first > low:
         wanted = code - np.int64(bases[first - 1])
-        if _count(words[first - 1]) >= wanted:
-            return 64 * (first - 1) + _place_of(words[first - 1], wanted)
+        if _popcount(words[first - 1]) >= wanted:
+            return 64 * (first - 1) + _nth_set_bit(words[first - 1], wanted)
     return 64 * first
 
 
@@ -160,20 +162,20 @@ def _find_signature() -> Any:
 
 
 @compiled(_find_signature())
-def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tuple[I64, I64]:
+def find_sequential(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tuple[I64, I64]:
     """Find the rows that have the given codes; see `sequential_codes.find_sequential`."""
     low, high = start >> 6, (stop + 63) >> 6
     firsts, ends = np.empty(keys.size, np.int64), np.empty(keys.size, np.int64)
     n = np.int64(0)
     for i in range(keys.size):
-        firsts[i] = max(_first_from(words, bases, low, high, keys[i]), start)
-        ends[i] = max(min(_first_from(words, bases, low, high, keys[i] + 1), stop), firsts[i])
+        firsts[i] = max(_lower_bound(words, bases, low, high, keys[i]), start)
+        ends[i] = max(min(_lower_bound(words, bases, low, high, keys[i] + 1), stop), firsts[i])
         n += ends[i] - firsts[i]
-    rows, places = np.empty(n, np.int64), np.empty(n, np.int64)
+    rows, key_indices = np.empty(n, np.int64), np.empty(n, np.int64)
     at = np.int64(0)
     for i in range(keys.size):
         for row in range(firsts[i], ends[i]):
             rows[at] = row
-            places[at] = i
+            key_indices[at] = i
             at += 1
-    return rows, places
+    return rows, key_indices

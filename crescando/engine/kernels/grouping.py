@@ -25,36 +25,36 @@ def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 
 @kernel
-def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
+def group_ranks(groups: I64, n_groups: int) -> tuple[I64, I64]:
     """Return each row's rank in the order of `group_order`, and the same offsets.
 
     All rows with a negative group get the rank after the last.
     """
     order, offsets = group_order(groups, n_groups)
-    places = np.full(len(groups), len(order), np.int64)
-    places[order] = np.arange(len(order))
-    return places, offsets
+    ranks = np.full(len(groups), len(order), np.int64)
+    ranks[order] = np.arange(len(order))
+    return ranks, offsets
 
 
 @kernel
-def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
+def scatter(into: NDArray[Any], positions: I64, data: NDArray[Any], rows: I64) -> None:
     """Copy rows of `data` to `positions` of an integer array that is at least as wide.
 
     If a position repeats, the last value wins.
     """
-    into[places] = data[rows]
+    into[positions] = data[rows]
 
 
 @kernel
-def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
+def factorize_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
     """Number the distinct codes, all in ``range(n_codes)``, in order of first occurrence.
 
     Return the code of each number, and the number of each row.
     """
     # Only written entries are read, so a large uninitialised array touches few pages.
     first = np.empty(n_codes, np.int32)
-    every = np.arange(len(codes), dtype=np.int32)
-    first[codes[::-1]] = every[::-1]
-    used = codes[first[codes] == every]
-    first[used] = every[: len(used)]
+    rows = np.arange(len(codes), dtype=np.int32)
+    first[codes[::-1]] = rows[::-1]
+    used = codes[first[codes] == rows]
+    first[used] = rows[: len(used)]
     return used, first[codes]

@@ -34,7 +34,7 @@ def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 
 @compiled(f"{_PAIR}(int64[::1], int64)")
-def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
+def group_ranks(groups: I64, n_groups: int) -> tuple[I64, I64]:
     """Rank rows by group; see `grouping.group_ranks`."""
     offsets = np.zeros(n_groups + 1, np.int64)
     for i in range(groups.size):
@@ -43,12 +43,12 @@ def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
     for g in range(n_groups):
         offsets[g + 1] += offsets[g]
     cursor = offsets.copy()
-    places = np.empty(groups.size, np.int64)
+    ranks = np.empty(groups.size, np.int64)
     for i in range(groups.size):
         group = groups[i] if groups[i] >= 0 else n_groups
-        places[i] = cursor[group]
+        ranks[i] = cursor[group]
         cursor[group] += np.int64(group < n_groups)
-    return places, offsets
+    return ranks, offsets
 
 
 _WIDER = (("uint8", "int32"), ("int16", "int32"))
@@ -61,14 +61,14 @@ _WIDER = (("uint8", "int32"), ("int16", "int32"))
         for narrow, wide in (*((kind, kind) for kind in ("uint8", "int16", "int32", "int64")), *_WIDER)
     ]
 )
-def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
+def scatter(into: NDArray[Any], positions: I64, data: NDArray[Any], rows: I64) -> None:
     """Copy rows to positions; see `grouping.scatter`."""
-    for i in range(places.size):
-        into[places[i]] = data[rows[i]]
+    for i in range(positions.size):
+        into[positions[i]] = data[rows[i]]
 
 
 @compiled("UniTuple(int32[::1], 2)(int32[::1], int64)")
-def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
+def factorize_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
     """Number the distinct codes; see `grouping.factorize_codes`."""
     width = np.int64(4)
     while (np.int64(1) << width) < 2 * codes.size:
@@ -78,27 +78,27 @@ def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
     used = np.empty(codes.size, np.int32)
     count = np.int32(0)
     if n_codes <= size:
-        known = np.full(n_codes, -1, np.int32)
+        table = np.full(n_codes, -1, np.int32)
         for i in range(codes.size):
-            number = known[codes[i]]
+            number = table[codes[i]]
             if number < 0:
                 number = count
-                known[codes[i]] = number
+                table[codes[i]] = number
                 used[count] = codes[i]
                 count += 1
             numbers[i] = number
     else:
         # Few of the possible codes occur, so a hash table is smaller than a direct table.
-        known = np.full(size, -1, np.int32)
-        right = np.uint64(64 - width)
+        table = np.full(size, -1, np.int32)
+        shift = np.uint64(64 - width)
         for i in range(codes.size):
-            slot = np.int64((np.uint64(np.int64(codes[i])) * GOLDEN) >> right)
-            while known[slot] >= 0 and used[known[slot]] != codes[i]:
+            slot = np.int64((np.uint64(np.int64(codes[i])) * GOLDEN) >> shift)
+            while table[slot] >= 0 and used[table[slot]] != codes[i]:
                 slot = (slot + 1) & (size - 1)
-            number = known[slot]
+            number = table[slot]
             if number < 0:
                 number = count
-                known[slot] = number
+                table[slot] = number
                 used[count] = codes[i]
                 count += 1
             numbers[i] = number

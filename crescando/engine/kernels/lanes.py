@@ -24,7 +24,7 @@ _BIT, _WORD, _WIDE = ir.IntType(1), ir.IntType(32), ir.IntType(64)
 _BITS, _WORDS, _WIDES = (ir.VectorType(kind, LANES) for kind in (_BIT, _WORD, _WIDE))
 
 
-class _Lanes:
+class _Emitter:
     """Emits the LLVM IR of one test. Methods refer to the intrinsic's arguments by index."""
 
     def __init__(self, target: Any, builder: Any, signature: Any, arguments: Any) -> None:
@@ -44,9 +44,9 @@ class _Lanes:
         at = builder.gep(self._data(0), [self._arguments[1]])
         return builder.load(builder.bitcast(at, kind.as_pointer()), align=width // 8)
 
-    def every(self, argument: int) -> Any:
+    def broadcast(self, argument: int) -> Any:
         """Broadcast a 64-bit integer argument to all lanes."""
-        return _spread(self.builder, _WIDES, self._arguments[argument])
+        return _broadcast(self.builder, _WIDES, self._arguments[argument])
 
     def widened(self, kind: Any) -> Any:
         """Return the keys extended to a wider vector type."""
@@ -67,41 +67,43 @@ class _Lanes:
             )
             return lower, upper
         lower = self.widened(_WORDS)
-        return lower, builder.ashr(lower, _same(_WORDS, 31))
+        return lower, builder.ashr(lower, _constant(_WORDS, 31))
 
     def equals(self, argument: int) -> Any:
         """Return a mask of the keys that equal an argument of the same type."""
         return self.builder.icmp_unsigned(
-            "==", self.keys, _spread(self.builder, self.keys.type, self._arguments[argument])
+            "==", self.keys, _broadcast(self.builder, self.keys.type, self._arguments[argument])
         )
 
-    def word(self, hits: Any) -> Any:
+    def to_word(self, hits: Any) -> Any:
         """Convert a mask to a 64-bit word."""
         return self.builder.zext(self.builder.bitcast(hits, ir.IntType(LANES)), _WIDE)
 
-    def tested(self, argument: int, places: Any, wanted: Any) -> Any:
+    def test_bitmap(self, argument: int, positions: Any, enabled: Any) -> Any:
         """Test one bit per enabled lane in a bitmap argument, and return the results as a word."""
         builder = self.builder
-        words = builder.lshr(places, _same(_WORDS, 5))
+        words = builder.lshr(positions, _constant(_WORDS, 5))
         at = builder.gep(self._data(argument), [words], source_etype=_WORD)
         at.type = ir.VectorType(ir.PointerType(), LANES)
         kind = ir.FunctionType(_WORDS, [at.type, _WORD, _BITS, _WORDS])
-        gather = _function(builder, kind, f"llvm.masked.gather.v{LANES}i32.v{LANES}p0")
-        found = builder.call(gather, [at, _WORD(4), wanted, _same(_WORDS, 0)])
-        bit = builder.and_(builder.lshr(found, builder.and_(places, _same(_WORDS, 31))), _same(_WORDS, 1))
-        return self.word(builder.icmp_unsigned("!=", bit, _same(_WORDS, 0)))
+        gather = _declare(builder, kind, f"llvm.masked.gather.v{LANES}i32.v{LANES}p0")
+        found = builder.call(gather, [at, _WORD(4), enabled, _constant(_WORDS, 0)])
+        bit = builder.and_(
+            builder.lshr(found, builder.and_(positions, _constant(_WORDS, 31))), _constant(_WORDS, 1)
+        )
+        return self.to_word(builder.icmp_unsigned("!=", bit, _constant(_WORDS, 0)))
 
 
 def _hashed(context: Any, keys: Any, at: Any, shift: Any, bits: Any) -> Any:
     """Test the bit that each key's hash selects; the hash is that of `probing.hash_keys`."""
 
-    def generate(lanes: _Lanes) -> Any:
+    def generate(lanes: _Emitter) -> Any:
         builder = lanes.builder
         low, high = lanes.halves()
-        low = builder.mul(low, _same(_WORDS, int(HASH_LOW)))
-        hashed = builder.add(low, builder.mul(high, _same(_WORDS, int(HASH_HIGH))))
-        places = builder.lshr(hashed, builder.trunc(lanes.every(2), _WORDS))
-        return lanes.tested(3, places, _same(_BITS, 1))
+        low = builder.mul(low, _constant(_WORDS, int(HASH_LOW)))
+        hashed = builder.add(low, builder.mul(high, _constant(_WORDS, int(HASH_HIGH))))
+        positions = builder.lshr(hashed, builder.trunc(lanes.broadcast(2), _WORDS))
+        return lanes.test_bitmap(3, positions, _constant(_BITS, 1))
 
     return types.uint64(keys, types.int64, types.int64, bits), _generator(generate)
 
@@ -109,11 +111,11 @@ def _hashed(context: Any, keys: Any, at: Any, shift: Any, bits: Any) -> Any:
 def _direct(context: Any, keys: Any, at: Any, base: Any, span: Any, bits: Any) -> Any:
     """Test bit ``key - base`` for the keys where that offset is in ``range(span)``."""
 
-    def generate(lanes: _Lanes) -> Any:
+    def generate(lanes: _Emitter) -> Any:
         builder = lanes.builder
-        offsets = builder.sub(lanes.widened(_WIDES), lanes.every(2))
-        inside = builder.icmp_unsigned("<", offsets, lanes.every(3))
-        return lanes.tested(4, builder.trunc(offsets, _WORDS), inside)
+        offsets = builder.sub(lanes.widened(_WIDES), lanes.broadcast(2))
+        inside = builder.icmp_unsigned("<", offsets, lanes.broadcast(3))
+        return lanes.test_bitmap(4, builder.trunc(offsets, _WORDS), inside)
 
     return types.uint64(keys, types.int64, types.int64, types.int64, bits), _generator(generate)
 
@@ -121,13 +123,13 @@ def _direct(context: Any, keys: Any, at: Any, base: Any, span: Any, bits: Any) -
 def _bucketed(context: Any, keys: Any, at: Any, base: Any, shift: Any, last: Any, bits: Any) -> Any:
     """Test bit ``min((key - base) >> shift, last)`` for the keys that are at least `base`."""
 
-    def generate(lanes: _Lanes) -> Any:
+    def generate(lanes: _Emitter) -> Any:
         builder, wide = lanes.builder, lanes.widened(_WIDES)
-        buckets = builder.lshr(builder.sub(wide, lanes.every(2)), lanes.every(3))
-        above = builder.icmp_unsigned(">", buckets, lanes.every(4))
-        buckets = builder.select(above, lanes.every(4), buckets)
-        inside = builder.icmp_signed(">=", wide, lanes.every(2))
-        return lanes.tested(5, builder.trunc(buckets, _WORDS), inside)
+        buckets = builder.lshr(builder.sub(wide, lanes.broadcast(2)), lanes.broadcast(3))
+        above = builder.icmp_unsigned(">", buckets, lanes.broadcast(4))
+        buckets = builder.select(above, lanes.broadcast(4), buckets)
+        inside = builder.icmp_signed(">=", wide, lanes.broadcast(2))
+        return lanes.test_bitmap(5, builder.trunc(buckets, _WORDS), inside)
 
     return types.uint64(keys, *[types.int64] * 4, bits), _generator(generate)
 
@@ -135,10 +137,10 @@ def _bucketed(context: Any, keys: Any, at: Any, base: Any, shift: Any, last: Any
 def _few(context: Any, keys: Any, at: Any, first: Any, second: Any, third: Any, fourth: Any) -> Any:
     """Test whether each key equals one of four constants."""
 
-    def generate(lanes: _Lanes) -> Any:
+    def generate(lanes: _Emitter) -> Any:
         builder = lanes.builder
         hits = [lanes.equals(argument) for argument in range(2, 6)]
-        return lanes.word(builder.or_(builder.or_(hits[0], hits[1]), builder.or_(hits[2], hits[3])))
+        return lanes.to_word(builder.or_(builder.or_(hits[0], hits[1]), builder.or_(hits[2], hits[3])))
 
     return types.uint64(keys, types.int64, *[keys.dtype] * 4), _generator(generate)
 
@@ -146,22 +148,22 @@ def _few(context: Any, keys: Any, at: Any, first: Any, second: Any, third: Any, 
 def _between(context: Any, keys: Any, at: Any, low: Any, span: Any) -> Any:
     """Test ``low <= key <= low + span``."""
 
-    def generate(lanes: _Lanes) -> Any:
+    def generate(lanes: _Emitter) -> Any:
         builder = lanes.builder
-        above = builder.sub(lanes.widened(_WIDES), lanes.every(2))
-        return lanes.word(builder.icmp_unsigned("<=", above, lanes.every(3)))
+        above = builder.sub(lanes.widened(_WIDES), lanes.broadcast(2))
+        return lanes.to_word(builder.icmp_unsigned("<=", above, lanes.broadcast(3)))
 
     return types.uint64(keys, types.int64, types.int64, types.int64), _generator(generate)
 
 
-def _generator(generate: Callable[[_Lanes], Any]) -> Callable[[Any, Any, Any, Any], Any]:
-    def written(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return generate(_Lanes(target, builder, signature, arguments))
+def _generator(generate: Callable[[_Emitter], Any]) -> Callable[[Any, Any, Any, Any], Any]:
+    def codegen(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return generate(_Emitter(target, builder, signature, arguments))
 
-    return written
+    return codegen
 
 
-def _put_aside(context: Any, word: Any, first: Any, into: Any, count: Any) -> Any:
+def _append_rows(context: Any, word: Any, first: Any, into: Any, count: Any) -> Any:
     """Append ``first + i`` to ``into[:count]`` for each set bit i of `word`, and return the new count.
 
     Always writes `LANES` entries, so `into` needs that much spare capacity.
@@ -170,12 +172,12 @@ def _put_aside(context: Any, word: Any, first: Any, into: Any, count: Any) -> An
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         bits = builder.trunc(arguments[0], ir.IntType(LANES))
         numbers = builder.add(
-            _spread(builder, _WORDS, builder.trunc(arguments[1], _WORD)),
+            _broadcast(builder, _WORDS, builder.trunc(arguments[1], _WORD)),
             ir.Constant(_WORDS, list(range(LANES))),
         )
         kind = ir.FunctionType(_WORDS, [_WORDS, _BITS, _WORDS])
-        compress = _function(builder, kind, f"llvm.experimental.vector.compress.v{LANES}i32")
-        chosen = builder.call(compress, [numbers, builder.bitcast(bits, _BITS), _same(_WORDS, 0)])
+        compress = _declare(builder, kind, f"llvm.experimental.vector.compress.v{LANES}i32")
+        chosen = builder.call(compress, [numbers, builder.bitcast(bits, _BITS), _constant(_WORDS, 0)])
         data = target.make_array(signature.args[2])(target, builder, arguments[2]).data
         at = builder.bitcast(builder.gep(data, [arguments[3]]), _WORDS.as_pointer())
         # Store unconditionally, because a branch on the matches would be unpredictable.
@@ -194,19 +196,19 @@ def _count_bits(context: Any, word: Any) -> Any:
     return types.uint64(types.uint64), generate
 
 
-def _function(builder: Any, kind: Any, name: str) -> Any:
+def _declare(builder: Any, kind: Any, name: str) -> Any:
     """Return an LLVM intrinsic function, declaring it on first use."""
-    known = builder.module.globals.get(name)
-    return ir.Function(builder.module, kind, name) if known is None else known
+    declared = builder.module.globals.get(name)
+    return ir.Function(builder.module, kind, name) if declared is None else declared
 
 
-def _spread(builder: Any, kind: Any, value: Any) -> Any:
+def _broadcast(builder: Any, kind: Any, value: Any) -> Any:
     """Broadcast a value to all lanes."""
     first = builder.insert_element(ir.Constant(kind, ir.Undefined), value, _WORD(0))
     return builder.shuffle_vector(first, first, ir.Constant(_WORDS, [0] * LANES))
 
 
-def _same(kind: Any, value: int) -> Any:
+def _constant(kind: Any, value: int) -> Any:
     return ir.Constant(kind, [value] * LANES)
 
 
@@ -215,5 +217,5 @@ test_direct: Any = intrinsic(_direct)
 test_buckets: Any = intrinsic(_bucketed)
 test_few: Any = intrinsic(_few)
 test_between: Any = intrinsic(_between)
-put_aside: Any = intrinsic(_put_aside)
+append_rows: Any = intrinsic(_append_rows)
 count_bits: Any = intrinsic(_count_bits)

@@ -44,14 +44,14 @@ def _scaled(values: NDArray[Any], valid: Mask, base: int, scale: int, n_bits: in
     wide = values.astype(np.int64)
     if len(valid):
         wide = np.where(valid, wide, np.int64(base))
-    numbers = whole = wide - np.int64(base)
+    numbers = offset = wide - np.int64(base)
     if scale != 1:
         # Round the float quotient and verify it below. Numbers have at most 48 bits, far below 2**52, so the
         # rounding error is far below one half.
-        numbers = np.rint(whole / scale).astype(np.int64)
-    right = 64 - n_bits
+        numbers = np.rint(offset / scale).astype(np.int64)
+    shift = 64 - n_bits
     return numbers, bool(
-        ((numbers << right >> right == numbers) & (numbers * np.int64(scale) == whole)).all()
+        ((numbers << shift >> shift == numbers) & (numbers * np.int64(scale) == offset)).all()
     )
 
 

@@ -34,8 +34,8 @@ _SIGNED = ("int8", "int16", "int32", "int64")
 @compiled(
     *[
         f"void({narrow}[::1], int64, int64, {wide}[::1])"
-        for place, narrow in enumerate(_SIGNED)
-        for wide in _SIGNED[place + 1 :]
+        for index, narrow in enumerate(_SIGNED)
+        for wide in _SIGNED[index + 1 :]
     ]
 )
 def widen(numbers: NDArray[Any], base: int, scale: int, into: NDArray[Any]) -> None:
@@ -53,48 +53,48 @@ def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> No
 
 
 def _pack_signatures(into: Sequence[Any], *more: Any) -> list[Any]:
-    given = readable(types.boolean), types.int64, types.int64
+    common = readable(types.boolean), types.int64, types.int64
     return [
-        types.boolean(readable(values), *given, each, *more)
+        types.boolean(readable(values), *common, each, *more)
         for values in (types.int32, types.int64)
         for each in into
     ]
 
 
-_WHOLE = [types.int8[::1], types.int16[::1], types.int32[::1]]
+_NARROW = [types.int8[::1], types.int16[::1], types.int32[::1]]
 
 
-@compiled(*_pack_signatures([*_WHOLE, types.int64[::1]], types.int64))
+@compiled(*_pack_signatures([*_NARROW, types.int64[::1]], types.int64))
 def _pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any], width: int) -> bool:
     """Encode values, and return whether all are exact and fit in `width` bytes."""
     right = np.int64(64 - 8 * width)
     # Becomes nonzero if any number overflows or is inexact.
-    wrong = np.int64(0)
+    mismatch = np.int64(0)
     if scale != 1:
         for i in range(values.size):
-            whole = np.int64(values[i]) - base if valid.size == 0 or valid[i] else np.int64(0)
-            number = np.int64(np.rint(np.float64(whole) / np.float64(scale)))
-            wrong |= (number << right >> right ^ number) | (number * scale ^ whole)
+            offset = np.int64(values[i]) - base if valid.size == 0 or valid[i] else np.int64(0)
+            number = np.int64(np.rint(np.float64(offset) / np.float64(scale)))
+            mismatch |= (number << right >> right ^ number) | (number * scale ^ offset)
             into[i] = number
     elif valid.size:
         for i in range(values.size):
             number = np.int64(values[i]) - base if valid[i] else np.int64(0)
-            wrong |= number << right >> right ^ number
+            mismatch |= number << right >> right ^ number
             into[i] = number
     else:
         for i in range(values.size):
             number = np.int64(values[i]) - base
-            wrong |= number << right >> right ^ number
+            mismatch |= number << right >> right ^ number
             into[i] = number
-    return bool(wrong == 0)
+    return bool(mismatch == 0)
 
 
-@compiled(*_pack_signatures(_WHOLE))
+@compiled(*_pack_signatures(_NARROW))
 def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any]) -> bool:
     """Encode values; see `packing.pack`."""
     for start in range(0, values.size, _CHUNK):
-        some = slice(start, start + _CHUNK)
-        if not _pack(values[some], valid[some], base, scale, into[some], into.itemsize):
+        chunk = slice(start, start + _CHUNK)
+        if not _pack(values[chunk], valid[chunk], base, scale, into[chunk], into.itemsize):
             return False
     return True
 
@@ -106,10 +106,10 @@ def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U
     numbers = np.empty(_CHUNK, np.int64)
     words = numbers.view(np.uint8)
     for start in range(0, values.size, _CHUNK):
-        some = slice(start, start + _CHUNK)
-        if not _pack(values[some], valid[some], base, scale, numbers, width):
+        chunk = slice(start, start + _CHUNK)
+        if not _pack(values[chunk], valid[chunk], base, scale, numbers, width):
             return False
-        for i in range(values[some].size):
+        for i in range(values[chunk].size):
             at = (start + i) * width
             if at + 8 <= packed.size:
                 # The following numbers overwrite the excess bytes.
@@ -125,10 +125,10 @@ def widen_bytes(numbers: U8, base: int, scale: int, into: NDArray[Any]) -> None:
     packed, width = numbers.reshape(-1), numbers.shape[1]
     left, right = np.uint64(64 - 8 * width), np.int64(64 - 8 * width)
     # An eight-byte load of the last numbers would be out of bounds.
-    n_whole = (packed.size - 8) // width + 1 if packed.size >= 8 else 0
-    for i in range(n_whole):
+    n_safe = (packed.size - 8) // width + 1 if packed.size >= 8 else 0
+    for i in range(n_safe):
         into[i] = (np.int64(load_word(packed, i * width) << left) >> right) * scale + base
-    for i in range(n_whole, into.size):
+    for i in range(n_safe, into.size):
         into[i] = (np.int64(load_bytes(packed, i * width, width) << left) >> right) * scale + base
 
 

@@ -8,7 +8,7 @@ from crescando.engine.kernels.base import I32, I64, U64, kernel
 
 
 @kernel
-def post_direct(keys: I64, operations: I64, base: int, spread: int) -> tuple[U64, I32, I64, I64, I64]:
+def build_postings(keys: I64, operations: I64, base: int, spread: int) -> tuple[U64, I32, I64, I64, I64]:
     """Build posting lists for `probing.find_direct` from (constant, operation) pairs.
 
     All `keys` are in ``range(base, base + spread)``. A constant's *entry* is its rank among the distinct

@@ -53,11 +53,11 @@ FEW = 12
 @kernel
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
     """Find the rows that equal one of at most `FEW` distinct constants, by direct comparison."""
-    places = np.full(len(keys), -1, np.int8)
-    for place, constant in enumerate(constants):
-        places[keys == constant] = place
-    rows = (places >= 0).nonzero()[0]
-    return rows, places[rows].astype(np.int64)
+    entries = np.full(len(keys), -1, np.int8)
+    for entry, constant in enumerate(constants):
+        entries[keys == constant] = entry
+    rows = (entries >= 0).nonzero()[0]
+    return rows, entries[rows].astype(np.int64)
 
 
 @kernel
@@ -95,22 +95,22 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
     hashed = hash_keys(keys, shift)
     rows = _test(bits, hashed).nonzero()[0]
     word = (hashed[rows] >> _SIX).view(np.int64)
-    place, stop, wanted = heads[word], heads[word + 1], keys[rows].astype(np.int64)
+    entry, stop, wanted = heads[word], heads[word + 1], keys[rows].astype(np.int64)
     found = np.full(len(rows), -1, np.int64)
     pending = np.arange(len(rows))
     while len(pending):
-        pending = pending[place[pending] < stop[pending]]
-        hit = constants[place[pending]] == wanted[pending]
-        found[pending[hit]] = place[pending[hit]]
+        pending = pending[entry[pending] < stop[pending]]
+        hit = constants[entry[pending]] == wanted[pending]
+        found[pending[hit]] = entry[pending[hit]]
         pending = pending[~hit]
-        place[pending] += 1
+        entry[pending] += 1
     kept = (found >= 0).nonzero()[0]
     return rows[kept], found[kept]
 
 
 @kernel
 def find_intervals(
-    keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
+    keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, bounds: I64, counts: I64
 ) -> tuple[I64, I64]:
     """Find the rows whose key is in an elementary interval that some operation's range covers.
 
@@ -132,13 +132,13 @@ def find_intervals(
     offset = (wide.view(np.uint64) - np.uint64(base & 0xFFFF_FFFF_FFFF_FFFF)) >> np.uint64(shift)
     bucket = np.minimum(offset, np.uint64(64 * len(bits) - 1))
     rows = (_test(bits, bucket) & above).nonzero()[0]
-    places = np.searchsorted(borders, wide[rows], side="right") - 1
-    covered = (counts[places] > 0).nonzero()[0]
-    return rows[covered], places[covered]
+    entries = np.searchsorted(bounds, wide[rows], side="right") - 1
+    covered = (counts[entries] > 0).nonzero()[0]
+    return rows[covered], entries[covered]
 
 
 @kernel
-def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
+def mix_column(into: U64, keys: NDArray[Any], shift: int) -> None:
     """Mix ``keys >> shift`` into each row's composite hash, in place."""
     part = (keys.astype(np.int64, copy=False) >> np.int64(shift)).view(np.uint64)
     np.bitwise_xor(into, part, out=into)
@@ -155,16 +155,16 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
 
 
 @kernel
-def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
+def expand_pairs(rows: I64, entries: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
     """Expand each row into one (row, operation) pair per operation in its entry's posting list.
 
     The list of entry e is ``operations[starts[e] : starts[e] + counts[e]]``.
     """
-    times = counts[places]
-    total = int(times.sum())
-    ends = np.cumsum(times)
-    runs = np.arange(total) + np.repeat(starts[places] - (ends - times), times)
-    return np.repeat(rows, times), operations[runs]
+    repeats = counts[entries]
+    total = int(repeats.sum())
+    ends = np.cumsum(repeats)
+    runs = np.arange(total) + np.repeat(starts[entries] - (ends - repeats), repeats)
+    return np.repeat(rows, repeats), operations[runs]
 
 
 @kernel
@@ -176,14 +176,14 @@ def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, 
     digit = (keys.astype(np.int64, copy=False) >> np.int64(shift)).view(np.uint64)
     digit = digit - np.uint64(base & 0xFFFF_FFFF_FFFF_FFFF)
     inside = (digit < np.uint64(size)) & (into >= 0)
-    grown = into * into.dtype.type(size) + digit.astype(into.dtype)
-    into[:] = np.where(inside, grown, into.dtype.type(-1))
+    appended = into * into.dtype.type(size) + digit.astype(into.dtype)
+    into[:] = np.where(inside, appended, into.dtype.type(-1))
 
 
 @kernel
-def pair_within(
+def expand_within(
     rows: I64,
-    places: I64,
+    entries: I64,
     starts: I64,
     counts: I64,
     operations: I64,
@@ -195,7 +195,7 @@ def pair_within(
 
     `keys` is indexed by row; `low` and `high` are parallel to `operations`.
     """
-    paired, at = pair_up(rows, places, starts, counts, np.arange(len(operations)))
-    found = keys[paired].astype(np.int64, copy=False)
+    pair_rows, at = expand_pairs(rows, entries, starts, counts, np.arange(len(operations)))
+    found = keys[pair_rows].astype(np.int64, copy=False)
     kept = ((low[at] <= found) & (found <= high[at])).nonzero()[0]
-    return paired[kept], operations[at[kept]]
+    return pair_rows[kept], operations[at[kept]]

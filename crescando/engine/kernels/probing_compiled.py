@@ -16,18 +16,18 @@ from crescando.engine.kernels.base import I32, I64, U64, Mask
 from crescando.engine.kernels.jit import compiled
 from crescando.engine.kernels.lanes import (
     LANES,
-    put_aside,
+    append_rows,
     test_between,
     test_buckets,
     test_direct,
     test_few,
     test_hashed,
 )
-from crescando.engine.kernels.posting_compiled import place_of
+from crescando.engine.kernels.posting_compiled import rank_of
 from crescando.engine.kernels.probing import FEW, GOLDEN, HASH_HIGH, HASH_LOW
 from crescando.engine.kernels.unaligned import prefetch
 
-PHYSICAL = ("uint8", "uint16", "int8", "int16", "int32", "int64")
+KEY_TYPES = ("uint8", "uint16", "int8", "int16", "int32", "int64")
 
 _WIDE = ("int32", "int64")
 
@@ -39,99 +39,99 @@ _CHUNK = 4096
 """Rows filtered at a time. A larger temporary array would need fresh pages on every call."""
 
 
-_AHEAD = 256
+_PREFETCH = 256
 """The prefetch distance in keys. Values from 64 to 1,024 measured about the same."""
 
 
-def _each(result: str, arguments: str) -> list[str]:
+def _signatures(result: str, arguments: str) -> list[str]:
     """Return one signature per physical type, which replaces ``K``."""
-    return [f"{result}({arguments.replace('K', kind)})" for kind in PHYSICAL]
+    return [f"{result}({arguments.replace('K', kind)})" for kind in KEY_TYPES]
 
 
 _PAIR = "UniTuple(int64[::1], 2)"
 
 
 @compiled("int64[::1](int64[::1], int64, int64)")
-def _with_room(array: I64, used: int, wanted: int) -> I64:
+def _reserve(array: I64, used: int, extra: int) -> I64:
     """Return the array, or a larger copy if `extra` more elements do not fit."""
-    if used + wanted <= array.size:
+    if used + extra <= array.size:
         return array
-    larger = np.empty(max(2 * array.size, used + wanted), np.int64)
+    larger = np.empty(max(2 * array.size, used + extra), np.int64)
     larger[:used] = array[:used]
     return larger
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _hash(key: Any, right: Any) -> Any:
+def _hash(key: Any, right_shift: Any) -> Any:
     wide = np.uint64(key)
     mixed = (wide & _LOW_HALF) * HASH_LOW + (wide >> _THIRTY_TWO) * HASH_HIGH
-    return (mixed & _LOW_HALF) >> right
+    return (mixed & _LOW_HALF) >> right_shift
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _first(count: Any) -> Any:
+def _low_bits(count: Any) -> Any:
     """Return a word whose lowest `count` bits are set; `count` is below 64."""
     return (_ONE << np.uint64(count)) - _ONE
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _look_ahead(keys: Any, at: Any) -> None:
+def _prefetch_keys(keys: Any, at: Any) -> None:
     """Prefetch upcoming keys, because the gathers keep the processor from running ahead to load them."""
-    prefetch(keys, at + _AHEAD)
+    prefetch(keys, at + _PREFETCH)
     if keys.itemsize == 8:
         # Sixteen 64-bit keys span two cache lines.
-        prefetch(keys, at + _AHEAD + LANES // 2)
+        prefetch(keys, at + _PREFETCH + LANES // 2)
 
 
-@compiled(*_each(_PAIR, "K[::1], int64[::1]"))
+@compiled(*_signatures(_PAIR, "K[::1], int64[::1]"))
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
     """Compare with a few constants; see `probing.find_few`."""
     rows = np.empty(_CHUNK, np.int64)
-    places = np.empty(_CHUNK, np.int64)
+    entries = np.empty(_CHUNK, np.int64)
     # Drop constants outside the key type's range, and pad by repeating the last one.
     wanted = np.empty(FEW, keys.dtype)
     n_wanted = 0
-    for place in range(constants.size):
-        wanted[n_wanted] = constants[place]
-        n_wanted += np.int64(wanted[n_wanted]) == constants[place]
+    for entry in range(constants.size):
+        wanted[n_wanted] = constants[entry]
+        n_wanted += np.int64(wanted[n_wanted]) == constants[entry]
     if n_wanted == 0:
-        return rows[:0].copy(), places[:0].copy()
-    for place in range(n_wanted, FEW):
-        wanted[place] = wanted[n_wanted - 1]
+        return rows[:0].copy(), entries[:0].copy()
+    for entry in range(n_wanted, FEW):
+        wanted[entry] = wanted[n_wanted - 1]
     chunk = np.empty(_CHUNK + LANES, np.int32)
-    rest = np.zeros(LANES, keys.dtype)
+    tail = np.zeros(LANES, keys.dtype)
     found = np.int64(0)
     for start in range(0, keys.size, _CHUNK):
         part = keys[start : start + _CHUNK]
-        whole = part.size - part.size % LANES
+        n_full = part.size - part.size % LANES
         survivors = np.int64(0)
-        for at in range(0, whole, LANES):
+        for at in range(0, n_full, LANES):
             word = np.uint64(0)
             for i in range(0, n_wanted, 4):
                 word |= test_few(part, at, wanted[i], wanted[i + 1], wanted[i + 2], wanted[i + 3])
             if word:
-                survivors = put_aside(word, at, chunk, survivors)
-        if whole < part.size:
-            rest[: part.size - whole] = part[whole:]
+                survivors = append_rows(word, at, chunk, survivors)
+        if n_full < part.size:
+            tail[: part.size - n_full] = part[n_full:]
             word = np.uint64(0)
             for i in range(0, n_wanted, 4):
-                word |= test_few(rest, 0, wanted[i], wanted[i + 1], wanted[i + 2], wanted[i + 3])
-            word &= _first(part.size - whole)
-            survivors = put_aside(word, whole, chunk, survivors)
-        rows = _with_room(rows, found, survivors)
-        places = _with_room(places, found, survivors)
+                word |= test_few(tail, 0, wanted[i], wanted[i + 1], wanted[i + 2], wanted[i + 3])
+            word &= _low_bits(part.size - n_full)
+            survivors = append_rows(word, n_full, chunk, survivors)
+        rows = _reserve(rows, found, survivors)
+        entries = _reserve(entries, found, survivors)
         for j in range(survivors):
             key = np.int64(part[chunk[j]])
             rows[found] = start + chunk[j]
-            place = 0
-            while constants[place] != key:
-                place += 1
-            places[found] = place
+            entry = 0
+            while constants[entry] != key:
+                entry += 1
+            entries[found] = entry
             found += 1
-    return rows[:found].copy(), places[:found].copy()
+    return rows[:found].copy(), entries[:found].copy()
 
 
-@compiled(*_each("int64[::1]", "K[::1], int64, int64"))
+@compiled(*_signatures("int64[::1]", "K[::1], int64, int64"))
 def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     """Find the keys in an interval; see `probing.find_between`."""
     rows = np.empty(_CHUNK, np.int64)
@@ -140,144 +140,144 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     # This may overflow int64, but is correct in the unsigned comparison.
     span = high - low
     chunk = np.empty(_CHUNK + LANES, np.int32)
-    rest = np.zeros(LANES, keys.dtype)
+    tail = np.zeros(LANES, keys.dtype)
     found = np.int64(0)
     for start in range(0, keys.size, _CHUNK):
         part = keys[start : start + _CHUNK]
-        whole = part.size - part.size % LANES
+        n_full = part.size - part.size % LANES
         survivors = np.int64(0)
-        for at in range(0, whole, LANES):
+        for at in range(0, n_full, LANES):
             word = test_between(part, at, low, span)
             if word:
-                survivors = put_aside(word, at, chunk, survivors)
-        if whole < part.size:
-            rest[: part.size - whole] = part[whole:]
-            word = test_between(rest, 0, low, span) & _first(part.size - whole)
-            survivors = put_aside(word, whole, chunk, survivors)
-        rows = _with_room(rows, found, survivors)
+                survivors = append_rows(word, at, chunk, survivors)
+        if n_full < part.size:
+            tail[: part.size - n_full] = part[n_full:]
+            word = test_between(tail, 0, low, span) & _low_bits(part.size - n_full)
+            survivors = append_rows(word, n_full, chunk, survivors)
+        rows = _reserve(rows, found, survivors)
         for j in range(survivors):
             rows[found + j] = start + chunk[j]
         found += survivors
     return rows[:found].copy()
 
 
-@compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int32[::1]"))
+@compiled(*_signatures(_PAIR, "K[::1], int64, uint64[::1], int32[::1]"))
 def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I64, I64]:
     """Probe a direct index; see `probing.find_direct`."""
     rows = np.empty(_CHUNK, np.int64)
-    places = np.empty(_CHUNK, np.int64)
+    entries = np.empty(_CHUNK, np.int64)
     chunk = np.empty(_CHUNK + LANES, np.int32)
-    rest = np.zeros(LANES, keys.dtype)
+    tail = np.zeros(LANES, keys.dtype)
     span = 64 * bits.size
     found = np.int64(0)
     for start in range(0, keys.size, _CHUNK):
         part = keys[start : start + _CHUNK]
-        whole = part.size - part.size % LANES
+        n_full = part.size - part.size % LANES
         survivors = np.int64(0)
-        for at in range(0, whole, LANES):
-            _look_ahead(part, at)
+        for at in range(0, n_full, LANES):
+            _prefetch_keys(part, at)
             word = test_direct(part, at, base, span, bits)
-            survivors = put_aside(word, at, chunk, survivors)
-        if whole < part.size:
-            rest[: part.size - whole] = part[whole:]
-            word = test_direct(rest, 0, base, span, bits) & _first(part.size - whole)
-            survivors = put_aside(word, whole, chunk, survivors)
-        rows = _with_room(rows, found, survivors)
-        places = _with_room(places, found, survivors)
+            survivors = append_rows(word, at, chunk, survivors)
+        if n_full < part.size:
+            tail[: part.size - n_full] = part[n_full:]
+            word = test_direct(tail, 0, base, span, bits) & _low_bits(part.size - n_full)
+            survivors = append_rows(word, n_full, chunk, survivors)
+        rows = _reserve(rows, found, survivors)
+        entries = _reserve(entries, found, survivors)
         for j in range(survivors):
             rows[found] = start + chunk[j]
-            places[found] = place_of(np.int64(part[chunk[j]]) - base, bits, heads)
+            entries[found] = rank_of(np.int64(part[chunk[j]]) - base, bits, heads)
             found += 1
-    return rows[:found].copy(), places[:found].copy()
+    return rows[:found].copy(), entries[:found].copy()
 
 
-@compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int64[::1], int64[::1]"))
+@compiled(*_signatures(_PAIR, "K[::1], int64, uint64[::1], int64[::1], int64[::1]"))
 def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants: I64) -> tuple[I64, I64]:
     """Probe a hash index; see `probing.find_hashed`."""
-    right = np.uint64(shift)
+    right_shift = np.uint64(shift)
     rows = np.empty(_CHUNK, np.int64)
-    places = np.empty(_CHUNK, np.int64)
+    entries = np.empty(_CHUNK, np.int64)
     chunk = np.empty(_CHUNK + LANES, np.int32)
-    rest = np.zeros(LANES, keys.dtype)
+    tail = np.zeros(LANES, keys.dtype)
     found = np.int64(0)
     for start in range(0, keys.size, _CHUNK):
         part = keys[start : start + _CHUNK]
-        whole = part.size - part.size % LANES
+        n_full = part.size - part.size % LANES
         survivors = np.int64(0)
-        for at in range(0, whole, LANES):
-            _look_ahead(part, at)
-            survivors = put_aside(test_hashed(part, at, shift, bits), at, chunk, survivors)
-        if whole < part.size:
-            rest[: part.size - whole] = part[whole:]
-            word = test_hashed(rest, 0, shift, bits) & _first(part.size - whole)
-            survivors = put_aside(word, whole, chunk, survivors)
-        rows = _with_room(rows, found, survivors)
-        places = _with_room(places, found, survivors)
+        for at in range(0, n_full, LANES):
+            _prefetch_keys(part, at)
+            survivors = append_rows(test_hashed(part, at, shift, bits), at, chunk, survivors)
+        if n_full < part.size:
+            tail[: part.size - n_full] = part[n_full:]
+            word = test_hashed(tail, 0, shift, bits) & _low_bits(part.size - n_full)
+            survivors = append_rows(word, n_full, chunk, survivors)
+        rows = _reserve(rows, found, survivors)
+        entries = _reserve(entries, found, survivors)
         for j in range(survivors):
             key = np.int64(part[chunk[j]])
-            head = np.int64(_hash(key, right) >> _SIX)
-            for place in range(heads[head], heads[head + 1]):
-                if constants[place] == key:
+            head = np.int64(_hash(key, right_shift) >> _SIX)
+            for entry in range(heads[head], heads[head + 1]):
+                if constants[entry] == key:
                     rows[found] = start + chunk[j]
-                    places[found] = place
+                    entries[found] = entry
                     found += 1
                     break
-    return rows[:found].copy(), places[:found].copy()
+    return rows[:found].copy(), entries[:found].copy()
 
 
-@compiled(*_each(_PAIR, "K[::1], int64, int64, uint64[::1], int64[::1], int64[::1], int64[::1]"))
+@compiled(*_signatures(_PAIR, "K[::1], int64, int64, uint64[::1], int64[::1], int64[::1], int64[::1]"))
 def find_intervals(
-    keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
+    keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, bounds: I64, counts: I64
 ) -> tuple[I64, I64]:
     """Probe an interval index; see `probing.find_intervals`."""
-    right = np.uint64(shift)
+    right_shift = np.uint64(shift)
     last = np.uint64(64 * bits.size - 1)
     low = np.uint64(base)
     rows = np.empty(_CHUNK, np.int64)
-    places = np.empty(_CHUNK, np.int64)
+    entries = np.empty(_CHUNK, np.int64)
     chunk = np.empty(_CHUNK + LANES, np.int32)
-    rest = np.zeros(LANES, keys.dtype)
+    tail = np.zeros(LANES, keys.dtype)
     found = np.int64(0)
     for start in range(0, keys.size, _CHUNK):
         part = keys[start : start + _CHUNK]
-        whole = part.size - part.size % LANES
+        n_full = part.size - part.size % LANES
         survivors = np.int64(0)
-        for at in range(0, whole, LANES):
-            _look_ahead(part, at)
+        for at in range(0, n_full, LANES):
+            _prefetch_keys(part, at)
             word = test_buckets(part, at, base, shift, last, bits)
-            survivors = put_aside(word, at, chunk, survivors)
-        if whole < part.size:
-            rest[: part.size - whole] = part[whole:]
-            word = test_buckets(rest, 0, base, shift, last, bits) & _first(part.size - whole)
-            survivors = put_aside(word, whole, chunk, survivors)
-        rows = _with_room(rows, found, survivors)
-        places = _with_room(places, found, survivors)
+            survivors = append_rows(word, at, chunk, survivors)
+        if n_full < part.size:
+            tail[: part.size - n_full] = part[n_full:]
+            word = test_buckets(tail, 0, base, shift, last, bits) & _low_bits(part.size - n_full)
+            survivors = append_rows(word, n_full, chunk, survivors)
+        rows = _reserve(rows, found, survivors)
+        entries = _reserve(entries, found, survivors)
         for j in range(survivors):
             key = np.int64(part[chunk[j]])
-            head = np.int64(min((np.uint64(key) - low) >> right, last) >> _SIX)
+            head = np.int64(min((np.uint64(key) - low) >> right_shift, last) >> _SIX)
             first, stop = heads[head], heads[head + 1]
             while first < stop:
                 middle = (first + stop + 1) >> 1
-                if borders[middle] <= key:
+                if bounds[middle] <= key:
                     first = middle
                 else:
                     stop = middle - 1
             if counts[first] > 0:
                 rows[found] = start + chunk[j]
-                places[found] = first
+                entries[found] = first
                 found += 1
-    return rows[:found].copy(), places[:found].copy()
+    return rows[:found].copy(), entries[:found].copy()
 
 
-@compiled(*_each("void", "uint64[::1], K[::1], int64"))
-def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
+@compiled(*_signatures("void", "uint64[::1], K[::1], int64"))
+def mix_column(into: U64, keys: NDArray[Any], shift: int) -> None:
     """Mix a column into composite hashes; see `probing.mix_column`."""
     for i in range(into.size):
         mixed = (into[i] ^ np.uint64(np.int64(keys[i]) >> shift)) * GOLDEN
         into[i] = mixed ^ (mixed >> _THIRTY_TWO)
 
 
-@compiled(*_each("boolean[::1]", "K[::1], int64[::1], int64[::1], int64[::1], int64[::1]"))
+@compiled(*_signatures("boolean[::1]", "K[::1], int64[::1], int64[::1], int64[::1], int64[::1]"))
 def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) -> Mask:
     """Test pairs against their intervals; see `probing.within`."""
     inside = np.empty(rows.size, np.bool_)
@@ -289,27 +289,27 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
 
 
 @compiled(f"{_PAIR}(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1])")
-def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
+def expand_pairs(rows: I64, entries: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
     """Expand rows into (row, operation) pairs; see `probing.expand_pairs`."""
     # The random loads have a loop of their own, so that their cache misses overlap.
-    firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
+    firsts, repeats = np.empty(entries.size, np.int64), np.empty(entries.size, np.int64)
     total = 0
-    for j in range(places.size):
-        firsts[j], times[j] = starts[places[j]], counts[places[j]]
-        total += times[j]
-    paired = np.empty(total, np.int64)
-    chosen = np.empty(total, np.int64)
+    for j in range(entries.size):
+        firsts[j], repeats[j] = starts[entries[j]], counts[entries[j]]
+        total += repeats[j]
+    pair_rows = np.empty(total, np.int64)
+    pair_operations = np.empty(total, np.int64)
     done = 0
-    for j in range(places.size):
+    for j in range(entries.size):
         start = firsts[j]
-        for k in range(times[j]):
-            paired[done] = rows[j]
-            chosen[done] = operations[start + k]
+        for k in range(repeats[j]):
+            pair_rows[done] = rows[j]
+            pair_operations[done] = operations[start + k]
             done += 1
-    return paired, chosen
+    return pair_rows, pair_operations
 
 
-@compiled(*[f"void({wide}[::1], {kind}[::1], int64, int64, int64)" for wide in _WIDE for kind in PHYSICAL])
+@compiled(*[f"void({wide}[::1], {kind}[::1], int64, int64, int64)" for wide in _WIDE for kind in KEY_TYPES])
 def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, size: int) -> None:
     """Append a column to composite keys; see `probing.append_digit`."""
     low, span = np.uint64(base), np.uint64(size)
@@ -321,13 +321,13 @@ def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, 
 
 
 @compiled(
-    *_each(
+    *_signatures(
         _PAIR, "int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], K[::1], int64[::1], int64[::1]"
     )
 )
-def pair_within(
+def expand_within(
     rows: I64,
-    places: I64,
+    entries: I64,
     starts: I64,
     counts: I64,
     operations: I64,
@@ -336,20 +336,20 @@ def pair_within(
     high: I64,
 ) -> tuple[I64, I64]:
     """Expand and filter pairs; see `probing.expand_within`."""
-    firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
+    firsts, repeats = np.empty(entries.size, np.int64), np.empty(entries.size, np.int64)
     total = 0
-    for j in range(places.size):
-        firsts[j], times[j] = starts[places[j]], counts[places[j]]
-        total += times[j]
-    paired = np.empty(total, np.int64)
-    chosen = np.empty(total, np.int64)
+    for j in range(entries.size):
+        firsts[j], repeats[j] = starts[entries[j]], counts[entries[j]]
+        total += repeats[j]
+    pair_rows = np.empty(total, np.int64)
+    pair_operations = np.empty(total, np.int64)
     done = np.int64(0)
-    for j in range(places.size):
+    for j in range(entries.size):
         row = rows[j]
         key = np.int64(keys[row])
-        for k in range(firsts[j], firsts[j] + times[j]):
+        for k in range(firsts[j], firsts[j] + repeats[j]):
             # Write unconditionally, to avoid an unpredictable branch.
-            paired[done] = row
-            chosen[done] = operations[k]
+            pair_rows[done] = row
+            pair_operations[done] = operations[k]
             done += np.int64(low[k] <= key) & np.int64(key <= high[k])
-    return paired[:done].copy(), chosen[:done].copy()
+    return pair_rows[:done].copy(), pair_operations[:done].copy()

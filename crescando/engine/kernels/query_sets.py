@@ -36,11 +36,11 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
     """
     found = np.zeros((len(fields), len(bitmaps), n_cells), np.int64)
     found[[is_minimum for _, is_minimum in fields]] = NO_MINIMUM
-    for place, bitmap in enumerate(bitmaps):
+    for index, bitmap in enumerate(bitmaps):
         rows = np.unpackbits(bitmap.view(np.uint8), bitorder="little").view(np.bool_).nonzero()[0]
-        some = cells[rows]
-        for totals, (numbers, is_minimum) in zip(found[:, place], fields, strict=True):
-            (np.minimum if is_minimum else np.add).at(totals, some, numbers[rows])
+        subset = cells[rows]
+        for totals, (numbers, is_minimum) in zip(found[:, index], fields, strict=True):
+            (np.minimum if is_minimum else np.add).at(totals, subset, numbers[rows])
     return found
 
 
@@ -52,19 +52,19 @@ def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
     summed. An empty minimum is the greatest number of their type.
     """
     found, matrix = np.empty((len(bitmaps), 64), np.int64), numbers.reshape(-1, 64)
-    for place, bitmap in enumerate(bitmaps):
+    for index, bitmap in enumerate(bitmaps):
         used = bitmap.nonzero()[0]
         mask = np.unpackbits(bitmap[used].view(np.uint8), bitorder="little").reshape(-1, 64)
         if is_minimum:
             greatest = np.iinfo(numbers.dtype).max
-            found[place] = np.where(mask, matrix[used], greatest).min(axis=0, initial=greatest)
+            found[index] = np.where(mask, matrix[used], greatest).min(axis=0, initial=greatest)
         else:
-            found[place] = (matrix[used] * mask).sum(axis=0, dtype=np.int64)
+            found[index] = (matrix[used] * mask).sum(axis=0, dtype=np.int64)
     return found
 
 
 @kernel
-def number_keys(
+def factorize_hashed(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> tuple[int, int]:
     """Number the distinct (parent, key) pairs in order of first occurrence, starting at `n_used`.
@@ -108,7 +108,7 @@ def number_keys(
 
 
 @kernel
-def number_cells(
+def factorize_direct(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
     """Like `factorize_hashed`, with each number, or -1, stored at ``parent * span + key - low``."""

@@ -34,10 +34,10 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
     for count in counts:
         total += count
     rows, end = np.empty(total + 4, np.int64), np.uint64(0)
-    for place in range(counts.size):
-        is_sparse = 16 * counts[place] < bitmaps.shape[1]
-        for i in range(bitmaps.shape[1] if counts[place] else 0):
-            word = bitmaps[place, i]
+    for index in range(counts.size):
+        is_sparse = 16 * counts[index] < bitmaps.shape[1]
+        for i in range(bitmaps.shape[1] if counts[index] else 0):
+            word = bitmaps[index, i]
             if is_sparse and word == 0:
                 continue
             at, end = end, end + count_bits(word)
@@ -55,7 +55,7 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
 def _updater(is_minimum: bool) -> Any:
     """Return an intrinsic that merges a number into eight totals, under an eight-bit mask."""
 
-    def update(context: Any, address: Any, chosen: Any, number: Any) -> Any:
+    def update(context: Any, address: Any, selected: Any, number: Any) -> Any:
         def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
             vector, lanes = ir.VectorType(ir.IntType(64), 8), ir.VectorType(ir.IntType(32), 8)
             first = builder.insert_element(vector(ir.Undefined), arguments[2], ir.IntType(32)(0))
@@ -76,7 +76,7 @@ def _updater(is_minimum: bool) -> Any:
     return intrinsic(update)
 
 
-_add, _lower = _updater(False), _updater(True)
+_add, _minimize = _updater(False), _updater(True)
 
 
 @_kernel(["(uint64[:, ::1], uint64[::1])"])
@@ -87,9 +87,9 @@ def _transpose(bitmaps: U64, sets: U64) -> None:
         n_words = min(_TILE, bitmaps.shape[1] - first)
         for i in range(64 * _TILE):
             tile[i] = 0
-        for place in range(bitmaps.shape[0]):
+        for index in range(bitmaps.shape[0]):
             for i in range(n_words):
-                tile[np.uint64(place * _TILE + i)] = bitmaps[place, np.uint64(first + i)]
+                tile[np.uint64(index * _TILE + i)] = bitmaps[index, np.uint64(first + i)]
         step, mask = 32, np.uint64(0xFFFF_FFFF)
         while step:
             shift, size = np.uint64(step), step * _TILE
@@ -110,33 +110,35 @@ def _transpose(bitmaps: U64, sets: U64) -> None:
 def _reduce(sets: U64, cells: I64, numbers: I64, is_minimum: bool, totals: int, n_vectors: int) -> None:
     """Merge each row's number into the totals of its cell, for all operations of its set at once."""
     for row in range(cells.size):
-        at, chosen, number = totals + 64 * n_vectors * cells[row], sets[row], numbers[row]
+        at, selected, number = totals + 64 * n_vectors * cells[row], sets[row], numbers[row]
         if n_vectors == 8 and not is_minimum:
             for i in range(8):
-                _add(at + 64 * i, chosen >> np.uint64(8 * i), number)
+                _add(at + 64 * i, selected >> np.uint64(8 * i), number)
         elif is_minimum:
             for i in range(n_vectors):
-                _lower(at + 64 * i, chosen >> np.uint64(8 * i), number)
+                _minimize(at + 64 * i, selected >> np.uint64(8 * i), number)
         else:
             for i in range(n_vectors):
-                _add(at + 64 * i, chosen >> np.uint64(8 * i), number)
+                _add(at + 64 * i, selected >> np.uint64(8 * i), number)
 
 
 def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
     """Aggregate each bitmap's rows by cell; see `query_sets.reduce_rows`."""
     found = np.empty((len(fields), len(bitmaps), n_cells), np.int64)
     sets = np.empty(64 * bitmaps.shape[1], np.uint64)
-    room = np.empty(n_cells * min(len(bitmaps) + 7, 64) + 8, np.int64)
-    room = room[-room.ctypes.data % 64 // 8 :]  # A vector that straddles two cache lines is much slower.
+    buffer = np.empty(n_cells * min(len(bitmaps) + 7, 64) + 8, np.int64)
+    buffer = buffer[
+        -buffer.ctypes.data % 64 // 8 :
+    ]  # A vector that straddles two cache lines is much slower.
     for first in range(0, len(bitmaps), 64):
-        some = bitmaps[first : first + 64]
-        _transpose(some, sets)
-        n_vectors = -(-len(some) // 8)
-        totals = room[: n_cells * 8 * n_vectors].reshape(n_cells, -1)
-        for place, (numbers, is_minimum) in enumerate(fields):
+        subset = bitmaps[first : first + 64]
+        _transpose(subset, sets)
+        n_vectors = -(-len(subset) // 8)
+        totals = buffer[: n_cells * 8 * n_vectors].reshape(n_cells, -1)
+        for index, (numbers, is_minimum) in enumerate(fields):
             totals.fill(NO_MINIMUM if is_minimum else 0)
             _reduce(sets, cells, numbers, is_minimum, totals.ctypes.data, n_vectors)
-            found[place, first : first + 64] = totals[:, : len(some)].T
+            found[index, first : first + 64] = totals[:, : len(subset)].T
     return found
 
 
@@ -164,9 +166,9 @@ def _folder(bits: int, is_minimum: bool) -> Any:
             parts = [_variable(builder, empty) for _ in range(64 // n)]
             with cgutils.for_range(builder, n_words) as loop:
                 for i, part in enumerate(parts):
-                    chosen = builder.load(pointer(words, loop.index, 8, i * n // 8, ir.IntType(n)), align=1)
+                    selected = builder.load(pointer(words, loop.index, 8, i * n // 8, ir.IntType(n)), align=1)
                     new = builder.load(pointer(numbers, loop.index, 8 * bits, 64 * i, vector), align=1)
-                    old, mask = builder.load(part), builder.bitcast(chosen, ir.VectorType(ir.IntType(1), n))
+                    old, mask = builder.load(part), builder.bitcast(selected, ir.VectorType(ir.IntType(1), n))
                     builder.store(builder.select(mask, merged(old, new), old), part)
             for i, part in enumerate(parts):
                 at, new = pointer(totals, totals.type(i), 8 * n, 0, wide), builder.load(part)
@@ -178,7 +180,9 @@ def _folder(bits: int, is_minimum: bool) -> Any:
     return intrinsic(fold)
 
 
-_add32, _lower32, _add64, _lower64 = (_folder(bits, each) for bits in (32, 64) for each in (False, True))
+_add32, _minimize32, _add64, _minimize64 = (
+    _folder(bits, each) for bits in (32, 64) for each in (False, True)
+)
 
 
 @_kernel(["(int64, int64, int64, int64, int64, boolean, int64)"])
@@ -186,17 +190,17 @@ def _fold(
     bitmaps: int, n_bitmaps: int, n_words: int, numbers: int, width: int, is_minimum: bool, totals: int
 ) -> None:
     for first in range(0, n_words, _TILE):
-        n, some = min(_TILE, n_words - first), numbers + 64 * width * first
-        for place in range(n_bitmaps):
-            words, into = bitmaps + 8 * (place * n_words + first), totals + 512 * place
+        n, subset = min(_TILE, n_words - first), numbers + 64 * width * first
+        for index in range(n_bitmaps):
+            words, into = bitmaps + 8 * (index * n_words + first), totals + 512 * index
             if width == 4 and is_minimum:
-                _lower32(words, n, some, into)
+                _minimize32(words, n, subset, into)
             elif width == 4:
-                _add32(words, n, some, into)
+                _add32(words, n, subset, into)
             elif is_minimum:
-                _lower64(words, n, some, into)
+                _minimize64(words, n, subset, into)
             else:
-                _add64(words, n, some, into)
+                _add64(words, n, subset, into)
 
 
 def reduce_lanes(bitmaps: U64, numbers: NDArray[Any], is_minimum: bool) -> I64:
@@ -218,7 +222,7 @@ def reduce_lanes(bitmaps: U64, numbers: NDArray[Any], is_minimum: bool) -> I64:
 
 
 @_kernel(["(int64[:, ::1], int64, int64[::1], int64[::1], int64[::1], int64[::1])"])
-def number_keys(
+def factorize_hashed(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> tuple[int, int]:
     """Number the distinct (parent, key) pairs; see `query_sets.factorize_hashed`."""
@@ -240,7 +244,7 @@ def number_keys(
 
 
 @_kernel(["(int32[::1], int64, int64, int64, int64[::1], int64[::1], int64[::1], int64[::1])"])
-def number_cells(
+def factorize_direct(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
     """Number the distinct (parent, key) pairs; see `query_sets.factorize_direct`."""

@@ -48,27 +48,27 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
     """Return the exact sums of at most 2**21 finite floats, as `FLOAT_LIMBS` digits per group."""
     limbs, digits = float_digits(numbers)
     cells, sums = groups.astype(np.int64) * FLOAT_LIMBS + limbs, np.zeros(n_groups * FLOAT_LIMBS, np.int64)
-    for place, digit in enumerate(digits):
-        sums[place:] += np.bincount(cells, digit, len(sums) - place).astype(np.int64)
+    for index, digit in enumerate(digits):
+        sums[index:] += np.bincount(cells, digit, len(sums) - index).astype(np.int64)
     return sums
 
 
 @kernel
 def copy_widened(
-    into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
+    into: NDArray[Any], positions: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
     """Set ``into[positions] = base + scale * numbers[rows]``; two-dimensional `numbers` have three bytes
     each.
     """
     values = np.empty(len(rows), into.dtype)
     (packing.widen if numbers.ndim == 1 else packing.widen_bytes)(numbers[rows], base, scale, values)
-    into[places] = values
+    into[positions] = values
 
 
 @kernel
-def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
+def copy_bits(into: Mask, positions: I64, packed: U8, rows: I64) -> None:
     """Set ``into[positions]`` to the bits of the given rows."""
-    into[places] = packing.take_bits(packed, rows)
+    into[positions] = packing.take_bits(packed, rows)
 
 
 @kernel

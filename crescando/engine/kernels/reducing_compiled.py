@@ -73,7 +73,7 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
     ]
 )
 def copy_widened(
-    into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
+    into: NDArray[Any], positions: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
     """Decode the given rows into their output positions."""
     for i in range(rows.size):
@@ -83,14 +83,14 @@ def copy_widened(
         else:
             top = np.int64(np.int8(numbers[row, 2]))
             number = top << 16 | np.int64(numbers[row, 1]) << 8 | np.int64(numbers[row, 0])
-        into[places[i]] = base + scale * number
+        into[positions[i]] = base + scale * number
 
 
 @_kernel(["(boolean[::1], int64[::1], uint8[::1], int64[::1])"])
-def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
+def copy_bits(into: Mask, positions: I64, packed: U8, rows: I64) -> None:
     """Copy the bits of the given rows into their output positions."""
     for i in range(rows.size):
-        into[places[i]] = (packed[rows[i] >> 3] >> (rows[i] & 7)) & 1
+        into[positions[i]] = (packed[rows[i] >> 3] >> (rows[i] & 7)) & 1
 
 
 @_kernel(["(uint8[::1],)"])

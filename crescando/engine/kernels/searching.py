@@ -24,7 +24,7 @@ def search_order(
     offsets: NDArray[Any],
     order: I32,
     prefixes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
     as_prefix: Mask,
@@ -47,29 +47,29 @@ def search_order(
     low, high : ndarray of int64, shape (n,)
         The matches are ``order[low:high]``. If there are none, both are the insertion point.
     """
-    words = load_prefixes(sought, starts, lengths)
+    words = load_prefixes(needles, starts, lengths)
     # For a prefix search, the upper bound fills the rest of the word with ones.
     spare = np.where(as_prefix, 8 - np.minimum(lengths, 8), 0).astype(np.uint64) << np.uint64(3)
     tops = words | np.where(spare > 0, _ALL >> (np.uint64(64) - np.maximum(spare, np.uint64(1))), 0)
     low = np.searchsorted(prefixes, words, side="left")
     tied = np.searchsorted(prefixes, words, side="right")
     high = np.searchsorted(prefixes, tops, side="right")
-    arguments = (heap, offsets, order, sought, starts, lengths, as_prefix)
-    low = _narrow(low, tied, False, *arguments)
-    ends = _narrow(low, tied, True, *arguments)
+    arguments = (heap, offsets, order, needles, starts, lengths, as_prefix)
+    low = _bisect(low, tied, False, *arguments)
+    ends = _bisect(low, tied, True, *arguments)
     # The words alone determine the upper bound for a prefix of at most eight bytes.
     open_ended = as_prefix & (lengths <= 8)
     return low, np.where(open_ended, high, ends)
 
 
-def _narrow(
+def _bisect(
     low: I64,
     high: I64,
     is_upper: bool,
     heap: U8,
     offsets: NDArray[Any],
     order: I32,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
     as_prefix: Mask,
@@ -81,9 +81,9 @@ def _narrow(
         middle = (low[active] + high[active]) >> 1
         codes = order[middle].astype(np.int64)
         begins, sizes = slices_of(offsets, codes)
-        wanted = lengths[active]
-        sizes = np.where(as_prefix[active], np.minimum(sizes, wanted), sizes)
-        sides = compare_slices(heap, begins, sizes, sought, starts[active], wanted)
+        needle_sizes = lengths[active]
+        sizes = np.where(as_prefix[active], np.minimum(sizes, needle_sizes), sizes)
+        sides = compare_slices(heap, begins, sizes, needles, starts[active], needle_sizes)
         below = sides <= 0 if is_upper else sides < 0
         low[active[below]] = middle[below] + 1
         high[active[~below]] = middle[~below]

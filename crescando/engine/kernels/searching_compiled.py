@@ -13,13 +13,13 @@ from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U64, Mask
-from crescando.engine.kernels.borders_compiled import begin_of, length_of
+from crescando.engine.kernels.borders_compiled import length_of, start_of
 from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
-_TOGETHER = 32
+_LOCKSTEP = 32
 """Searches in lockstep: enough to keep memory busy, few enough for the L1 cache. Not measured."""
 
-_AHEAD = 12
+_PREFETCH = 12
 """The prefetch distance, as in `strings_compiled`."""
 
 _ONE, _EIGHT, _SIXTEEN, _THIRTY_TWO = np.uint64(1), np.uint64(8), np.uint64(16), np.uint64(32)
@@ -36,7 +36,7 @@ def _compile(*signatures: Any) -> Callable[[Callable[..., Any]], Any]:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _swapped(word: Any) -> Any:
+def _byteswap(word: Any) -> Any:
     """Reverse the bytes of a word, so that integer order equals byte order."""
     word = ((word >> _EIGHT) & _BYTES_1) | ((word & _BYTES_1) << _EIGHT)
     word = ((word >> _SIXTEEN) & _BYTES_2) | ((word & _BYTES_2) << _SIXTEEN)
@@ -48,7 +48,7 @@ def _prefix(heap: U8, at: Any, length: Any) -> Any:
     """Load up to eight bytes as a zero-padded big-endian integer."""
     if length == 0:
         return np.uint64(0)
-    return _swapped(load_bytes(heap, at, min(length, np.int64(8))))
+    return _byteswap(load_bytes(heap, at, min(length, np.int64(8))))
 
 
 @njit(cache=True, nogil=True, inline="always")
@@ -63,7 +63,7 @@ def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
         else:
             one, two = load_bytes(left, a + done, count), load_bytes(right, b + done, count)
         if one != two:
-            return np.int64(-1) if _swapped(one) < _swapped(two) else np.int64(1)
+            return np.int64(-1) if _byteswap(one) < _byteswap(two) else np.int64(1)
         done += 8
     return np.int64(n > m) - np.int64(n < m)
 
@@ -71,20 +71,20 @@ def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
 @njit(cache=True, nogil=True)
 def _count_below(prefixes: U64, words: U64, counts: I64) -> None:
     """Set `counts` to the number of sorted `prefixes` below each word."""
-    for first in range(0, words.size, _TOGETHER):
-        some = words[first : first + _TOGETHER]
-        bases = counts[first : first + _TOGETHER]
+    for first in range(0, words.size, _LOCKSTEP):
+        subset = words[first : first + _LOCKSTEP]
+        bases = counts[first : first + _LOCKSTEP]
         bases[:] = 0
         size = prefixes.size
         while size > 1:
             half = size >> 1
-            for j in range(some.size):
+            for j in range(subset.size):
                 base = bases[j]
-                bases[j] = base + half if prefixes[base + half - 1] < some[j] else base
+                bases[j] = base + half if prefixes[base + half - 1] < subset[j] else base
             size -= half
         if size > 0:
-            for j in range(some.size):
-                bases[j] += np.int64(prefixes[bases[j]] < some[j])
+            for j in range(subset.size):
+                bases[j] += np.int64(prefixes[bases[j]] < subset[j])
 
 
 @njit(cache=True, nogil=True)
@@ -94,7 +94,7 @@ def _bisect(
     order: I32,
     low: Any,
     high: Any,
-    sought: U8,
+    needles: U8,
     start: Any,
     length: Any,
     as_prefix: Any,
@@ -104,10 +104,10 @@ def _bisect(
     while low < high:
         middle = (low + high) >> 1
         code = np.int64(order[middle])
-        begin, size = begin_of(offsets, code), length_of(offsets, code)
+        begin, size = start_of(offsets, code), length_of(offsets, code)
         if as_prefix:
             size = min(size, length)
-        if _compare(heap, begin, size, sought, start, length) < limit:
+        if _compare(heap, begin, size, needles, start, length) < limit:
             low = middle + 1
         else:
             high = middle
@@ -134,7 +134,7 @@ def search_order(
     offsets: NDArray[Any],
     order: I32,
     prefixes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
     as_prefix: Mask,
@@ -144,7 +144,7 @@ def search_order(
     low, high = np.empty(n, np.int64), np.empty(n, np.int64)
     words, tops = np.empty(n, np.uint64), np.empty(n, np.uint64)
     for i in range(n):
-        word = _prefix(sought, starts[i], lengths[i])
+        word = _prefix(needles, starts[i], lengths[i])
         words[i] = word
         if as_prefix[i] and lengths[i] < 8:
             word |= _ALL >> (np.uint64(lengths[i]) * _EIGHT)
@@ -162,23 +162,23 @@ def search_order(
     for i in range(n):
         if begins[i] >= 0:
             code = begins[i]
-            begins[i] = begin_of(offsets, code)
+            begins[i] = start_of(offsets, code)
             sizes[i] = length_of(offsets, code)
     for i in range(n):
-        if i + _AHEAD < n and begins[i + _AHEAD] >= 0:
-            prefetch(heap, begins[i + _AHEAD])
+        if i + _PREFETCH < n and begins[i + _PREFETCH] >= 0:
+            prefetch(heap, begins[i + _PREFETCH])
         start, length, first, last = starts[i], lengths[i], low[i], high[i]
-        like = as_prefix[i]
+        is_prefix = as_prefix[i]
         if begins[i] >= 0 and last - first == 1:
-            size = min(sizes[i], length) if like else sizes[i]
-            side = _compare(heap, begins[i], size, sought, start, length)
+            size = min(sizes[i], length) if is_prefix else sizes[i]
+            side = _compare(heap, begins[i], size, needles, start, length)
             low[i] = first + np.int64(side < 0)
             high[i] = first + np.int64(side <= 0)
         elif begins[i] >= 0:
-            first = _bisect(heap, offsets, order, first, last, sought, start, length, like, 0)
+            first = _bisect(heap, offsets, order, first, last, needles, start, length, is_prefix, 0)
             low[i] = first
-            high[i] = _bisect(heap, offsets, order, first, last, sought, start, length, like, 1)
-        elif length > 0 and sought[start + length - 1] == 0:
+            high[i] = _bisect(heap, offsets, order, first, last, needles, start, length, is_prefix, 1)
+        elif length > 0 and needles[start + length - 1] == 0:
             # A short prefix that ends in zero bytes: skip shorter strings with the same padded word.
             while first < last and prefixes[first] == words[i]:
                 code = np.int64(order[first])

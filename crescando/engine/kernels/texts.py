@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask, kernel
-from crescando.engine.kernels.borders import end_of, note_texts, slices_of
+from crescando.engine.kernels.borders import end_of, slices_of, write_offsets
 
 _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _MIX_1 = np.uint64(0xBF58_476D_1CE4_E5B9)
@@ -25,10 +25,10 @@ _MIX_2 = np.uint64(0x94D0_49BB_1331_11EB)
 _WORD = (1 << 64) - 1
 _LOWER = np.uint64(0xFFFF_FFFF)
 
-_KEPT = np.array([(1 << (8 * n)) - 1 for n in range(9)], np.uint64)
+_BYTE_MASKS = np.array([(1 << (8 * n)) - 1 for n in range(9)], np.uint64)
 """Entry n masks the first n bytes of a word."""
 
-HEAP_ROOM = 16
+HEAP_PADDING = 16
 """Spare bytes at the end of a growing heap, because strings are copied in steps of this size."""
 
 _FEW = 8
@@ -58,7 +58,7 @@ def load_words(heap: U8, starts: I64, lengths: I64) -> U64:
     at = np.minimum(starts, last)
     # A slice that starts in the last seven bytes is loaded from an earlier address and shifted.
     shift = np.minimum(starts - at, 7).astype(np.uint64) << np.uint64(3)
-    found: U64 = (words[at] >> shift) & _KEPT[np.clip(lengths, 0, 8)]
+    found: U64 = (words[at] >> shift) & _BYTE_MASKS[np.clip(lengths, 0, 8)]
     return found
 
 
@@ -90,10 +90,10 @@ def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
         start = int(starts[row])
         data = heap[start + done : start + int(lengths[row])].tobytes()
         padded = data.ljust((len(data) + 7) // 8 * 8, b"\0")
-        one = int(state[row])
+        word_hash = int(state[row])
         for word in np.frombuffer(padded, "<u8").tolist():
-            one = _mix_one(((one ^ word) + int(_GOLDEN)) & _WORD)
-        state[row] = one
+            word_hash = _mix_one(((word_hash ^ word) + int(_GOLDEN)) & _WORD)
+        state[row] = word_hash
     return mix(state)
 
 
@@ -114,11 +114,11 @@ def fingerprint_slices(heap: U8, starts: I64, lengths: I64) -> U64:
         start = int(starts[row])
         data = heap[start + done : start + int(lengths[row])].tobytes()
         padded = data.ljust((len(data) + 7) // 8 * 8, b"\0")
-        one = int(state[row])
+        word_hash = int(state[row])
         for word in np.frombuffer(padded, "<u8").tolist():
-            one = ((one ^ word) * int(_MIX_1)) & _WORD
-            one ^= one >> 32
-        state[row] = one
+            word_hash = ((word_hash ^ word) * int(_MIX_1)) & _WORD
+            word_hash ^= word_hash >> 32
+        state[row] = word_hash
     return mix(state)
 
 
@@ -196,7 +196,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 
 @kernel
-def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
+def gather_terminated(heap: U8, starts: I64, lengths: I64) -> U8:
     """Concatenate slices, with a zero byte after each."""
     data = np.ascontiguousarray(heap).data
     pairs = zip(starts.tolist(), (starts + lengths).tolist(), strict=True)
@@ -204,22 +204,22 @@ def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 
 @kernel
-def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
+def take_slices(heap: U8, offsets: NDArray[Any], indices: I64) -> tuple[U8, I64]:
     """Copy the strings at `indices` into a new heap, and return it with its plain offsets.
 
     A negative index yields an empty string. `offsets` may have either layout of `string_offsets`.
     """
-    starts, lengths = slices_of(offsets, np.maximum(places, 0))
-    lengths = np.where(places < 0, 0, lengths)
-    borders = np.zeros(len(places) + 1, np.int64)
-    np.cumsum(lengths, out=borders[1:])
-    return gather_slices(heap, starts, lengths), borders
+    starts, lengths = slices_of(offsets, np.maximum(indices, 0))
+    lengths = np.where(indices < 0, 0, lengths)
+    out_offsets = np.zeros(len(indices) + 1, np.int64)
+    np.cumsum(lengths, out=out_offsets[1:])
+    return gather_slices(heap, starts, lengths), out_offsets
 
 
 @kernel
-def deal_slices(heap: U8, offsets: NDArray[Any], places: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
+def partition_slices(heap: U8, offsets: NDArray[Any], indices: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
     """Like `take_slices`, but order the output stably by `part`, which is below `n_parts` (at most 256)."""
-    return take_slices(heap, offsets, places[np.argsort(part, kind="stable")])
+    return take_slices(heap, offsets, indices[np.argsort(part, kind="stable")])
 
 
 def _slots_of(hashes: U64, size: int) -> I64:
@@ -234,7 +234,7 @@ def find_codes(
     heap: U8,
     offsets: NDArray[Any],
     hashes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
 ) -> I64:
@@ -247,20 +247,20 @@ def find_codes(
     """
     found = np.full(len(hashes), -1, np.int64)
     size, shift, code_bits = len(table), np.uint64(bits), np.uint64((1 << bits) - 1)
-    wanted = (hashes & _LOWER) >> shift
+    tags = (hashes & _LOWER) >> shift
     active = np.arange(len(hashes))
     slots = _slots_of(hashes, size)
     while len(active):
         words = table[slots].astype(np.uint64)
         used = words > 0
         active, words, slots = active[used], words[used], slots[used]
-        alike = ((words >> shift) == wanted[active]).nonzero()[0]
-        if len(alike):
-            some, at = active[alike], (words[alike] & code_bits).astype(np.int64) - 1
-            same = equal_slices(sought, starts[some], lengths[some], heap, *slices_of(offsets, at))
-            found[some[same]] = at[same]
+        tagged = ((words >> shift) == tags[active]).nonzero()[0]
+        if len(tagged):
+            subset, at = active[tagged], (words[tagged] & code_bits).astype(np.int64) - 1
+            same = equal_slices(needles, starts[subset], lengths[subset], heap, *slices_of(offsets, at))
+            found[subset[same]] = at[same]
             keep = np.ones(len(active), np.bool_)
-            keep[alike[same]] = False
+            keep[tagged[same]] = False
             active, slots = active[keep], slots[keep]
         slots += 1
         slots[slots == size] = 0
@@ -268,7 +268,7 @@ def find_codes(
 
 
 @kernel
-def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
+def insert_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
     """Insert consecutive new codes, starting at `first`, into a table that has room for them."""
     size, shift = len(table), np.uint64(bits)
     words = ((hashes & _LOWER) >> shift << shift) + np.arange(
@@ -279,8 +279,8 @@ def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
         free = table[slots] == 0
         table[slots[free]] = pending[free]
         # Of the codes that collided in a free slot, one won; the others probe on.
-        left = table[slots] != pending
-        pending, slots = pending[left], slots[left] + 1
+        lost = table[slots] != pending
+        pending, slots = pending[lost], slots[lost] + 1
         slots[slots == size] = 0
 
 
@@ -291,11 +291,11 @@ def intern_slices(
     heap: U8,
     offsets: NDArray[Any],
     hashes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
     first: int,
-    room: int,
+    capacity: int,
 ) -> tuple[I32, int, int]:
     """Like `find_codes`, but append absent strings to the dictionary, which has `first` strings so far.
 
@@ -305,43 +305,43 @@ def intern_slices(
     Return the codes, the new number of strings, and the number of needles processed. The codes of unprocessed
     needles are arbitrary.
     """
-    codes = find_codes(table, bits, heap, offsets, hashes, sought, starts, lengths)
+    codes = find_codes(table, bits, heap, offsets, hashes, needles, starts, lengths)
     missing = (codes < 0).nonzero()[0]
     done = len(hashes)
     if len(missing) == 0:
         return codes.astype(np.int32), first, done
-    leader = missing[first_alike(sought, starts[missing], lengths[missing], hashes[missing])]
-    fresh = missing[leader == missing]
-    codes[missing] = first + np.searchsorted(fresh, leader)
-    if len(fresh) > room:
-        done, fresh = int(fresh[room]), fresh[:room]
-    place_codes(table, bits, hashes[fresh], first)
-    n_texts, begin = first + len(fresh), end_of(offsets, first)
-    heap[begin : begin + int(lengths[fresh].sum())] = gather_slices(sought, starts[fresh], lengths[fresh])
-    note_texts(offsets, first, begin, lengths[fresh])
-    return codes.astype(np.int32), n_texts, done
+    first_seen = missing[first_equal(needles, starts[missing], lengths[missing], hashes[missing])]
+    new = missing[first_seen == missing]
+    codes[missing] = first + np.searchsorted(new, first_seen)
+    if len(new) > capacity:
+        done, new = int(new[capacity]), new[:capacity]
+    insert_codes(table, bits, hashes[new], first)
+    n_strings, begin = first + len(new), end_of(offsets, first)
+    heap[begin : begin + int(lengths[new].sum())] = gather_slices(needles, starts[new], lengths[new])
+    write_offsets(offsets, first, begin, lengths[new])
+    return codes.astype(np.int32), n_strings, done
 
 
-def first_alike(heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
+def first_equal(heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
     """Return for each slice the index of the first equal slice, given their `hashes`."""
     _, firsts, inverse = np.unique(hashes, return_index=True, return_inverse=True)
-    leader = firsts[inverse]
-    same = equal_slices(heap, starts[leader], lengths[leader], heap, starts, lengths)
+    first_seen = firsts[inverse]
+    same = equal_slices(heap, starts[first_seen], lengths[first_seen], heap, starts, lengths)
     known: dict[bytes, int] = {}
-    for place in (~same).nonzero()[0].tolist():  # Hash collisions.
-        data = heap[int(starts[place]) : int(starts[place] + lengths[place])].tobytes()
-        leader[place] = known.setdefault(data, place)
-    return leader
+    for index in (~same).nonzero()[0].tolist():  # Hash collisions.
+        data = heap[int(starts[index]) : int(starts[index] + lengths[index])].tobytes()
+        first_seen[index] = known.setdefault(data, index)
+    return first_seen
 
 
 @kernel
-def renumber(codes: I32, n_texts: int) -> I64:
+def compact_codes(codes: I32, n_strings: int) -> I64:
     """Renumber `codes` in place, in order and without gaps; return the old codes in use, ascending."""
-    seen = np.zeros(n_texts, np.bool_)
+    seen = np.zeros(n_strings, np.bool_)
     seen[codes] = True
     used = seen.nonzero()[0]
-    if len(used) < n_texts:
-        index = np.empty(n_texts, np.int32)
+    if len(used) < n_strings:
+        index = np.empty(n_strings, np.int32)
         index[used] = np.arange(len(used), dtype=np.int32)
         codes[:] = index[codes]
     return used
@@ -354,34 +354,34 @@ def sort_slices(heap: U8, starts: I64, lengths: I64) -> I64:
     # Break ties by the next word, for as long as a tied slice has more bytes.
     ordered = words[order]
     begins = np.append(True, ordered[1:] != ordered[:-1]) if len(order) else np.zeros(0, np.bool_)
-    places, runs = _unsettled(begins, np.arange(len(order)), np.ones(len(order), np.bool_))
+    positions, runs = _tied(begins, np.arange(len(order)), np.ones(len(order), np.bool_))
     done = 8
-    while len(places):
-        members = order[places]
-        if len(places) <= 8 * _FEW:
+    while len(positions):
+        members = order[positions]
+        if len(positions) <= 8 * _FEW:
             sizes = lengths[members]
-            some = zip(starts[members].tolist(), sizes.tolist(), strict=True)
-            tails = [heap[start + done : start + size].tobytes() for start, size in some]
+            subset = zip(starts[members].tolist(), sizes.tolist(), strict=True)
+            tails = [heap[start + done : start + size].tobytes() for start, size in subset]
             few = sorted(range(len(members)), key=lambda i: (runs[i], tails[i], sizes[i]))
-            order[places] = members[few]
+            order[positions] = members[few]
             break
         rest = lengths[members] - done
         words = load_prefixes(heap, starts[members] + done, rest)
         inner = np.lexsort((rest, words, runs))
-        order[places] = members[inner]
+        order[positions] = members[inner]
         words, runs, rest = words[inner], runs[inner], rest[inner]
         begins = np.append(True, (words[1:] != words[:-1]) | (runs[1:] != runs[:-1]))
-        places, runs = _unsettled(begins, places, rest > 8)
+        positions, runs = _tied(begins, positions, rest > 8)
         done += 8
     return order.astype(np.int64, copy=False)
 
 
-def _unsettled(begins: Mask, places: I64, longer: Mask) -> tuple[I64, I64]:
+def _tied(begins: Mask, positions: I64, longer: Mask) -> tuple[I64, I64]:
     """Return the positions and run numbers of the runs of ties in which some slice has more bytes."""
     if len(begins) == 0:
-        return places, places
+        return positions, positions
     run = np.cumsum(begins) - 1
     several = np.bincount(run) > 1
     undecided = np.bincount(run, longer) > 0
     keep = (several & undecided)[run].nonzero()[0]
-    return places[keep], run[keep]
+    return positions[keep], run[keep]

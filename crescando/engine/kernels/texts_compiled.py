@@ -14,10 +14,10 @@ from numpy.typing import NDArray
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask
 from crescando.engine.kernels.borders_compiled import (
     OFFSET_TYPES,
-    begin_of,
     length_of,
-    note_text,
-    prefetch_border,
+    prefetch_offset,
+    start_of,
+    write_offset,
 )
 from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import (
@@ -34,13 +34,13 @@ _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _MIX_1 = np.uint64(0xBF58_476D_1CE4_E5B9)
 _MIX_2 = np.uint64(0x94D0_49BB_1331_11EB)
 _THIRTY, _TWENTY_SEVEN, _THIRTY_ONE, _THIRTY_TWO = np.uint64(30), np.uint64(27), np.uint64(31), np.uint64(32)
-_AHEAD = 12
+_PREFETCH = 12
 """The prefetch distance in strings, chosen by measurement."""
 
-_AROUND = 16
+_RING = 16
 """The size of the ring buffer in `take_slices`: a power of two above `_PREFETCH`."""
 
-_TOGETHER = 64
+_LOCKSTEP = 64
 """Strings looked up in lockstep, so that their three cache misses (slot, offset, bytes) overlap."""
 
 
@@ -64,7 +64,7 @@ def _mix(word: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _same(left: Any, a: Any, right: Any, b: Any, length: Any) -> Any:
+def _equal(left: Any, a: Any, right: Any, b: Any, length: Any) -> Any:
     """Return whether two byte ranges are equal."""
     done = np.int64(0)
     while done + 8 <= length:
@@ -130,7 +130,7 @@ def equal_slices(
     equal = np.empty(left_starts.size, np.bool_)
     for row in range(left_starts.size):
         length = left_lengths[row]
-        equal[row] = length == right_lengths[row] and _same(
+        equal[row] = length == right_lengths[row] and _equal(
             left, left_starts[row], right, right_starts[row], length
         )
     return equal
@@ -150,7 +150,7 @@ def _copy(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
 
 
 @compiled(types.uint8[::1](_BYTES, _INTS, _INTS))
-def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
+def gather_terminated(heap: U8, starts: I64, lengths: I64) -> U8:
     """Concatenate zero-terminated slices; see `strings.gather_terminated`."""
     total = starts.size
     for row in range(starts.size):
@@ -158,8 +158,8 @@ def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     copied = np.empty(total + WIDE, np.uint8)
     done = np.int64(0)
     for row in range(starts.size):
-        if row + _AHEAD < starts.size:
-            prefetch(heap, starts[row + _AHEAD])
+        if row + _PREFETCH < starts.size:
+            prefetch(heap, starts[row + _PREFETCH])
         _copy(copied, done, heap, starts[row], lengths[row])
         done += lengths[row]
         copied[done] = 0
@@ -185,37 +185,37 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
         while row < starts.size and starts[row] == stop:
             stop += lengths[row]
             row += 1
-        if row + _AHEAD < starts.size:
-            prefetch(heap, starts[row + _AHEAD])
+        if row + _PREFETCH < starts.size:
+            prefetch(heap, starts[row + _PREFETCH])
         _copy(copied, done, heap, start, stop - start)
         done += stop - start
     return copied[:total]
 
 
 @compiled(*map(_take_signature, OFFSET_TYPES))
-def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
+def take_slices(heap: U8, offsets: NDArray[Any], indices: I64) -> tuple[U8, I64]:
     """Copy the strings at `indices`; see `strings.take_slices`."""
-    borders = np.empty(places.size + 1, np.int64)
+    out_offsets = np.empty(indices.size + 1, np.int64)
     total = np.int64(0)
-    borders[0] = 0
-    for row in range(places.size):
-        place = places[row]
-        if place >= 0:
-            total += length_of(offsets, place)
-        borders[row + 1] = total
+    out_offsets[0] = 0
+    for row in range(indices.size):
+        index = indices[row]
+        if index >= 0:
+            total += length_of(offsets, index)
+        out_offsets[row + 1] = total
     copied = np.empty(total + WIDE, np.uint8)
     # Each start is computed once, at prefetch time, and kept in a ring buffer.
-    starts = np.zeros(_AROUND, np.int64)
-    for row in range(-_AHEAD, places.size):
-        ahead = row + _AHEAD
-        start = starts[row & (_AROUND - 1)]
-        if ahead < places.size and places[ahead] >= 0:
-            begin = begin_of(offsets, places[ahead])
-            starts[ahead & (_AROUND - 1)] = begin
+    starts = np.zeros(_RING, np.int64)
+    for row in range(-_PREFETCH, indices.size):
+        ahead = row + _PREFETCH
+        start = starts[row & (_RING - 1)]
+        if ahead < indices.size and indices[ahead] >= 0:
+            begin = start_of(offsets, indices[ahead])
+            starts[ahead & (_RING - 1)] = begin
             prefetch(heap, begin)
-        if row >= 0 and places[row] >= 0:
-            _copy(copied, borders[row], heap, start, borders[row + 1] - borders[row])
-    return copied[:total], borders
+        if row >= 0 and indices[row] >= 0:
+            _copy(copied, out_offsets[row], heap, start, out_offsets[row + 1] - out_offsets[row])
+    return copied[:total], out_offsets
 
 
 @njit(cache=True, nogil=True, inline="always")
@@ -239,45 +239,45 @@ def _copy_exactly(target: Any, to: Any, source: Any, start: Any, length: Any) ->
             target[to + i] = source[start + i]
 
 
-def _deal_signature(offsets: Any) -> Any:
+def _partition_signature(offsets: Any) -> Any:
     result: Any = types.Tuple  # numba has no type stubs.
     return result((types.uint8[::1], types.int64[::1]))(_BYTES, readable(offsets), _INTS, _BYTES, types.int64)
 
 
-@compiled(_deal_signature(types.uint32), _deal_signature(types.int64))
-def deal_slices(heap: U8, offsets: NDArray[Any], places: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
+@compiled(_partition_signature(types.uint32), _partition_signature(types.int64))
+def partition_slices(heap: U8, offsets: NDArray[Any], indices: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
     """Copy strings grouped by part; see `strings.partition_slices`.
 
     Reads follow the input order, which is usually heap order, and each part has its own write cursor.
     """
     first = np.zeros(n_parts, np.int64)
     begin = np.zeros(n_parts, np.int64)
-    for row in range(places.size):
-        place = places[row]
+    for row in range(indices.size):
+        index = indices[row]
         first[part[row]] += 1
-        if place >= 0:
-            begin[part[row]] += np.int64(offsets[place + 1]) - np.int64(offsets[place])
+        if index >= 0:
+            begin[part[row]] += np.int64(offsets[index + 1]) - np.int64(offsets[index])
     rows = total = np.int64(0)
     for each in range(n_parts):
         n_rows, n_bytes = first[each], begin[each]
         first[each], begin[each] = rows, total
         rows += n_rows
         total += n_bytes
-    borders = np.empty(places.size + 1, np.int64)
-    borders[places.size] = total
+    out_offsets = np.empty(indices.size + 1, np.int64)
+    out_offsets[indices.size] = total
     copied = np.empty(total, np.uint8)
-    for row in range(places.size):
-        if row + _AHEAD < places.size and places[row + _AHEAD] >= 0:
-            prefetch(heap, np.int64(offsets[places[row + _AHEAD]]))
-        place, each = places[row], part[row]
-        borders[first[each]] = begin[each]
+    for row in range(indices.size):
+        if row + _PREFETCH < indices.size and indices[row + _PREFETCH] >= 0:
+            prefetch(heap, np.int64(offsets[indices[row + _PREFETCH]]))
+        index, each = indices[row], part[row]
+        out_offsets[first[each]] = begin[each]
         first[each] += 1
-        if place >= 0:
-            start = np.int64(offsets[place])
-            length = np.int64(offsets[place + 1]) - start
+        if index >= 0:
+            start = np.int64(offsets[index])
+            length = np.int64(offsets[index + 1]) - start
             _copy_exactly(copied, begin[each], heap, start, length)
             begin[each] += length
-    return copied, borders
+    return copied, out_offsets
 
 
 @njit(cache=True, nogil=True, inline="always")
@@ -286,15 +286,15 @@ def _slot(hashed: Any, size: Any) -> Any:
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _is_alike(word: Any, hashed: Any, shift: Any) -> Any:
+def _has_tag(word: Any, hashed: Any, shift: Any) -> Any:
     """Return whether a slot holds a hash's tag."""
     return (np.uint64(word) >> shift) == ((hashed & _LOWER) >> shift)
 
 
 @njit(cache=True, nogil=True, inline="always")
-def _alike(table: Any, hashed: Any, shift: Any, slot: Any) -> Any:
+def _next_candidate(table: Any, hashed: Any, shift: Any, slot: Any) -> Any:
     """Return the first slot from `slot` on that is free or holds the hash's tag."""
-    while table[slot] and not _is_alike(table[slot], hashed, shift):
+    while table[slot] and not _has_tag(table[slot], hashed, shift):
         slot += 1
         if slot == table.size:
             slot = np.int64(0)
@@ -324,50 +324,50 @@ def find_codes(
     heap: U8,
     offsets: NDArray[Any],
     hashes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
 ) -> I64:
     """Look strings up in a hash table; see `strings.find_codes`."""
     found = np.empty(hashes.size, np.int64)
     size, shift = np.int64(table.size), np.uint64(bits)
-    slots = np.empty(_TOGETHER, np.int64)
-    for first in range(0, hashes.size, _TOGETHER):
-        some = hashes[first : first + _TOGETHER]
+    slots = np.empty(_LOCKSTEP, np.int64)
+    for first in range(0, hashes.size, _LOCKSTEP):
+        subset = hashes[first : first + _LOCKSTEP]
         # One step at a time for the whole group, so that cache misses overlap.
-        for i in range(some.size):
-            slots[i] = _slot(some[i], size)
+        for i in range(subset.size):
+            slots[i] = _slot(subset[i], size)
             prefetch(table, slots[i])
-        for i in range(some.size):
-            slot = _alike(table, some[i], shift, slots[i])
+        for i in range(subset.size):
+            slot = _next_candidate(table, subset[i], shift, slots[i])
             slots[i] = slot
             if table[slot]:
-                prefetch_border(offsets, _code(table[slot], shift))
-        for i in range(some.size):
+                prefetch_offset(offsets, _code(table[slot], shift))
+        for i in range(subset.size):
             if table[slots[i]]:
-                prefetch(heap, begin_of(offsets, _code(table[slots[i]], shift)))
-        for i in range(some.size):
+                prefetch(heap, start_of(offsets, _code(table[slots[i]], shift)))
+        for i in range(subset.size):
             row, slot = first + i, slots[i]
             found[row] = -1
             while table[slot]:
                 code = _code(table[slot], shift)
                 length = length_of(offsets, code)
-                if length == lengths[row] and _same(
-                    heap, begin_of(offsets, code), sought, starts[row], length
+                if length == lengths[row] and _equal(
+                    heap, start_of(offsets, code), needles, starts[row], length
                 ):
                     found[row] = code
                     break
-                slot = _alike(table, some[i], shift, slot + 1 if slot + 1 < size else np.int64(0))
+                slot = _next_candidate(table, subset[i], shift, slot + 1 if slot + 1 < size else np.int64(0))
     return found
 
 
 @compiled(types.void(types.uint32[::1], types.int64, _WORDS, types.int64))
-def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
+def insert_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
     """Insert new codes; see `strings.insert_codes`."""
     size, shift = np.int64(table.size), np.uint64(bits)
     for row in range(hashes.size):
-        if row + _AHEAD < hashes.size:
-            prefetch(table, _slot(hashes[row + _AHEAD], size))
+        if row + _PREFETCH < hashes.size:
+            prefetch(table, _slot(hashes[row + _PREFETCH], size))
         slot = _slot(hashes[row], size)
         while table[slot]:
             slot += 1
@@ -399,28 +399,28 @@ def intern_slices(
     heap: U8,
     offsets: NDArray[Any],
     hashes: U64,
-    sought: U8,
+    needles: U8,
     starts: I64,
     lengths: I64,
     first: int,
-    room: int,
+    capacity: int,
 ) -> tuple[I32, Any, Any]:
     """Look strings up and append the new ones; see `strings.intern_slices`."""
     codes = np.empty(hashes.size, np.int32)
     size, shift = np.int64(table.size), np.uint64(bits)
-    n_texts, stop = np.int64(first), np.int64(first + room)
-    end = begin_of(offsets, first)
+    n_strings, stop = np.int64(first), np.int64(first + capacity)
+    end = start_of(offsets, first)
     for row in range(hashes.size):
-        if row + _AHEAD < hashes.size:
-            prefetch(table, _slot(hashes[row + _AHEAD], size))
+        if row + _PREFETCH < hashes.size:
+            prefetch(table, _slot(hashes[row + _PREFETCH], size))
         slot = _slot(hashes[row], size)
         start, length = starts[row], lengths[row]
         code = np.int64(-1)
         while table[slot]:
-            if _is_alike(table[slot], hashes[row], shift):
+            if _has_tag(table[slot], hashes[row], shift):
                 candidate = _code(table[slot], shift)
-                if length_of(offsets, candidate) == length and _same(
-                    heap, begin_of(offsets, candidate), sought, start, length
+                if length_of(offsets, candidate) == length and _equal(
+                    heap, start_of(offsets, candidate), needles, start, length
                 ):
                     code = candidate
                     break
@@ -428,34 +428,34 @@ def intern_slices(
             if slot == size:
                 slot = np.int64(0)
         if code < 0:
-            if n_texts == stop:
-                return codes, n_texts, np.int64(row)
-            code = n_texts
+            if n_strings == stop:
+                return codes, n_strings, np.int64(row)
+            code = n_strings
             table[slot] = _slot_word(hashes[row], code, shift)
-            _copy(heap, end, sought, start, length)
+            _copy(heap, end, needles, start, length)
             end += length
-            note_text(offsets, n_texts, end, length)
-            n_texts += 1
+            write_offset(offsets, n_strings, end, length)
+            n_strings += 1
         codes[row] = code
-    return codes, n_texts, np.int64(hashes.size)
+    return codes, n_strings, np.int64(hashes.size)
 
 
 @compiled(types.int64[::1](types.int32[::1], types.int64))
-def renumber(codes: I32, n_texts: int) -> I64:
+def compact_codes(codes: I32, n_strings: int) -> I64:
     """Renumber codes without gaps; see `strings.compact_codes`."""
-    index = np.full(n_texts, -1, np.int32)
+    index = np.full(n_strings, -1, np.int32)
     for row in range(codes.size):
         index[codes[row]] = 0
     count = 0
-    for code in range(n_texts):
+    for code in range(n_strings):
         if index[code] == 0:
             index[code] = count
             count += 1
     used = np.empty(count, np.int64)
-    for code in range(n_texts):
+    for code in range(n_strings):
         if index[code] >= 0:
             used[index[code]] = code
-    if count < n_texts:
+    if count < n_strings:
         for row in range(codes.size):
             codes[row] = index[codes[row]]
     return used

@@ -16,9 +16,9 @@ from crescando.engine.base import (
     Explained,
     Failed,
     Partials,
-    Piece,
     Results,
     Rows,
+    TransferChunk,
 )
 from crescando.engine.changes import Captured
 from crescando.engine.digest import digest_columns
@@ -26,17 +26,17 @@ from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.pieces import VALUE_BYTES, KvImage, take_in
+from crescando.engine.kv.pieces import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.kv.pinned import KvPin
 from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
 from crescando.engine.kv.table import KvTable, ReadError
-from crescando.engine.plan import Plan, make_plan
+from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scalar.operators import canonical
-from crescando.engine.statement.arcs import check_held, checked_arcs
+from crescando.engine.statement.arcs import check_owned, checked_ranges
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, last_position, singles
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
-from crescando.engine.transactions import Transactions, units
+from crescando.engine.transactions import WriteBatchFailures, atomic_units
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Count, Written, join_written
 from crescando.errors import InvariantError, StatementError
@@ -66,9 +66,9 @@ class KvEngine:
 
     def __init__(self, store: RowStore | None = None) -> None:
         self._heap = Heap() if store is None else ExternalHeap(store)
-        self._arcs: tuple[KeyRange, ...] = ()
+        self._ranges: tuple[KeyRange, ...] = ()
         self._tables: dict[int, KvTable] = {}
-        self._plans: dict[tuple[bytes, int], Plan | Exception] = {}
+        self._plans: dict[tuple[bytes, int], ShapePlan | Exception] = {}
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: KvEngine | None = None
         self._loads = KvLoads(self._tables)
@@ -76,37 +76,37 @@ class KvEngine:
         self._changes: list[Captured] = []
         self._pins: tuple[weakref.ref[KvPin], ...] = ()
 
-    def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
+    def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
-        self._arcs = checked_arcs(arcs)
+        self._ranges = checked_ranges(ranges)
         for table in self._tables.values():
-            table.set_arcs(self._arcs)
-        self._loads.set_arcs(self._arcs)
+            table.set_ranges(self._ranges)
+        self._loads.set_ranges(self._ranges)
         self._heap.flush()
 
-    def beside(self, arcs: Sequence[KeyRange]) -> KvEngine:
+    def shadow(self, ranges: Sequence[KeyRange]) -> KvEngine:
         """Return a shadow engine for additional key ranges; see `Engine.shadow`."""
         if self._main is not None:
             raise InvariantError("a shadow engine cannot create another shadow engine")
         other = KvEngine()
         other._main, other._heap = self, self._heap
-        other.set_arcs(arcs)
+        other.set_ranges(ranges)
         for table in self._tables.values():
             other.create_table(table.schema)
         return other
 
-    def take_in(self, piece: Piece) -> None:
+    def import_chunk(self, chunk: TransferChunk) -> None:
         """Import one chunk of another engine's range snapshot; see `Engine.take_in`."""
-        if piece.records is not None:
-            self._loads.restore(piece.records)
+        if chunk.records is not None:
+            self._loads.restore(chunk.records)
             return
-        table = self._tables.get(piece.table)
+        table = self._tables.get(chunk.table)
         if table is None:
-            raise InvariantError(f"received a chunk of table {piece.table}, which does not exist")
-        if piece.load:
-            self._loads.take_in(piece)
+            raise InvariantError(f"received a chunk of table {chunk.table}, which does not exist")
+        if chunk.load:
+            self._loads.import_chunk(chunk)
             return
-        take_in(table, piece)
+        import_chunk(table, chunk)
         self._heap.flush()
 
     def adopt(self, other: Engine) -> None:
@@ -117,17 +117,17 @@ class KvEngine:
         if schemas != others:
             raise InvariantError("the shadow engine has not caught up: its tables or schemas differ")
         self._loads.merge(other._loads)
-        self._arcs = checked_arcs(sorted((*self._arcs, *other._arcs)))
+        self._ranges = checked_ranges(sorted((*self._ranges, *other._ranges)))
         for table_id, table in self._tables.items():
-            table.adopt(other._tables[table_id], self._arcs)
-        self._loads.set_arcs(self._arcs)
+            table.adopt(other._tables[table_id], self._ranges)
+        self._loads.set_ranges(self._ranges)
         self._pins += other._pins
-        other._tables, other._arcs, other._main = {}, (), None
+        other._tables, other._ranges, other._main = {}, (), None
 
-    def image(self, scope: Scope) -> KvImage:
+    def image(self, scope: Scope) -> KvRangeSnapshot:
         """Take a range snapshot; see `Engine.image`."""
-        check_held(scope, self._arcs)
-        return KvImage(self._tables.values(), scope, self._loads)
+        check_owned(scope, self._ranges)
+        return KvRangeSnapshot(self._tables.values(), scope, self._loads)
 
     def pin(self, tables: Sequence[int]) -> KvPin:
         """Pin the current state of whole tables; see `Engine.pin`."""
@@ -137,47 +137,49 @@ class KvEngine:
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
-        image = KvImage(self._tables.values(), scope, self._loads)
-        return image.n_rows, image.n_bytes
+        snapshot = KvRangeSnapshot(self._tables.values(), scope, self._loads)
+        return snapshot.n_rows, snapshot.n_bytes
 
     def create_table(self, schema: TableSchema) -> None:
         """Create an empty table; see `Engine.create_table`."""
         if schema.id in self._tables:
             raise InvariantError(f"table {schema.id} already exists")
-        self._tables[schema.id] = KvTable(schema, self._arcs, self._heap)
+        self._tables[schema.id] = KvTable(schema, self._ranges, self._heap)
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
         self._tables.pop(table, None)
-        self._loads.changed(table)
+        self._loads.table_changed(table)
         self._heap.flush()
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
         self._tables[schema.id].alter(schema)
-        self._loads.changed(schema.id)
+        self._loads.table_changed(schema.id)
         self._heap.flush()
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
         """Execute operations in log order; see `Engine.execute`."""
         if not entries:
             return []
-        answers: dict[ProcessId, _Answers] = {}
+        builders: dict[ProcessId, _ResultBuilder] = {}
         n_operations = 0
-        for is_load, some in groupby(entries, lambda entry: isinstance(entry, LoadStep)):
+        for is_load, group in groupby(entries, lambda entry: isinstance(entry, LoadStep)):
             if is_load:
-                for step in some:
+                for step in group:
                     assert isinstance(step, LoadStep)
-                    answers.setdefault(step.sender, _Answers()).loaded(self._loads.execute(step))
+                    builders.setdefault(step.sender, _ResultBuilder()).add_load_step(
+                        self._loads.execute(step)
+                    )
                 continue
-            operations = singles(entry for entry in some if not isinstance(entry, LoadStep))
+            operations = singles(entry for entry in group if not isinstance(entry, LoadStep))
             n_operations += len(operations)
-            for unit in units(operations):
-                self._execute_unit(unit, answers, cancelled)
+            for unit in atomic_units(operations):
+                self._execute_unit(unit, builders, cancelled)
         self._count(n_operations)
         self._heap.flush()
         executed = last_position(entries[-1])
-        return [told.results(sender, executed) for sender, told in answers.items()]
+        return [builder.results(sender, executed) for sender, builder in builders.items()]
 
     def capture(self, tables: Collection[int]) -> None:
         """Record the changes of these tables; see `ChangeCapture`."""
@@ -189,15 +191,18 @@ class KvEngine:
         return changes
 
     def _execute_unit(
-        self, unit: Sequence[Operation], answers: dict[ProcessId, _Answers], cancelled: Cancelled | None
+        self,
+        unit: Sequence[Operation],
+        builders: dict[ProcessId, _ResultBuilder],
+        cancelled: Cancelled | None,
     ) -> None:
         """Execute one operation or write batch, unless it is a cancelled read or any part is invalid."""
         sender, first = unit[0].sender, unit[0]
         if first.shape.kind is Kind.READ and cancelled and (sender, first.number) in cancelled():
             return
-        told = answers.setdefault(sender, _Answers())
-        for operation, plan in zip(unit, self._plans_of(unit, told), strict=False):
-            self._execute(operation, plan, told)
+        builder = builders.setdefault(sender, _ResultBuilder())
+        for operation, plan in zip(unit, self._plans_of(unit, builder), strict=False):
+            self._execute(operation, plan, builder)
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
         """Return the plan of an operation; see `Engine.explain`."""
@@ -226,8 +231,8 @@ class KvEngine:
         found = self._tables[table]
         rows = [row.values for row in found.rows_in((key_range,))]
         return tuple(
-            _column(column.type, [values[place] for values in rows])
-            for place, column in enumerate(found.schema.columns)
+            _column(column.type, [values[index] for values in rows])
+            for index, column in enumerate(found.schema.columns)
         )
 
     def statistics(self) -> dict[str, int]:
@@ -260,93 +265,93 @@ class KvEngine:
         counters["operations_per_scan_last"] = n_operations
         counters["operations_per_scan_max"] = max(counters["operations_per_scan_max"], n_operations)
 
-    def _plans_of(self, unit: Sequence[Operation], told: _Answers) -> list[Plan]:
+    def _plans_of(self, unit: Sequence[Operation], builder: _ResultBuilder) -> list[ShapePlan]:
         """Return a plan per operation, or an empty list if any of them is invalid."""
         plans = []
         for operation in unit:
-            plan = self._plan_of(operation, told)
+            plan = self._plan_of(operation, builder)
             if plan is None:
                 return []
             plans.append(plan)
         return plans
 
-    def _plan_of(self, operation: Operation, told: _Answers) -> Plan | None:
+    def _plan_of(self, operation: Operation, builder: _ResultBuilder) -> ShapePlan | None:
         """Return an operation's plan, or record its failure in `builder` and return None."""
         table = self._tables.get(operation.shape.table)
         if table is None:
-            told.fail(operation, "schema", f"table {operation.shape.table} does not exist")
+            builder.fail(operation, "schema", f"table {operation.shape.table} does not exist")
             return None
         plan = self._plan(operation.shape, table.schema)
-        if not isinstance(plan, Plan):
-            told.refuse(operation, plan)
+        if not isinstance(plan, ShapePlan):
+            builder.refuse(operation, plan)
             return None
         try:
             validate_parameters(plan.shape, table.schema, operation.parameters)
-        except (StaleShape, StatementError) as fault:
-            told.refuse(operation, fault)
+        except (StaleShape, StatementError) as error:
+            builder.refuse(operation, error)
             return None
         return plan
 
-    def _execute(self, operation: Operation, plan: Plan, told: _Answers) -> None:
+    def _execute(self, operation: Operation, plan: ShapePlan, builder: _ResultBuilder) -> None:
         table = self._tables[operation.shape.table]
         self._counters["rows_scanned"] += len(table)
         if plan.is_read:
-            told.read(plan, operation, table.read(plan, operation))
+            builder.add_read(plan, operation, table.read(plan, operation))
             return
         tally = table.write(plan, operation)
         self._counters["dirty_rows"] += tally.n_affected
-        told.wrote(operation, tally.counts())
+        builder.add_write(operation, tally.counts())
         if tally.n_affected and operation.shape.table in self._captured:
             self._changes.append(tally.captured(operation.position))
 
-    def _plan(self, shape: Shape, schema: TableSchema) -> Plan | Exception:
+    def _plan(self, shape: Shape, schema: TableSchema) -> ShapePlan | Exception:
         """Return the cached plan of a shape, or the exception that planning raised."""
         key = shape.encode(), schema.version
         found = self._plans.get(key)
         if found is None:
             try:
                 found = make_plan(shape, schema)
-            except (StaleShape, StatementError) as fault:
-                found = fault
+            except (StaleShape, StatementError) as error:
+                found = error
             if len(self._plans) >= _PLANS_MAX:
                 self._plans.clear()
             self._plans[key] = found
         return found
 
 
-class _Answers:
+class _ResultBuilder:
     """Collects the results of one execution for one sender."""
 
     def __init__(self) -> None:
-        self._transactions = Transactions()
+        self._batch_failures = WriteBatchFailures()
         self._written: list[Written] = []
         self._failed: list[Failed] = []
         self._partials: list[Partials] = []
-        self._reads: dict[int, tuple[Plan, list[tuple[Operation, list[list[Any]]]]]] = {}
+        self._reads: dict[int, tuple[ShapePlan, list[tuple[Operation, list[list[Any]]]]]] = {}
 
-    def fail(self, operation: Operation, kind: str, text: str, key: tuple[Any, ...] = ()) -> None:
-        failed = Failed(operation.number, operation.position, operation.scope, kind, key, text)
+    def fail(self, operation: Operation, kind: str, message: str, key: tuple[Any, ...] = ()) -> None:
+        failed = Failed(operation.number, operation.position, operation.scope, kind, key, message)
         if operation.step >= 0:
-            self._transactions.refuse(operation.sender, operation.step, failed)
+            self._batch_failures.refuse(operation.sender, operation.step, failed)
         else:
             self._failed.append(failed)
 
-    def wrote(self, operation: Operation, counts: tuple[Count, ...]) -> None:
+    def add_write(self, operation: Operation, counts: tuple[Count, ...]) -> None:
         step = max(operation.step, 0)
         self._written.append(Written.of(operation.number, operation.position, counts, step))
 
-    def loaded(self, outcome: Written | Failed) -> None:
+    def add_load_step(self, outcome: Written | Failed) -> None:
         if isinstance(outcome, Failed):
             self._failed.append(outcome)
         else:
             self._written.append(outcome)
 
-    def refuse(self, operation: Operation, fault: Exception) -> None:
-        self.fail(operation, "schema" if isinstance(fault, StaleShape) else "invalid", str(fault))
+    def refuse(self, operation: Operation, error: Exception) -> None:
+        self.fail(operation, "schema" if isinstance(error, StaleShape) else "invalid", str(error))
 
-    def read(self, plan: Plan, operation: Operation, found: list[list[Any]] | ReadError) -> None:
+    def add_read(self, plan: ShapePlan, operation: Operation, found: list[list[Any]] | ReadError) -> None:
         if isinstance(found, ReadError):
-            self.fail(operation, "read", found.cause.text, found.key)
+            self.fail(operation, "read", found.cause.message, found.key)
         elif plan.shape.is_grouped:
             self._partials.append(_partials(plan.shape, operation, found))
         else:
@@ -360,7 +365,7 @@ class _Answers:
             rows=tuple(_rows(plan.shape, reads) for plan, reads in self._reads.values()),
             partials=tuple(self._partials),
             written=(join_written(self._written),) if self._written else (),
-            failed=(*self._failed, *(failed for _, failed in self._transactions.failed())),
+            failed=(*self._failed, *(failed for _, failed in self._batch_failures.failures())),
         )
 
 
@@ -378,11 +383,11 @@ def _partials(shape: Shape, operation: Operation, found: list[list[Any]]) -> Par
         groups.append(numbers[identity])
     n_groups = len(numbers) if n_keys else 1
     states = []
-    for place, aggregate in enumerate(shape.aggregates, n_keys):
+    for index, aggregate in enumerate(shape.aggregates, n_keys):
         accumulator = accumulator_of(aggregate)
         value = None
         if aggregate.term is not None:
-            value = as_value([values[place] for values in found], aggregate.term.type)
+            value = as_value([values[index] for values in found], aggregate.term.type)
         accumulator.add(np.array(groups, np.int64), n_groups, value)
         states.append(accumulator.states())
     return Partials(
@@ -392,7 +397,7 @@ def _partials(shape: Shape, operation: Operation, found: list[list[Any]]) -> Par
         scopes=(operation.scope,),
         offsets=np.array([0, n_groups]),
         keys=tuple(
-            _column(term.type, [key[place] for key in keys]) for place, term in enumerate(shape.group_by)
+            _column(term.type, [key[index] for key in keys]) for index, term in enumerate(shape.group_by)
         ),
         states=tuple(states),
     )
@@ -414,8 +419,8 @@ def _rows(shape: Shape, reads: list[tuple[Operation, list[list[Any]]]]) -> Rows:
         offsets=offsets,
         names=tuple(projection.name for projection in shape.projections),
         columns=tuple(
-            _column(projection.term.type, [values[place] for values in rows])
-            for place, projection in enumerate(shape.projections)
+            _column(projection.term.type, [values[index] for values in rows])
+            for index, projection in enumerate(shape.projections)
         ),
     )
 

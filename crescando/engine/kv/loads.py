@@ -9,13 +9,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from crescando.engine.base import Piece
+from crescando.engine.base import TransferChunk
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.rows import Key, Row
-from crescando.engine.kv.table import KvTable, identity, lies_in, rank, reported
+from crescando.engine.kv.rows import Key, KvRow
+from crescando.engine.kv.table import KvTable, hashable_key, in_scope, reported_key, sort_key
 from crescando.engine.load_executor import LoadExecutor, StepCounts
-from crescando.engine.load_state import part_of, place
+from crescando.engine.load_state import pack_attempt, pack_row
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
     Begin,
@@ -37,12 +37,12 @@ from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
 
-_Place = tuple[int, int, int]
+_RowId = tuple[int, int, int]
 """Identifies a staged row, and sorts in load order: (`pack_attempt`, `pack_row`, ring position)."""
 
 
 @dataclass(slots=True)
-class HiddenRows:
+class KvStagedRows:
     """The staged rows of one load.
 
     Attributes
@@ -58,8 +58,8 @@ class HiddenRows:
     """
 
     column_ids: list[int]
-    rows: dict[_Place, dict[int, Any]] = field(default_factory=dict)
-    hidden_keys: dict[_Place, Key] = field(default_factory=dict)
+    rows: dict[_RowId, dict[int, Any]] = field(default_factory=dict)
+    hidden_keys: dict[_RowId, Key] = field(default_factory=dict)
     is_sealed: bool = False
 
     @property
@@ -67,7 +67,7 @@ class HiddenRows:
         """The number of stored values, counting three per row id."""
         return len(self.rows) * (len(self.column_ids) + 3)
 
-    def kinds(self, schema: TableSchema) -> list[tuple[int, DataType]]:
+    def stored_columns(self, schema: TableSchema) -> list[tuple[int, DataType]]:
         """Return the (id, type) of each transferred column.
 
         As in `engine.storage.table`, ids -1 and -2 are the hidden key, and -3 and -4 the load order.
@@ -77,276 +77,284 @@ class HiddenRows:
             column = schema.column_by_id(column_id)
             assert column is not None
             kinds.append((column_id, column.type))
-        hidden = [] if schema.primary_key else [-1, -2]
-        return kinds + [(column_id, DataType.INT64) for column_id in (*hidden, -3, -4)]
+        key_ids = [] if schema.primary_key else [-1, -2]
+        return kinds + [(column_id, DataType.INT64) for column_id in (*key_ids, -3, -4)]
 
-    def keep(self, places: Iterable[_Place]) -> None:
+    def keep(self, row_ids: Iterable[_RowId]) -> None:
         """Drop all rows except these."""
-        kept = set(places)
-        self.rows = {at: row for at, row in self.rows.items() if at in kept}
-        self.hidden_keys = {at: key for at, key in self.hidden_keys.items() if at in kept}
+        kept = set(row_ids)
+        self.rows = {row_id: row for row_id, row in self.rows.items() if row_id in kept}
+        self.hidden_keys = {row_id: key for row_id, key in self.hidden_keys.items() if row_id in kept}
 
     def drop_losers(self, winners: Iterable[tuple[int, int]]) -> None:
         """Keep only the rows of the winning (partition, attempt) pairs."""
-        parts = {part_of(*winner) for winner in winners}
-        self.keep(at for at in self.rows if at[0] in parts)
+        parts = {pack_attempt(*winner) for winner in winners}
+        self.keep(row_id for row_id in self.rows if row_id[0] in parts)
 
-    def within(self, scope: Scope) -> list[_Place]:
+    def within(self, scope: Scope) -> list[_RowId]:
         """Return the ids of the rows in a scope."""
-        return [at for at in self.rows if lies_in(at[2], scope)]
+        return [row_id for row_id in self.rows if in_scope(row_id[2], scope)]
 
-    def columns(self, schema: TableSchema, places: Sequence[_Place]) -> tuple[Column, ...]:
+    def columns(self, schema: TableSchema, row_ids: Sequence[_RowId]) -> tuple[Column, ...]:
         """Return these rows as the columns listed by `stored_columns`."""
         lists: dict[int, list[Any]] = {
-            column_id: [self.rows[at][column_id] for at in places] for column_id in self.column_ids
+            column_id: [self.rows[row_id][column_id] for row_id in row_ids] for column_id in self.column_ids
         }
         if not schema.primary_key:
-            lists[-1], lists[-2] = ([self.hidden_keys[at][n] for at in places] for n in (0, 1))
-        lists[-3], lists[-4] = ([at[n] for at in places] for n in (0, 1))
-        return tuple(to_column(as_value(lists[i], kind)) for i, kind in self.kinds(schema))
+            lists[-1], lists[-2] = ([self.hidden_keys[row_id][n] for row_id in row_ids] for n in (0, 1))
+        lists[-3], lists[-4] = ([row_id[n] for row_id in row_ids] for n in (0, 1))
+        return tuple(to_column(as_value(lists[i], kind)) for i, kind in self.stored_columns(schema))
 
 
-class _Shares(StepCounts):
+class _KvStepCounts(StepCounts):
     """The counts of one load step, added a row at a time."""
 
     def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
         super().__init__(ranges)
         self._failures: dict[int, list[tuple[Any, Cause, Key]]] = {}
 
-    def add(self, count: LoadCount, arc: int) -> None:
-        self._affected[count, arc] += 1
+    def add(self, count: LoadCount, range_index: int) -> None:
+        self._affected[count, range_index] += 1
 
-    def reject(self, count: LoadCount, arc: int, key: Key, cause: Cause) -> None:
-        cell = int(count) * len(self._ranges) + arc
-        self._failures.setdefault(cell, []).append((rank(key), cause, key))
+    def reject(self, count: LoadCount, range_index: int, key: Key, cause: Cause) -> None:
+        cell = int(count) * len(self._ranges) + range_index
+        self._failures.setdefault(cell, []).append((sort_key(key), cause, key))
 
     def _rejected(self) -> dict[int, tuple[int, Rejection]]:
         rejected = {}
         for cell, failures in self._failures.items():
             _, cause, key = min(failures, key=lambda failure: failure[:2])
-            rejected[cell] = len(failures), Rejection(key, cause.text)
+            rejected[cell] = len(failures), Rejection(key, cause.message)
         return rejected
 
 
-class KvLoads(LoadExecutor[KvTable, _Shares]):
+class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
     """The bulk loads of one `KvEngine`."""
 
     def __init__(self, tables: dict[int, KvTable]) -> None:
-        super().__init__(tables, _Shares)
-        self._hidden: dict[str, HiddenRows] = {}
+        super().__init__(tables, _KvStepCounts)
+        self._staged: dict[str, KvStagedRows] = {}
 
     @property
     def n_rows(self) -> int:
         """The number of staged rows."""
-        return sum(len(hidden.rows) for hidden in self._hidden.values())
+        return sum(len(staged.rows) for staged in self._staged.values())
 
     @property
     def n_values(self) -> int:
         """The number of staged values, for size estimates."""
-        return sum(hidden.n_values for hidden in self._hidden.values())
+        return sum(staged.n_values for staged in self._staged.values())
 
-    def set_arcs(self, ranges: tuple[KeyRange, ...]) -> None:
+    def set_ranges(self, ranges: tuple[KeyRange, ...]) -> None:
         """Set the key ranges that the engine owns and drop the rows staged outside them."""
-        super().set_arcs(ranges)
-        for hidden in self._hidden.values():
-            hidden.keep(hidden.within(ranges))
-        self._reserve()
+        super().set_ranges(ranges)
+        for staged in self._staged.values():
+            staged.keep(staged.within(ranges))
+        self._update_reservations()
 
     def _clear_staged(self) -> None:
-        self._hidden = {}
+        self._staged = {}
 
     def _open(self, load: OpenLoad) -> None:
         schema = self._schema(load.begin.table)
         if schema is not None:
-            given = [i for i in load.begin.columns if schema.column_by_id(i) is not None]
-            self._hidden[load.begin.load] = HiddenRows(given, is_sealed=load.sealed_at >= 0)
+            supplied = [i for i in load.begin.columns if schema.column_by_id(i) is not None]
+            self._staged[load.begin.load] = KvStagedRows(supplied, is_sealed=load.sealed_at >= 0)
 
     def merge(self, shadow: Self) -> None:
         """Take over the records and the staged rows of a shadow engine that is being adopted."""
         super().merge(shadow)
-        for load, hidden in shadow._hidden.items():
-            self._hidden[load].rows.update(hidden.rows)
-            self._hidden[load].hidden_keys.update(hidden.hidden_keys)
+        for load, staged in shadow._staged.items():
+            self._staged[load].rows.update(staged.rows)
+            self._staged[load].hidden_keys.update(staged.hidden_keys)
 
-    def changed(self, table: int) -> None:
+    def table_changed(self, table: int) -> None:
         """Update the staged rows after a table was altered or dropped."""
         schema = self._schema(table)
         for load in self._records.loads.values():
             if load.begin.table != table:
                 continue
             if schema is None:
-                self._hidden.pop(load.begin.load, None)
+                self._staged.pop(load.begin.load, None)
                 continue
-            hidden = self._hidden[load.begin.load]
-            hidden.column_ids = [i for i in hidden.column_ids if schema.column_by_id(i) is not None]
-        self._reserve()
+            staged = self._staged[load.begin.load]
+            staged.column_ids = [i for i in staged.column_ids if schema.column_by_id(i) is not None]
+        self._update_reservations()
 
-    def _reserve(self) -> None:
+    def _update_reservations(self) -> None:
         """Recompute each table's reserved keys from the sealed loads."""
         for table in self._tables.values():
             table.reserved = set()
         for load in self._records.loads.values():
-            hidden = self._hidden.get(load.begin.load)
-            if hidden is not None and hidden.is_sealed:
+            staged = self._staged.get(load.begin.load)
+            if staged is not None and staged.is_sealed:
                 table = self._tables[load.begin.table]
                 if table.schema.primary_key:
-                    table.reserved.update(identity(self._key(table, x, at)) for at, x in hidden.rows.items())
+                    table.reserved.update(
+                        hashable_key(self._key(table, x, row_id)) for row_id, x in staged.rows.items()
+                    )
 
-    def _key(self, table: KvTable, row: dict[int, Any], at: _Place) -> Key:
+    def _key(self, table: KvTable, row: dict[int, Any], row_id: _RowId) -> Key:
         key = tuple(row[table.schema.column(name).id] for name in table.schema.primary_key)
-        return table.key_at(key, at[2])
+        return table.storage_key(key, row_id[2])
 
-    def _apply(self, work: LoadWork, position: int, counts: _Shares) -> None:
+    def _apply(self, work: LoadWork, position: int, counts: _KvStepCounts) -> None:
         super()._apply(work, position, counts)
-        self._reserve()
+        self._update_reservations()
 
-    def _count_staged(self, begin: Begin, count: LoadCount, counts: _Shares) -> None:
-        for at in self._hidden[begin.load].rows:
-            counts.add(count, self._arc_of(at))
+    def _count_staged(self, begin: Begin, count: LoadCount, counts: _KvStepCounts) -> None:
+        for row_id in self._staged[begin.load].rows:
+            counts.add(count, self._range_index_of(row_id))
 
-    def _abort(self, begin: Begin, counts: _Shares) -> None:
-        if begin.load in self._hidden:
+    def _abort(self, begin: Begin, counts: _KvStepCounts) -> None:
+        if begin.load in self._staged:
             self._count_staged(begin, LoadCount.DISCARDED, counts)
-            del self._hidden[begin.load]
+            del self._staged[begin.load]
 
-    def _arc_of(self, at: _Place) -> int:
-        return next(n for n, arc in enumerate(self._ranges) if arc.low <= at[2] <= arc.high)
+    def _range_index_of(self, row_id: _RowId) -> int:
+        return next(
+            n for n, key_range in enumerate(self._ranges) if key_range.low <= row_id[2] <= key_range.high
+        )
 
-    def _stage(self, begin: Begin, work: Stage, position: int, counts: _Shares) -> None:
-        table, hidden = self._tables[begin.table], self._hidden[begin.load]
+    def _stage(self, begin: Begin, work: Stage, position: int, counts: _KvStepCounts) -> None:
+        table, staged = self._tables[begin.table], self._staged[begin.load]
         schema = table.schema
-        given = dict(zip(begin.columns, work.columns, strict=False))
+        supplied = dict(zip(begin.columns, work.columns, strict=False))
         positions = row_positions(schema, begin.columns, work.columns).tolist()
-        lists = {column_id: column.to_list() for column_id, column in given.items()}
-        for row, ring in enumerate(positions):
-            at = part_of(work.partition, work.attempt), place(work.chunk, row), ring
-            if not lies_in(ring, self._ranges):
+        lists = {column_id: column.to_list() for column_id, column in supplied.items()}
+        for row, ring_position in enumerate(positions):
+            row_id = pack_attempt(work.partition, work.attempt), pack_row(work.chunk, row), ring_position
+            if not in_scope(ring_position, self._ranges):
                 continue
-            if at in hidden.rows:
-                counts.add(LoadCount.STAGED, self._arc_of(at))
+            if row_id in staged.rows:
+                counts.add(LoadCount.STAGED, self._range_index_of(row_id))
                 continue
             values = {column_id: items[row] for column_id, items in lists.items()}
-            key = self._key(table, values, at) or (position, row)
-            cause = table.fault_of_given(values)
+            key = self._key(table, values, row_id) or (position, row)
+            cause = table.value_error(values)
             if cause is not None:
-                counts.reject(LoadCount.STAGED, self._arc_of(at), reported(table.schema, key), cause)
+                counts.reject(
+                    LoadCount.STAGED, self._range_index_of(row_id), reported_key(table.schema, key), cause
+                )
                 continue
-            hidden.rows[at] = values
+            staged.rows[row_id] = values
             if not schema.primary_key:
-                hidden.hidden_keys[at] = key
-            counts.add(LoadCount.STAGED, self._arc_of(at))
+                staged.hidden_keys[row_id] = key
+            counts.add(LoadCount.STAGED, self._range_index_of(row_id))
 
-    def _commit(self, begin: Begin, work: Commit | Publish, counts: _Shares) -> None:
-        table, hidden = self._tables[begin.table], self._hidden[begin.load]
+    def _commit(self, begin: Begin, work: Commit | Publish, counts: _KvStepCounts) -> None:
+        table, staged = self._tables[begin.table], self._staged[begin.load]
         if isinstance(work, Commit):
-            hidden.drop_losers(work.winners)
+            staged.drop_losers(work.winners)
         # The load's own reservations must not reject its rows.
-        hidden.is_sealed = False
-        self._reserve()
+        staged.is_sealed = False
+        self._update_reservations()
         if begin.write is LoadWrite.OVERWRITE:
-            for ring in table.clear():
-                counts.add(LoadCount.DELETED, self._arc_of((0, 0, ring)))
-        for at in sorted(hidden.rows):
-            self._show_row(table, begin, hidden, at, counts)
-        del self._hidden[begin.load]
+            for ring_position in table.clear():
+                counts.add(LoadCount.DELETED, self._range_index_of((0, 0, ring_position)))
+        for row_id in sorted(staged.rows):
+            self._commit_row(table, begin, staged, row_id, counts)
+        del self._staged[begin.load]
 
-    def _seal(self, begin: Begin, work: Seal, counts: _Shares) -> None:
-        table, hidden = self._tables[begin.table], self._hidden[begin.load]
-        hidden.drop_losers(work.winners)
+    def _seal(self, begin: Begin, work: Seal, counts: _KvStepCounts) -> None:
+        table, staged = self._tables[begin.table], self._staged[begin.load]
+        staged.drop_losers(work.winners)
         seen: set[Key] = set()
-        kept: list[_Place] = []
-        for at in sorted(hidden.rows):
-            arc, row = self._arc_of(at), hidden.rows[at]
+        kept: list[_RowId] = []
+        for row_id in sorted(staged.rows):
+            range_index, row = self._range_index_of(row_id), staged.rows[row_id]
             if table.schema.primary_key:
-                key = self._key(table, row, at)
-                known = identity(key)
-                if known in seen:
-                    counts.reject(LoadCount.DUPLICATE, arc, reported(table.schema, key), Cause.DUPLICATE_KEY)
+                key = self._key(table, row, row_id)
+                hashable = hashable_key(key)
+                if hashable in seen:
+                    counts.reject(
+                        LoadCount.DUPLICATE, range_index, reported_key(table.schema, key), Cause.DUPLICATE_KEY
+                    )
                     continue
-                seen.add(known)
+                seen.add(hashable)
                 cause = Cause.DUPLICATE_KEY if table.get(key) is not None else None
-                if cause is None and known in table.reserved:
+                if cause is None and hashable in table.reserved:
                     cause = Cause.RESERVED_KEY
                 if cause is not None:
-                    counts.reject(LoadCount.CLASHING, arc, reported(table.schema, key), cause)
+                    counts.reject(LoadCount.CLASHING, range_index, reported_key(table.schema, key), cause)
                     continue
-            kept.append(at)
-            counts.add(LoadCount.RESERVED, arc)
-        hidden.keep(kept)
-        hidden.is_sealed = True
+            kept.append(row_id)
+            counts.add(LoadCount.RESERVED, range_index)
+        staged.keep(kept)
+        staged.is_sealed = True
 
-    def _show_row(
-        self, table: KvTable, begin: Begin, hidden: HiddenRows, at: _Place, counts: _Shares
+    def _commit_row(
+        self, table: KvTable, begin: Begin, staged: KvStagedRows, row_id: _RowId, counts: _KvStepCounts
     ) -> None:
-        arc, row = self._arc_of(at), hidden.rows[at]
-        key = self._key(table, row, at) or hidden.hidden_keys[at]
-        known, write = table.get(key), begin.write
+        range_index, row = self._range_index_of(row_id), staged.rows[row_id]
+        key = self._key(table, row, row_id) or staged.hidden_keys[row_id]
+        existing, write = table.get(key), begin.write
         if write in (LoadWrite.UPDATE, LoadWrite.DELETE):
-            if known is None:
-                counts.add(LoadCount.MISSING, arc)
+            if existing is None:
+                counts.add(LoadCount.MISSING, range_index)
             elif write is LoadWrite.UPDATE:
-                table.put(known, row)
-                counts.add(LoadCount.UPDATED, arc)
+                table.put(existing, row)
+                counts.add(LoadCount.UPDATED, range_index)
             else:
                 table.remove(key)
-                counts.add(LoadCount.DELETED, arc)
+                counts.add(LoadCount.DELETED, range_index)
             return
-        if known is None:
-            cause = table.fault_of_birth(row, key)
+        if existing is None:
+            cause = table.insert_error(row, key)
             if cause is not None:
-                counts.reject(LoadCount.INSERTED, arc, reported(table.schema, key), cause)
+                counts.reject(LoadCount.INSERTED, range_index, reported_key(table.schema, key), cause)
                 return
-            table.add([Row(table.values_of(row), key, at[2])])
-            counts.add(LoadCount.INSERTED, arc)
+            table.add([KvRow(table.values_of(row), key, row_id[2])])
+            counts.add(LoadCount.INSERTED, range_index)
         elif write is LoadWrite.UPSERT:
-            table.put(known, row)
-            counts.add(LoadCount.UPDATED, arc)
+            table.put(existing, row)
+            counts.add(LoadCount.UPDATED, range_index)
         elif write is LoadWrite.INSERT and begin.rule is not LoadRule.REPLACE:
-            counts.add(LoadCount.KEPT, arc)
+            counts.add(LoadCount.KEPT, range_index)
         else:
             table.remove(key)
-            table.add([Row(table.values_of(row), key, at[2])])
-            counts.add(LoadCount.REPLACED, arc)
+            table.add([KvRow(table.values_of(row), key, row_id[2])])
+            counts.add(LoadCount.REPLACED, range_index)
 
-    def pieces(self, scope: Scope) -> list[tuple[TableSchema, str, HiddenRows]]:
+    def snapshot(self, scope: Scope) -> list[tuple[TableSchema, str, KvStagedRows]]:
         """Return the schema, load id and a copy of the staged rows for each load with rows in a scope."""
         found = []
-        for load, hidden in self._hidden.items():
+        for load, staged in self._staged.items():
             schema = self._tables[self._records.loads[load].begin.table].schema
-            places = hidden.within(scope)
-            if places:
-                some = HiddenRows(list(hidden.column_ids), dict(hidden.rows), dict(hidden.hidden_keys))
-                some.keep(places)
-                found.append((schema, load, some))
+            row_ids = staged.within(scope)
+            if row_ids:
+                copy = KvStagedRows(list(staged.column_ids), dict(staged.rows), dict(staged.hidden_keys))
+                copy.keep(row_ids)
+                found.append((schema, load, copy))
         return found
 
-    def take_in(self, piece: Piece) -> None:
+    def import_chunk(self, chunk: TransferChunk) -> None:
         """Add staged rows transferred from another engine.
 
         Raises `InvariantError` if their load is not open, or they do not fit the schema or the key ranges.
         """
-        hidden = self._hidden.get(piece.load)
-        schema = self._schema(piece.table)
-        if hidden is None or schema is None:
-            raise InvariantError(f"received rows of load {piece.load!r}, which is not open")
-        kinds = hidden.kinds(schema)
-        validate_staged(piece, schema, kinds)
-        columns = zip(kinds, piece.columns, strict=True)
+        staged = self._staged.get(chunk.load)
+        schema = self._schema(chunk.table)
+        if staged is None or schema is None:
+            raise InvariantError(f"received rows of load {chunk.load!r}, which is not open")
+        kinds = staged.stored_columns(schema)
+        validate_staged(chunk, schema, kinds)
+        columns = zip(kinds, chunk.columns, strict=True)
         lists = {column_id: column.to_list() for (column_id, _), column in columns}
-        for row, ring in enumerate(piece.position.tolist()):
-            if not lies_in(ring, self._ranges):
+        for row, ring_position in enumerate(chunk.position.tolist()):
+            if not in_scope(ring_position, self._ranges):
                 raise InvariantError(
                     f"staged rows of table {schema.name!r} are outside the expected key ranges"
                 )
             values: dict[int, Any] = {column_id: items[row] for column_id, items in lists.items()}
-            at = values.pop(-3), values.pop(-4), ring
+            row_id = values.pop(-3), values.pop(-4), ring_position
             if not schema.primary_key:
-                hidden.hidden_keys[at] = values.pop(-1), values.pop(-2)
-            hidden.rows[at] = values
-        self._reserve()
+                staged.hidden_keys[row_id] = values.pop(-1), values.pop(-2)
+            staged.rows[row_id] = values
+        self._update_reservations()
 
     def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
-        hidden, schema = self._hidden.get(begin.load), self._schema(begin.table)
-        if hidden is None or schema is None:
+        staged, schema = self._staged.get(begin.load), self._schema(begin.table)
+        if staged is None or schema is None:
             return None
-        return hidden.columns(schema, hidden.within((key_range,)))
+        return staged.columns(schema, staged.within((key_range,)))

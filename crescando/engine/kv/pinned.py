@@ -10,21 +10,21 @@ from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.pieces import VALUE_BYTES
 from crescando.engine.kv.table import KvTable, ReadError
-from crescando.engine.pinned_reads import NOBODY, check_pinned_read, strip_of
-from crescando.engine.plan import Plan
+from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read, subrange_of
+from crescando.engine.plan import ShapePlan
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
 
-Planner = Callable[[Shape, TableSchema], Plan | Exception]
+Planner = Callable[[Shape, TableSchema], ShapePlan | Exception]
 
 
 class KvPin:
     """Snapshots of whole tables at one log position; implements `engine.base.PinnedTables`."""
 
     def __init__(self, tables: Iterable[KvTable], planner: Planner) -> None:
-        self._tables = {table.schema.id: table.still() for table in tables}
+        self._tables = {table.schema.id: table.snapshot() for table in tables}
         self._planner = planner
         self.schemas: tuple[TableSchema, ...] = tuple(table.schema for table in self._tables.values())
 
@@ -46,9 +46,9 @@ class KvPin:
         table = self._tables.get(shape.table)
         if table is None:
             raise StatementError(f"table {shape.table} is not pinned")
-        made = self._planner(shape, table.schema)
-        plan = check_pinned_read(shape, parameters, table.schema, made, key_range, n_strips)
-        operation = Operation(0, NOBODY, 0, shape, parameters, (key_range,))
+        planned = self._planner(shape, table.schema)
+        plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
+        operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
         return KvPinnedRead(table, plan, operation, n_strips)
 
     def close(self) -> None:
@@ -59,46 +59,46 @@ class KvPin:
 class KvPinnedRead:
     """A read of one key range of a pinned table; implements `engine.base.PinnedRead`."""
 
-    def __init__(self, table: KvTable, plan: Plan, operation: Operation, n_strips: int) -> None:
+    def __init__(self, table: KvTable, plan: ShapePlan, operation: Operation, n_subranges: int) -> None:
         self._table = table
         self._plan = plan
         self._operation = operation
-        self._n_strips = n_strips
+        self._n_subranges = n_subranges
         self._fault: ReadFault | None = None
-        self._strips: list[list[list[Any]]] | None = None
+        self._subranges: list[list[list[Any]]] | None = None
 
     @property
     def n_bytes(self) -> int:
         """Approximate size of the buffered result."""
-        return 0 if self._strips is None else sum(VALUE_BYTES * len(rows) for rows in self._strips)
+        return 0 if self._subranges is None else sum(VALUE_BYTES * len(rows) for rows in self._subranges)
 
     def look(self) -> bool:
         """Scan the whole range in one call and group the result rows by sub-range."""
-        if self._strips is None:
+        if self._subranges is None:
             found = self._table.read_with_positions(self._plan, self._operation)
-            self._strips = [[] for _ in range(self._n_strips)]
+            self._subranges = [[] for _ in range(self._n_subranges)]
             if isinstance(found, ReadError):
-                self._fault = ReadFault(found.key, found.cause.text)
+                self._fault = ReadFault(found.key, found.cause.message)
             else:
                 (key_range,) = self._operation.scope
                 for position, values in found:
-                    self._strips[strip_of(position, key_range, self._n_strips)].append(values)
+                    self._subranges[subrange_of(position, key_range, self._n_subranges)].append(values)
         return True
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
         """Return the page that starts at row `offset` of sub-range `strip`; it ends within that sub-range."""
         if self._fault is not None:
             return self._fault
-        assert self._strips is not None
+        assert self._subranges is not None
         projections = self._plan.shape.projections
         n_rows_max = max(bytes_max // (VALUE_BYTES * len(projections)), 1)
         rows: Sequence[list[Any]] = []
-        if strip < self._n_strips:
-            rows = self._strips[strip][offset : offset + n_rows_max]
-            behind = offset + n_rows_max
-            strip, offset = (strip, behind) if behind < len(self._strips[strip]) else (strip + 1, 0)
+        if strip < self._n_subranges:
+            rows = self._subranges[strip][offset : offset + n_rows_max]
+            end = offset + n_rows_max
+            strip, offset = (strip, end) if end < len(self._subranges[strip]) else (strip + 1, 0)
         columns = tuple(
-            to_column(as_value([values[place] for values in rows], projection.term.type))
-            for place, projection in enumerate(projections)
+            to_column(as_value([values[index] for values in rows], projection.term.type))
+            for index, projection in enumerate(projections)
         )
         return Strips(tuple(projection.name for projection in projections), columns, strip, offset)

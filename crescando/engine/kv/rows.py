@@ -43,7 +43,7 @@ class RowStore(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Row:
+class KvRow:
     """Values in schema order, (hidden) key and ring position. Never modified, since snapshots share rows."""
 
     values: list[Any]
@@ -57,11 +57,11 @@ class Heap:
     A reference exposes the row's ring ``position``; in this class it is the row itself.
     """
 
-    def keep(self, row: Row) -> Any:
+    def store(self, row: KvRow) -> Any:
         """Store a row for as long as the returned reference exists."""
         return row
 
-    def fetch(self, references: Sequence[Any]) -> Iterator[Row]:
+    def fetch(self, references: Sequence[Any]) -> Iterator[KvRow]:
         """Return the referenced rows in order."""
         return iter(references)
 
@@ -94,7 +94,7 @@ class ExternalHeap(Heap):
         self._released: list[tuple[int, int]] = []
         self._release = self._released.append
 
-    def keep(self, row: Row) -> _Reference:
+    def store(self, row: KvRow) -> _Reference:
         """Buffer a row for the next `flush` and return its reference."""
         if len(self._unwritten) >= _BATCH_ROWS:
             self.flush()
@@ -104,7 +104,7 @@ class ExternalHeap(Heap):
         self.n_bytes += size
         return _Reference(row_id, size, crc32(data), row.key, row.position, self._release)
 
-    def fetch(self, references: Sequence[_Reference]) -> Iterator[Row]:
+    def fetch(self, references: Sequence[_Reference]) -> Iterator[KvRow]:
         """Read rows in batches; raises `PluginError` if one is missing or altered."""
         for start in range(0, len(references), _BATCH_ROWS):
             batch = references[start : start + _BATCH_ROWS]
@@ -118,7 +118,7 @@ class ExternalHeap(Heap):
                         f"{self._store} has {'lost' if data is None else 'altered'} a row; "
                         "repair it and restart this storage node"
                     )
-                yield Row(msgspec.msgpack.decode(data), each.key, each.position)
+                yield KvRow(msgspec.msgpack.decode(data), each.key, each.position)
 
     def flush(self) -> None:
         """Delete released rows, then write the buffered ones; this order frees space first."""

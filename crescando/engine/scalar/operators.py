@@ -23,12 +23,12 @@ import numpy as np
 from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions.power import power
 from crescando.engine.expressions.row_hash import hash_row
-from crescando.engine.expressions.strings import format_value, parse_text
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
+from crescando.engine.expressions.strings import format_value, parse_string
+from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, STRING_LENGTH_MAX, Cause
 from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 
-Rule = Callable[..., Any]
+Operator = Callable[..., Any]
 
 BITS = {DataType.INT8: 8, DataType.INT16: 16, DataType.INT32: 32, DataType.INT64: 64}
 DAY_US = 86_400_000_000
@@ -43,7 +43,7 @@ def is_nan(value: Any) -> bool:
     return isinstance(value, float) and value != value
 
 
-def number(value: Any, kind: DataType) -> Any:
+def exact_number(value: Any, kind: DataType) -> Any:
     """Return the exact number that a non-NULL stored value represents: a `Fraction` for decimals."""
     return Fraction(value, 10**kind.scale) if kind.is_decimal else value
 
@@ -54,7 +54,7 @@ def canonical(value: Any) -> Any:
     return "NaN" if is_nan(value) else value
 
 
-def order(left: Any, right: Any) -> int:
+def compare(left: Any, right: Any) -> int:
     """Compare two values and return -1, 0 or 1. NaN equals itself and exceeds every number."""
     if left < right:
         return -1
@@ -79,11 +79,11 @@ def fits(value: int, kind: DataType) -> bool:
     return -half <= value < half
 
 
-def widen(value: Any, source: DataType, kind: DataType) -> Any:
+def to_common_type(value: Any, source: DataType, kind: DataType) -> Any:
     """Cast a value to the common type of several expressions, or return the error's cause. Only numbers
     change.
     """
-    return value if value is None or source is kind else to_number(number(value, source), kind)
+    return value if value is None or source is kind else to_number(exact_number(value, source), kind)
 
 
 def to_number(value: bool | int | float | Fraction, target: DataType) -> Any:
@@ -133,7 +133,7 @@ def in_calendar(value: int, kind: DataType) -> bool:
     return DATE_MIN <= (value if kind is DataType.DATE else value // DAY_US) <= DATE_MAX
 
 
-def rule_of(term: Apply) -> Rule:
+def operator_for(term: Apply) -> Operator:
     """Return the function that implements an expression's operator for its argument types.
 
     Its arguments are never ERROR, and are NULL only for the operators in `terms.ACCEPTS_NULL`.
@@ -145,8 +145,8 @@ def rule_of(term: Apply) -> Rule:
         return _on_decimals(op, kinds, term.type)
     if op in _BINARY:
         if op != "truediv" and any(kind.is_float for kind in kinds):
-            return _REAL[op]
-        return _BINARY[op] if op != "truediv" or all(kind.is_integer for kind in kinds) else _real_div
+            return _FLOAT[op]
+        return _BINARY[op] if op != "truediv" or all(kind.is_integer for kind in kinds) else _float_div
     if op.startswith("extract_"):
         return _extract(op.removeprefix("extract_"), kinds[0])
     if op.startswith("trunc_"):
@@ -154,18 +154,18 @@ def rule_of(term: Apply) -> Rule:
     if op == "cast":
         return _cast(kinds[0], term.type)
     if op in ("neg", "abs"):
-        return _magnitude(operator.neg if op == "neg" else abs, term.type)
+        return _checked_unary(operator.neg if op == "neg" else abs, term.type)
     if op == "round":
         return _decimal_rounding(term.type) if term.type.is_decimal else _rounding(term.type)
     if op == "floor" and kinds[0].is_decimal:
         return lambda value: value // 10 ** kinds[0].scale
     if op == "ceil" and kinds[0].is_decimal:
-        return lambda value: math.ceil(number(value, kinds[0]))
+        return lambda value: math.ceil(exact_number(value, kinds[0]))
     if op == "trunc":
         return partial(_toward_zero, term.type)
     if op in ("sqrt", "power"):
-        real: Rule = _square_root if op == "sqrt" else _power
-        return lambda *values: real(*map(float, map(number, values, kinds)))
+        on_floats: Operator = _square_root if op == "sqrt" else _power
+        return lambda *values: on_floats(*map(float, map(exact_number, values, kinds)))
     if op in ("greatest", "least"):
         return _extreme(max if op == "greatest" else min, kinds, term.type)
     if op == "add_months":
@@ -177,13 +177,13 @@ def rule_of(term: Apply) -> Rule:
     return hash_row if op == "row_hash" else _PLAIN[op]
 
 
-def _comparison(op: str, kinds: list[DataType]) -> Rule:
+def _comparison(op: str, kinds: list[DataType]) -> Operator:
     test, (left, right) = _BY_ORDER[op], kinds
     if left.is_decimal or right.is_decimal:
-        return lambda a, b: test(order(number(a, left), number(b, right)), 0)
+        return lambda a, b: test(compare(exact_number(a, left), exact_number(b, right)), 0)
     if not any(kind.is_float for kind in kinds):
         return test
-    return lambda a, b: test(order(a, b), 0)
+    return lambda a, b: test(compare(a, b), 0)
 
 
 def _int64(value: int) -> Any:
@@ -212,22 +212,22 @@ def _true_div(a: int, b: int) -> Any:
     return Cause.DIVISION_BY_ZERO if b == 0 else a / b
 
 
-def _real_div(a: float, b: float) -> Any:
+def _float_div(a: float, b: float) -> Any:
     return Cause.DIVISION_BY_ZERO if b == 0 else float(a) / float(b)
 
 
-def _real_floor_div(a: float, b: float) -> Any:
+def _float_floor_div(a: float, b: float) -> Any:
     return Cause.DIVISION_BY_ZERO if b == 0 else float(a) // float(b)
 
 
-def _real_remainder(a: float, b: float) -> Any:
+def _float_remainder(a: float, b: float) -> Any:
     if b == 0:
         return Cause.DIVISION_BY_ZERO
     a, b = float(a), float(b)
     return math.nan if math.isinf(a) or is_nan(a) or is_nan(b) else math.fmod(a, b)
 
 
-_BINARY: dict[str, Rule] = {
+_BINARY: dict[str, Operator] = {
     "+": lambda a, b: _int64(a + b),
     "-": lambda a, b: _int64(a - b),
     "*": lambda a, b: _int64(a * b),
@@ -237,17 +237,17 @@ _BINARY: dict[str, Rule] = {
     "%": _remainder,
 }
 
-_REAL: dict[str, Rule] = {
+_FLOAT: dict[str, Operator] = {
     "+": lambda a, b: float(a) + float(b),
     "-": lambda a, b: float(a) - float(b),
     "*": lambda a, b: float(a) * float(b),
-    "div": _real_div,
-    "floordiv": _real_floor_div,
-    "%": _real_remainder,
+    "div": _float_div,
+    "floordiv": _float_floor_div,
+    "%": _float_remainder,
 }
 
 
-_ON_FRACTIONS: dict[str, Rule] = {
+_ON_FRACTIONS: dict[str, Operator] = {
     "+": operator.add,
     "-": operator.sub,
     "*": operator.mul,
@@ -256,17 +256,17 @@ _ON_FRACTIONS: dict[str, Rule] = {
 }
 
 
-def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Rule:
+def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Operator:
     """Return a binary operator on decimals, which uses exact fractions unless one operand is a float."""
     left, right = kinds
     if left.is_float or right.is_float:
-        real = _real_div if op == "truediv" else _REAL[op]
-        return lambda a, b: real(float(number(a, left)), float(number(b, right)))
+        on_floats = _float_div if op == "truediv" else _FLOAT[op]
+        return lambda a, b: on_floats(float(exact_number(a, left)), float(exact_number(b, right)))
 
     def exact(a: int, b: int) -> Any:
         if b == 0 and op not in ("+", "-", "*"):
             return Cause.DIVISION_BY_ZERO
-        x, y = Fraction(number(a, left)), Fraction(number(b, right))
+        x, y = Fraction(exact_number(a, left)), Fraction(exact_number(b, right))
         if target.is_float:
             return float(x / y)
         units = int(_ON_FRACTIONS[op](x, y) * 10**target.scale)
@@ -275,7 +275,7 @@ def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Rule:
     return exact
 
 
-def _decimal_rounding(kind: DataType) -> Rule:
+def _decimal_rounding(kind: DataType) -> Operator:
     def rounded(units: int, digits: int = 0) -> Any:
         step = 10 ** max(kind.scale - max(digits, -_DIGITS_MAX), 0)
         result = half_away(Fraction(units, step)) * step
@@ -284,12 +284,12 @@ def _decimal_rounding(kind: DataType) -> Rule:
     return rounded
 
 
-def _magnitude(rule: Rule, kind: DataType) -> Rule:
+def _checked_unary(function: Operator, kind: DataType) -> Operator:
     if kind.is_float or kind.is_decimal:
-        return rule
+        return function
 
     def checked(value: int) -> Any:
-        result = rule(value)
+        result = function(value)
         return result if fits(result, kind) else Cause.OVERFLOW
 
     return checked
@@ -300,8 +300,8 @@ def _floor(value: int | float) -> Any:
 
 
 def _ceil(value: int | float) -> Any:
-    is_real = isinstance(value, float) and math.isfinite(value)
-    return math.copysign(math.ceil(value), value) if is_real else value
+    is_finite = isinstance(value, float) and math.isfinite(value)
+    return math.copysign(math.ceil(value), value) if is_finite else value
 
 
 def _sign(value: int | float) -> Any:
@@ -326,17 +326,17 @@ def _power(base: float, exponent: float) -> Any:
     return float(data[0]) if error is None else Cause(int(error[0]))
 
 
-def _extreme(choose: Rule, kinds: list[DataType], target: DataType) -> Rule:
+def _extreme(choose: Operator, kinds: list[DataType], target: DataType) -> Operator:
     def extreme(*values: Any) -> Any:
         pairs = zip(values, kinds, strict=True)
-        known = [widen(value, kind, target) for value, kind in pairs if value is not None]
+        known = [to_common_type(value, kind, target) for value, kind in pairs if value is not None]
         causes = [value for value in known if type(value) is Cause]
-        return min(causes) if causes else choose(known, key=cmp_to_key(order), default=None)
+        return min(causes) if causes else choose(known, key=cmp_to_key(compare), default=None)
 
     return extreme
 
 
-def _rounding(kind: DataType) -> Rule:
+def _rounding(kind: DataType) -> Operator:
     """Return ``round`` for integers and floats; ties of the exact binary value round away from zero."""
     context = Context(prec=3 * _DIGITS_MAX, rounding=ROUND_HALF_UP)
 
@@ -354,15 +354,15 @@ def _rounding(kind: DataType) -> Rule:
     return rounded
 
 
-def _coalesce(kinds: list[DataType], target: DataType) -> Rule:
+def _coalesce(kinds: list[DataType], target: DataType) -> Operator:
     def first(*values: Any) -> Any:
         pairs = zip(values, kinds, strict=True)
-        return next((widen(value, kind, target) for value, kind in pairs if value is not None), None)
+        return next((to_common_type(value, kind, target) for value, kind in pairs if value is not None), None)
 
     return first
 
 
-def _nullif(kinds: list[DataType]) -> Rule:
+def _nullif(kinds: list[DataType]) -> Operator:
     equal = _comparison("=", kinds)
 
     def unless_equal(left: Any, right: Any) -> Any:
@@ -372,15 +372,15 @@ def _nullif(kinds: list[DataType]) -> Rule:
 
 
 def _concat(left: str, right: str) -> Any:
-    return left + right if len(left) + len(right) <= TEXT_MAX else Cause.OVERFLOW
+    return left + right if len(left) + len(right) <= STRING_LENGTH_MAX else Cause.OVERFLOW
 
 
-def _substr(text: str, start: int, count: int | None = None) -> Any:
+def _substr(string: str, start: int, count: int | None = None) -> Any:
     if count is None:
-        return text[max(start, 1) - 1 :]
+        return string[max(start, 1) - 1 :]
     if count < 0:
         return Cause.INVALID_ARGUMENT
-    return text[max(start, 1) - 1 : max(start + count - 1, 0)]
+    return string[max(start, 1) - 1 : max(start + count - 1, 0)]
 
 
 def _date_add(day: int, days: int) -> Any:
@@ -392,8 +392,8 @@ def _add_months(kind: DataType, value: int, months: int) -> Any:
     year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
     if not date.min.year <= year <= date.max.year:
         return Cause.OUT_OF_RANGE
-    moved = date(year, month + 1, min(day.day, monthrange(year, month + 1)[1]))
-    days = moved.toordinal() - _EPOCH.toordinal()
+    shifted = date(year, month + 1, min(day.day, monthrange(year, month + 1)[1]))
+    days = shifted.toordinal() - _EPOCH.toordinal()
     return days if kind is DataType.DATE else days * DAY_US + value % DAY_US
 
 
@@ -401,7 +401,7 @@ def _add_micros(value: int, micros: int) -> Any:
     return value + micros if in_calendar(value + micros, DataType.TIMESTAMP) else Cause.OUT_OF_RANGE
 
 
-_PLAIN: dict[str, Rule] = {
+_PLAIN: dict[str, Operator] = {
     "not": operator.not_,
     "is_null": lambda value: value is None,
     "is_unknown": lambda value: value is None,
@@ -453,7 +453,7 @@ _FIRST_DAY: dict[str, Callable[[date], date]] = {
 }
 
 
-def _extract(part: str, kind: DataType) -> Rule:
+def _extract(part: str, kind: DataType) -> Operator:
     if part in _DATE_FIELDS:
         return lambda value: _DATE_FIELDS[part](_calendar_day(value, kind))
     if part == "epoch":
@@ -462,7 +462,7 @@ def _extract(part: str, kind: DataType) -> Rule:
     return lambda value: value // 1_000_000 // unit % base
 
 
-def _truncate(unit: str, kind: DataType) -> Rule:
+def _truncate(unit: str, kind: DataType) -> Operator:
     if unit in _FIRST_DAY:
 
         def to_first(value: int) -> int:
@@ -477,15 +477,15 @@ def _truncate(unit: str, kind: DataType) -> Rule:
     return lambda value: value - value % step
 
 
-def _cast(source: DataType, target: DataType) -> Rule:
+def _cast(source: DataType, target: DataType) -> Operator:
     if source is target or (source.is_timestamp and target.is_timestamp):
         return lambda value: value
     if source is DataType.STRING:
-        return lambda text: parse_text(text, target)
+        return lambda string: parse_string(string, target)
     if target is DataType.STRING:
         return lambda value: format_value(value, source)
     if target.is_timestamp:
         return lambda day: day * DAY_US if in_calendar(day, DataType.DATE) else Cause.OUT_OF_RANGE
     if target is DataType.DATE:
         return lambda value: _day(value, DataType.TIMESTAMP)
-    return lambda value: to_number(number(value, source), target)
+    return lambda value: to_number(exact_number(value, source), target)

@@ -14,7 +14,15 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from crescando.engine.scalar.operators import Rule, canonical, in_calendar, number, rule_of, to_number, widen
+from crescando.engine.scalar.operators import (
+    Operator,
+    canonical,
+    exact_number,
+    in_calendar,
+    operator_for,
+    to_common_type,
+    to_number,
+)
 from crescando.engine.statement.functions import TEMPORAL, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import ColumnDef, DataType
@@ -22,31 +30,31 @@ from crescando.schema import ColumnDef, DataType
 Compiled = Callable[[Sequence[Any]], Any]
 """Evaluates an expression on one row, whose values are in schema order."""
 
-SEES_NULL = frozenset(
+ACCEPTS_NULL = frozenset(
     {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least", "row_hash"}
 )
 """Operators whose result need not be NULL where an argument is."""
 
 
-def compile_term(term: Term, places: Mapping[int, int], parameters: tuple[Any, ...]) -> Compiled:
+def compile_term(term: Term, column_index: Mapping[int, int], parameters: tuple[Any, ...]) -> Compiled:
     """Compile a validated expression with one operation's `parameters` bound.
 
     `column_index` maps each column's catalog id to its position in a row.
     """
     if isinstance(term, ColumnRef):
-        return itemgetter(places[term.column])
+        return itemgetter(column_index[term.column])
     if isinstance(term, Parameter):
         constant = parameters[term.index]
         return lambda row: constant
     if term.op == "in":
-        listed = term.args[1]
-        assert isinstance(listed, Parameter)
+        in_list = term.args[1]
+        assert isinstance(in_list, Parameter)
         subject = term.args[0]
-        tested = compile_term(subject, places, parameters)
-        return _membership(tested, subject.type, parameters[listed.index], listed.type)
-    arguments = [compile_term(argument, places, parameters) for argument in term.args]
+        tested = compile_term(subject, column_index, parameters)
+        return _membership(tested, subject.type, parameters[in_list.index], in_list.type)
+    arguments = [compile_term(argument, column_index, parameters) for argument in term.args]
     if term.op in ("and", "or"):
-        return _junction(arguments, deciding=term.op == "or")
+        return _junction(arguments, dominant=term.op == "or")
     if term.op == "case":
         return _case(arguments, [argument.type for argument in term.args], term.type)
     return _strict(term, arguments)
@@ -58,43 +66,43 @@ def smallest_cause(values: Sequence[Any]) -> Cause | None:
     return min(causes) if causes else None
 
 
-def fit(column: ColumnDef, value: Any, kind: DataType) -> Any:
+def cast_for_column(column: ColumnDef, value: Any, kind: DataType) -> Any:
     """Cast a value of type `kind` for storing in a column, or return the error's cause."""
     if type(value) is Cause:
         return value
     if value is None:
         return None if column.nullable else Cause.NULL_VALUE
     if column.type.is_number:
-        return to_number(number(value, kind), column.type)
+        return to_number(exact_number(value, kind), column.type)
     if column.type in TEMPORAL and not in_calendar(value, column.type):
         return Cause.OUT_OF_RANGE
     return value
 
 
 def _strict(term: Apply, arguments: list[Compiled]) -> Compiled:
-    rule: Rule = rule_of(term)
-    sees_null = term.op in SEES_NULL
+    function: Operator = operator_for(term)
+    accepts_null = term.op in ACCEPTS_NULL
 
     def run(row: Sequence[Any]) -> Any:
         values = [argument(row) for argument in arguments]
         cause = smallest_cause(values)
         if cause is not None:
             return cause
-        return rule(*values) if sees_null or None not in values else None
+        return function(*values) if accepts_null or None not in values else None
 
     return run
 
 
-def _junction(arguments: list[Compiled], *, deciding: bool) -> Compiled:
+def _junction(arguments: list[Compiled], *, dominant: bool) -> Compiled:
     def run(row: Sequence[Any]) -> Any:
         values = [argument(row) for argument in arguments]
         # Compare by identity, because 1 == True and a cause is an integer.
-        if any(value is deciding for value in values):
-            return deciding
+        if any(value is dominant for value in values):
+            return dominant
         if any(value is None for value in values):
             return None
         cause = smallest_cause(values)
-        return not deciding if cause is None else cause
+        return not dominant if cause is None else cause
 
     return run
 
@@ -109,17 +117,17 @@ def _case(arguments: list[Compiled], kinds: list[DataType], target: DataType) ->
             if type(truth) is Cause:
                 return truth
             if truth is True:
-                return _widened(result(row), source)
-        return _widened(otherwise(row), kinds[-1])
+                return _converted(result(row), source)
+        return _converted(otherwise(row), kinds[-1])
 
-    def _widened(value: Any, source: DataType) -> Any:
-        return value if type(value) is Cause else widen(value, source, target)
+    def _converted(value: Any, source: DataType) -> Any:
+        return value if type(value) is Cause else to_common_type(value, source, target)
 
     return run
 
 
-def _membership(subject: Compiled, kind: DataType, items: tuple[Any, ...], listed: DataType) -> Compiled:
-    wanted = {canonical(number(item, listed)) for item in items if item is not None}
+def _membership(subject: Compiled, kind: DataType, items: tuple[Any, ...], item_type: DataType) -> Compiled:
+    members = {canonical(exact_number(item, item_type)) for item in items if item is not None}
     unknown = None if None in items else False
 
     def run(row: Sequence[Any]) -> Any:
@@ -130,6 +138,6 @@ def _membership(subject: Compiled, kind: DataType, items: tuple[Any, ...], liste
             return False  # Even for NULL.
         if value is None:
             return None
-        return True if canonical(number(value, kind)) in wanted else unknown
+        return True if canonical(exact_number(value, kind)) in members else unknown
 
     return run

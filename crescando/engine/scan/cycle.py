@@ -19,32 +19,32 @@ from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.string_work import pieces
+from crescando.engine.expressions.string_work import chunks
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.batch import BatchMatcher
-from crescando.engine.scan.match.group import Group, cover
+from crescando.engine.scan.match.group import ShapeGroup, coverage_of
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.read.families import Families
-from crescando.engine.scan.results import Answers
-from crescando.engine.scan.task import Part, Search
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.scan.task import ScanContext, ScanTask
 from crescando.engine.scan.working_memory import MemoryGuard
-from crescando.engine.scan.write.capture import Recorder
-from crescando.engine.scan.write.inserts import KeySlots, arrive
-from crescando.engine.scan.write.matches import Found
-from crescando.engine.scan.write.replay import Replay, updated_columns
-from crescando.engine.scan.write.write_set import Images
-from crescando.engine.scan.write.writer import Tally, Writer
+from crescando.engine.scan.write.capture import ChangeRecorder
+from crescando.engine.scan.write.inserts import KeySlots, prepare_inserts
+from crescando.engine.scan.write.matches import DirtyMatches
+from crescando.engine.scan.write.replay import WriteReplay, updated_columns
+from crescando.engine.scan.write.write_set import RowImages
+from crescando.engine.scan.write.writer import RowWriter, WriteTally
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.types import KeyRange
 
-PART_LOOKS_MIN = 1 << 18
+TASK_COST_MIN = 1 << 18
 """The least work, in index probes of about a nanosecond, that is worth a separate scan task. Handing a task
 to a thread takes about 0.25 ms of CPU time (measured).
 """
 
-_WHOLE_READS_MAX = 8
+_UNFILTERED_READS_MAX = 8
 """More unfiltered reads than this get small blocks, since reads are cancelled only between blocks."""
 
 LONG_STRING = 1_024
@@ -62,44 +62,46 @@ class Cycle:
 
     def __init__(
         self,
-        table: Table,
-        groups: Sequence[Group],
-        arcs: tuple[KeyRange, ...],
+        table: ScanTable,
+        groups: Sequence[ShapeGroup],
+        ranges: tuple[KeyRange, ...],
         n_operations: int,
         evaluator: Evaluator,
-        sample: Sample,
+        sample: TableSample,
     ) -> None:
         self._table = table
         self._groups = groups
-        self._arcs = arcs
+        self._ranges = ranges
         self._evaluator = evaluator
         self._writes = [group for group in groups if not group.plan.is_read]
-        self._tally = Tally(n_operations, arcs)
+        self._tally = WriteTally(n_operations, ranges)
         updated = updated_columns(self._writes)
         uncertain = [i for i, group in enumerate(groups) if group.plan.tested & updated] if updated else ()
-        self._found = Found(groups, n_operations, uncertain)
-        self._incoming = {i: arrive(g, table, arcs) for i, g in enumerate(groups) if g.plan.gives_rows}
-        self._slots = KeySlots(table, tuple(self._incoming.values())) if self._incoming else None
+        self._matches = DirtyMatches(groups, n_operations, uncertain)
+        self._inserts = {
+            i: prepare_inserts(g, table, ranges) for i, g in enumerate(groups) if g.plan.is_insert
+        }
+        self._slots = KeySlots(table, tuple(self._inserts.values())) if self._inserts else None
         self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
-        self._coverage = cover(groups, n_operations, arcs)
+        self._coverage = coverage_of(groups, n_operations, ranges)
         families = Families(groups, n_operations, table.key_ids, evaluator)
-        self._search = Search(groups, self._matcher, self._coverage, families, self._slots)
+        self._context = ScanContext(groups, self._matcher, self._coverage, families, self._slots)
         # The results of the other tasks are merged into the first.
-        self._first = Part(self._search, self._found)
-        self._origins, self._readers = self._first.origins, self._first.readers
+        self._first_task = ScanTask(self._context, self._matches)
+        self._dirty_rows, self._collectors = self._first_task.dirty_rows, self._first_task.collectors
 
     @property
     def n_dirty(self) -> int:
         """The number of stored rows that the batch may have changed."""
-        return self._origins.n_rows
+        return self._dirty_rows.n_rows
 
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
         """Match all rows, in parallel tasks if there is enough work."""
         divided = self._divide(block_rows or self._block_rows(), workers)
-        parts = self._make_parts(len(divided))
-        _feed(list(zip(parts, divided, strict=True)), workers, cancelled)
-        self._join(parts)
+        tasks = self._make_tasks(len(divided))
+        _run_tasks(list(zip(tasks, divided, strict=True)), workers, cancelled)
+        self._merge(tasks)
 
     def scan_in_steps(
         self, block_rows: int | None, workers: Workers, cancelled: Cancelled, should_pause: Callable[[], bool]
@@ -114,159 +116,168 @@ class Cycle:
         guard = MemoryGuard(self._table, self._groups)
         block_rows = block_rows or guard.block_rows(self._block_rows())
         queues = [deque(guard.ramped(blocks)) for blocks in self._divide(block_rows, workers)]
-        parts = self._make_parts(len(queues))
+        tasks = self._make_tasks(len(queues))
 
-        def until_pause(part: Part, queue: deque[Block]) -> Iterator[Block]:
+        def until_pause(task: ScanTask, queue: deque[Block]) -> Iterator[Block]:
             while queue:
                 yield queue.popleft()
-                guard.check(part.readers.all(), len(parts))
+                guard.check(task.collectors.all(), len(tasks))
                 if should_pause():
                     return
 
-        while left := [(part, queue) for part, queue in zip(parts, queues, strict=True) if queue]:
+        while unfinished := [(task, queue) for task, queue in zip(tasks, queues, strict=True) if queue]:
             yield
-            _feed([(part, until_pause(part, queue)) for part, queue in left], workers, cancelled)
-        self._join(parts)
+            _run_tasks([(task, until_pause(task, queue)) for task, queue in unfinished], workers, cancelled)
+        self._merge(tasks)
 
     def _block_rows(self) -> int:
-        is_cut = self._coverage is not None and any(self._coverage.is_cut)
-        n_whole = sum(len(self._groups[index].members) for index in self._matcher.whole)
-        return self._matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
+        is_partial = self._coverage is not None and any(self._coverage.is_partial)
+        n_unfiltered = sum(len(self._groups[index].members) for index in self._matcher.unfiltered)
+        return self._matcher.block_rows(with_unfiltered=is_partial or n_unfiltered > _UNFILTERED_READS_MAX)
 
     def _divide(self, block_rows: int, workers: Workers) -> list[list[Block]]:
         """Return the blocks of each scan task."""
-        table, n_parts = self._table, 1
+        table, n_tasks = self._table, 1
         if workers.width > 1:
-            n_looks = self._matcher.n_looks + (0 if self._slots is None else self._slots.n_looks)
-            n_parts = min(workers.width, max(int(table.n_stored * n_looks) // PART_LOOKS_MIN, 1))
-        divided = table.parts(n_parts, block_rows)
+            probe_cost = self._matcher.probe_cost + (0 if self._slots is None else self._slots.probe_cost)
+            n_tasks = min(workers.width, max(int(table.n_stored * probe_cost) // TASK_COST_MIN, 1))
+        divided = table.parts(n_tasks, block_rows)
         if slow := [group for group in self._groups if self._has_long_strings(group)]:
-            divided = [[x for block in blocks for x in self._cancellable(block, slow)] for blocks in divided]
+            divided = [
+                [x for block in blocks for x in self._split_by_string_work(block, slow)] for blocks in divided
+            ]
         return divided
 
-    def _make_parts(self, n_parts: int) -> list[Part]:
-        if n_parts > 1:
-            self._matcher.get_ready()
-        return [self._first, *(Part(self._search, self._found.fresh()) for _ in range(1, n_parts))]
+    def _make_tasks(self, n_tasks: int) -> list[ScanTask]:
+        if n_tasks > 1:
+            self._matcher.build_indexes()
+        return [
+            self._first_task,
+            *(ScanTask(self._context, self._matches.empty_copy()) for _ in range(1, n_tasks)),
+        ]
 
-    def _join(self, parts: Sequence[Part]) -> None:
-        for part in parts[1:]:
-            self._first.join(part)
-        for slots, images in zip(self._first.slots, self._first.slot_images, strict=True):
+    def _merge(self, tasks: Sequence[ScanTask]) -> None:
+        for task in tasks[1:]:
+            self._first_task.merge(task)
+        for slots, images in zip(self._first_task.slots, self._first_task.slot_images, strict=True):
             self._slot_images[slots] = images
 
-    def _has_long_strings(self, group: Group) -> bool:
+    def _has_long_strings(self, group: ShapeGroup) -> bool:
         """Whether the predicate of some reads applies a function to long strings."""
-        plan, pools = group.plan, self._table.pools
+        plan, dictionaries = group.plan, self._table.dictionaries
         if not (plan.is_read and plan.residual) or plan.fixes_key:
             return False
-        return any(pools[each].longest >= LONG_STRING for each in plan.tested if each in pools)
+        return any(dictionaries[each].longest >= LONG_STRING for each in plan.tested if each in dictionaries)
 
-    def _cancellable(self, block: Block, groups: Sequence[Group]) -> list[Block]:
+    def _split_by_string_work(self, block: Block, groups: Sequence[ShapeGroup]) -> list[Block]:
         """Split a block by its string work, since reads are cancelled only between blocks."""
-        n_pieces = 1
+        n_splits = 1
         for group in groups:
             frame = Frame(block, group.constants, None, 0, self._evaluator)
-            n_pieces = max(n_pieces, len(pieces(group.plan.residual, frame) or ()))
-        step = -(-block.n_rows // n_pieces)
+            n_splits = max(n_splits, len(chunks(group.plan.residual, frame) or ()))
+        step = -(-block.n_rows // n_splits)
         return [
-            Block(block.segment, start, min(start + step, block.stop), block.types, block.pools)
+            Block(block.segment, start, min(start + step, block.stop), block.types, block.dictionaries)
             for start in range(block.start, block.stop, step)
         ]
 
-    def finish(self, answers: Answers, workers: Workers, recorder: Recorder | None = None) -> None:
+    def finish(
+        self, builder: ResultBuilder, workers: Workers, recorder: ChangeRecorder | None = None
+    ) -> None:
         """Apply the writes to the table, and report the result of every operation."""
-        if recorder is None and self._is_plain_load():
+        if recorder is None and self._is_append_only():
             self._append()
-        elif self._origins.n_rows or self._incoming:
+        elif self._dirty_rows.n_rows or self._inserts:
             self._replay(recorder).write_back()
-        for reader in self._readers.all():
-            answers.read(reader, workers)
+        for collector in self._collectors.all():
+            builder.add_reads(collector, workers)
         for group in self._writes:
-            answers.wrote(group, self._tally)
+            builder.add_writes(group, self._tally)
 
-    def answer_in_steps(self, answers: Answers, workers: Workers, cancelled: Cancelled) -> Iterator[None]:
+    def report_in_steps(
+        self, builder: ResultBuilder, workers: Workers, cancelled: Cancelled
+    ) -> Iterator[None]:
         """Like `finish`, but report only the reads, and leave the table unchanged."""
-        if self._origins.n_rows or self._incoming:
+        if self._dirty_rows.n_rows or self._inserts:
             yield
             self._replay(None)
-        for reader in self._readers.all():
+        for collector in self._collectors.all():
             yield
             if cancelled():
-                reader.cancel(cancelled())
-            answers.read(reader, workers)
+                collector.cancel(cancelled())
+            builder.add_reads(collector, workers)
 
-    def _is_plain_load(self) -> bool:
+    def _is_append_only(self) -> bool:
         """Whether the batch only inserts valid rows with new, distinct keys, and so needs no replay."""
-        if self._slots is None or len(self._incoming) < len(self._groups) or self._origins.n_rows:
+        if self._slots is None or len(self._inserts) < len(self._groups) or self._dirty_rows.n_rows:
             return False
         if self._slots.any_reserved:
             return False
         return self._slots.n_rows == self._slots.n_slots and not any(
             rows.missing_not_null or rows.error.any() or rows.group.plan.shape.returning
-            for rows in self._incoming.values()
+            for rows in self._inserts.values()
         )
 
     def _append(self) -> None:
         """Append all inserted rows directly to the table."""
-        for rows in self._incoming.values():
-            self._tally.affected(rows.group.order[rows.operation], rows.arc)
-            self._table.take_in(rows.arc, rows.values, rows.position)
+        for rows in self._inserts.values():
+            self._tally.affected(rows.group.order[rows.operation], rows.range_index)
+            self._table.add_rows(rows.range_index, rows.values, rows.position)
 
-    def _replay(self, recorder: Recorder | None) -> Images:
+    def _replay(self, recorder: ChangeRecorder | None) -> RowImages:
         images = self._make_images()
-        writer = Writer(self._table, images, self._tally, self._evaluator, recorder)
-        for rows in self._incoming.values():
+        writer = RowWriter(self._table, images, self._tally, self._evaluator, recorder)
+        for rows in self._inserts.values():
             bad = rows.error.nonzero()[0]
             keys = [rows.values[key].take(bad) for key in self._table.key_ids]
             order = rows.group.order[rows.operation[bad]]
-            self._tally.rejected(order, rows.arc[bad], keys, rows.error[bad])
-        replay = Replay(
+            self._tally.rejected(order, rows.range_index[bad], keys, rows.error[bad])
+        replay = WriteReplay(
             self._table,
             images,
             self._groups,
-            self._incoming,
+            self._inserts,
             self._slot_images,
             self._rematch,
-            self._found,
-            self._readers,
+            self._matches,
+            self._collectors,
             writer,
             self._evaluator,
         )
-        replay.run(self._found.counts())
+        replay.run(self._matches.counts())
         return images
 
     def _rematch(
-        self, images: Images, rows: I64, indices: list[int], start: int, stop: int
+        self, images: RowImages, rows: I64, indices: list[int], start: int, stop: int
     ) -> Iterator[tuple[int, Matched]]:
         """Match row images within each read's scope; see `replay.Rematch`."""
         for found in self._matcher.rematch(Selection(images, rows), indices, start, stop):
             found.rows = at = rows[found.rows]
             if self._coverage is not None:
-                seen = self._coverage.visible(found.operations, images.arc[at], images.position[at])
+                seen = self._coverage.visible(found.operations, images.range_index[at], images.position[at])
                 found = found if seen is None else found.pick(seen)
             yield from self._matcher.by_group(found)
 
-    def _make_images(self) -> Images:
+    def _make_images(self) -> RowImages:
         if self._slots is None:
-            return Images(self._table, self._origins, 0)
-        void = (self._slot_images < 0).nonzero()[0]
-        images = Images(self._table, self._origins, len(void))
-        born = images.n_stored + np.arange(len(void))
-        self._slot_images[void] = born
-        images.is_key_group[self._slot_images] = True
-        images.arc[born] = self._slots.arc[void]
-        images.position[born] = self._slots.position[void]
+            return RowImages(self._table, self._dirty_rows, 0)
+        unmatched = (self._slot_images < 0).nonzero()[0]
+        images = RowImages(self._table, self._dirty_rows, len(unmatched))
+        new = images.n_stored + np.arange(len(unmatched))
+        self._slot_images[unmatched] = new
+        images.is_insert_target[self._slot_images] = True
+        images.range_index[new] = self._slots.range_index[unmatched]
+        images.position[new] = self._slots.position[unmatched]
         for key_id, key in zip(self._table.key_ids, self._slots.keys, strict=True):
-            images.store(key_id, born, key.take(void))
+            images.store(key_id, new, key.take(unmatched))
         return images
 
 
-def _feed(
-    work: Sequence[tuple[Part, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
+def _run_tasks(
+    work: Sequence[tuple[ScanTask, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
 ) -> None:
     """Run each task on its blocks; a single task runs in the calling thread."""
     if len(work) == 1:
         work[0][0].scan(work[0][1], cancelled)
     else:
-        workers.run([partial(part.scan, blocks, cancelled) for part, blocks in work])
+        workers.run([partial(task.scan, blocks, cancelled) for task, blocks in work])

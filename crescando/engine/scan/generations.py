@@ -23,14 +23,14 @@ import numpy as np
 
 from crescando.engine.base import Results
 from crescando.engine.expressions import string_cost
-from crescando.engine.plan import Plan
+from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.cycle import LONG_STRING
-from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.results import Answers
-from crescando.engine.statement.operations import Operations, Plain, last_position
+from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.results import ResultBuilder
+from crescando.engine.statement.operations import DataEntry, Operations, last_position
 from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, terms_of
 from crescando.types import ProcessId
 
@@ -48,15 +48,15 @@ WRITTEN_ROWS_MAX = 16_384
 
 _PLANS_MAX = 4_096
 
-Names = Collection[tuple[ProcessId, int]]
+ReadIds = Collection[tuple[ProcessId, int]]
 
 
 @dataclass(slots=True, eq=False)
-class Frozen:
+class CachedSnapshot:
     """A snapshot and its statistics. The next generation reuses both while the table is unchanged."""
 
     snapshot: TableSnapshot
-    sample: Sample | None = None
+    sample: TableSample | None = None
     is_current: bool = True
     is_used: bool = False
 
@@ -64,7 +64,7 @@ class Frozen:
 class Runner(Protocol):
     """Executes a generation, and yields wherever it can be suspended."""
 
-    def __call__(self, generation: Generation, sample: Sample, answers: Answers) -> Iterator[bool]:
+    def __call__(self, generation: Generation, sample: TableSample, builder: ResultBuilder) -> Iterator[bool]:
         """Yield True if the results so far must be delivered before the next step."""
         ...
 
@@ -80,28 +80,28 @@ class Generation:
         The reads that were cancelled after the scan began.
     """
 
-    def __init__(self, owner: Generations, lane: tuple[int, bool], frozen: Frozen) -> None:
-        self.lane, self.frozen = lane, frozen
-        self.entries: list[Plain] = []
+    def __init__(self, owner: Generations, lane: tuple[int, bool], cached: CachedSnapshot) -> None:
+        self.lane, self.cached = lane, cached
+        self.entries: list[DataEntry] = []
         self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
-        self._n_wanted = 0
-        self._is_answered = False
+        self._n_uncancelled = 0
+        self._is_complete = False
         self._should_pause: Callable[[], bool]
         self._run: Runner
         self._owner = owner
         self._steps: Iterator[bool] | None = None
-        self._answers = Answers(())
+        self._builder = ResultBuilder(())
 
     @property
     def n_reads(self) -> int:
         """The number of reads, or 0 once all are answered or cancelled."""
-        return 0 if self._is_answered else self._n_wanted
+        return 0 if self._is_complete else self._n_uncancelled
 
-    def add_read(self, entry: Plain, run: Runner) -> None:
+    def add_read(self, entry: DataEntry, run: Runner) -> None:
         """Append a read, or a batch of reads of one shape."""
         self.entries.append(entry)
-        self._n_wanted += len(entry) if isinstance(entry, Operations) else 1
+        self._n_uncancelled += len(entry) if isinstance(entry, Operations) else 1
         self._run = run
 
     def start(self) -> None:
@@ -109,16 +109,16 @@ class Generation:
         self._owner.close(self)
         while self.entries[-1].shape.kind is not Kind.READ:
             self.entries.pop()
-        frozen = self.frozen
-        frozen.snapshot.freeze_dictionaries()
-        if frozen.sample is None or not frozen.sample.is_good():
-            frozen.sample = Sample(frozen.snapshot.table)
-        self._answers = Answers(each.sender for each in self.entries)
-        self._steps = self._run(self, frozen.sample, self._answers)
+        cached = self.cached
+        cached.snapshot.freeze_dictionaries()
+        if cached.sample is None or not cached.sample.is_fresh():
+            cached.sample = TableSample(cached.snapshot.table)
+        self._builder = ResultBuilder(each.sender for each in self.entries)
+        self._steps = self._run(self, cached.sample, self._builder)
 
-    def pauses(self) -> bool:
+    def must_pause(self) -> bool:
         """Whether the current `resume` should return."""
-        return not self._n_wanted or self._should_pause()
+        return not self._n_uncancelled or self._should_pause()
 
     def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
         """Continue the scan; see `engine.base.DeferredScan.resume`."""
@@ -126,21 +126,21 @@ class Generation:
         self._should_pause = should_pause
         with np.errstate(all="ignore"):
             for must_deliver in self._steps:
-                if must_deliver or self.pauses():
+                if must_deliver or self.must_pause():
                     break
             else:
-                self._is_answered = True
-        return self._answers.take(last_position(self.entries[-1]))
+                self._is_complete = True
+        return self._builder.take(last_position(self.entries[-1]))
 
-    def cancel(self, names: Names) -> None:
+    def cancel(self, reads: ReadIds) -> None:
         """Cancel reads by (sender, number), ignoring those of other generations."""
         own = (name for each in self.entries for name in _reads_of(each))
-        found = [name for name in own if name in names and name not in self.cancelled]
+        found = [name for name in own if name in reads and name not in self.cancelled]
         if found and self._steps is None:
-            self.entries = [left for each in self.entries if (left := _without(each, names)) is not None]
+            self.entries = [left for each in self.entries if (left := _without(each, reads)) is not None]
         elif found:
             self.cancelled = self.cancelled.union(found)
-        self._n_wanted -= len(found)
+        self._n_uncancelled -= len(found)
 
     def release(self) -> None:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
@@ -158,26 +158,26 @@ class Generations:
         Oldest first.
     """
 
-    def __init__(self, tables: Mapping[int, Table], long_rows: int) -> None:
+    def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
         self._tables, self._long_rows = tables, long_rows
         self.pending: list[Generation] = []
         self._open: dict[tuple[int, bool], Generation] = {}
-        self._current: dict[int, list[Frozen]] = {}
-        self._string_work: dict[int, tuple[Plan, bool, list[int]]] = {}
+        self._current: dict[int, list[CachedSnapshot]] = {}
+        self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
         """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
 
     @property
-    def follows_writes(self) -> bool:
+    def tracks_writes(self) -> bool:
         """Whether a write must be logged, or would invalidate a cached snapshot."""
         return bool(self._open or self._current)
 
     @property
     def snapshots(self) -> list[TableSnapshot]:
         """The snapshots that are being scanned or will be."""
-        return [each.frozen.snapshot for each in list(self.pending)]
+        return [each.cached.snapshot for each in list(self.pending)]
 
     def lanes(
-        self, entries: Sequence[Plain], plan_of: Callable[[Shape, Table], Plan | Exception]
+        self, entries: Sequence[DataEntry], plan_of: Callable[[Shape, ScanTable], ShapePlan | Exception]
     ) -> dict[int, tuple[int, bool]]:
         """Return the lane of each shape whose reads are long, by the shape's id.
 
@@ -187,7 +187,7 @@ class Generations:
         lanes, is_large = {}, dict[int, bool]()
         for key, shape in shapes.items():
             table = self._tables.get(shape.table)
-            if shape.kind is not Kind.READ or table is None or not table.arcs:
+            if shape.kind is not Kind.READ or table is None or not table.ranges:
                 continue
             if _reserves_keys(table):
                 continue
@@ -201,19 +201,23 @@ class Generations:
                 lanes[key] = shape.table, is_slow
         return lanes
 
-    def _is_slow_on_strings(self, plan: Plan, table: Table) -> bool:
+    def _is_slow_on_strings(self, plan: ShapePlan, table: ScanTable) -> bool:
         if id(plan) not in self._string_work:
             if len(self._string_work) >= _PLANS_MAX:
                 self._string_work.clear()
             terms = [*plan.residual, *(each for each in terms_of(plan.shape) if each is not plan.shape.where)]
             computed = [each for each in terms if isinstance(each, Apply)]
-            columns = [column for each in computed for column in columns_of(each) if column in table.pools]
+            columns = [
+                column for each in computed for column in columns_of(each) if column in table.dictionaries
+            ]
             self._string_work[id(plan)] = plan, bool(string_cost.calls(terms, string_cost.GROWING)), columns
         _, grows, columns = self._string_work[id(plan)]
-        pools = [table.pools[each] for each in columns]
-        return any(grows or x.text_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in pools)
+        dictionaries = [table.dictionaries[each] for each in columns]
+        return any(
+            grows or x.string_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in dictionaries
+        )
 
-    def prepare(self, entries: Sequence[Plain], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
+    def prepare(self, entries: Sequence[DataEntry], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.
 
         If no write follows a long read, its snapshot is taken afterwards, which saves the replay.
@@ -225,14 +229,14 @@ class Generations:
             elif each.shape.table in written and id(each.shape) in lanes:
                 early[lanes[id(each.shape)]] = None
         for lane in early:
-            self._opened(lane)
+            self._open_generation(lane)
         for table in written:
-            self._outdate(table)
+            self._invalidate(table)
         return {table for table, _ in early}
 
     def log(
         self,
-        entries: Sequence[Plain],
+        entries: Sequence[DataEntry],
         lanes: Mapping[int, tuple[int, bool]],
         early: Collection[int],
         refused: Collection[int],
@@ -262,7 +266,7 @@ class Generations:
         for each in entries:
             shape = each.shape
             if id(shape) in lanes:
-                generation = self._opened(lanes[id(shape)])
+                generation = self._open_generation(lanes[id(shape)])
                 generation.add_read(each, run)
             elif shape.kind is Kind.READ or (
                 isinstance(each, Operation) and each.step >= 0 and each.position in refused
@@ -277,16 +281,16 @@ class Generations:
             if generation.n_reads >= READS_MAX or generation.n_written > WRITTEN_ROWS_MAX:
                 self.close(generation)
 
-    def _opened(self, lane: tuple[int, bool]) -> Generation:
+    def _open_generation(self, lane: tuple[int, bool]) -> Generation:
         if lane not in self._open:
             current = self._current.setdefault(lane[0], [])
-            frozen = next((each for each in current if not each.is_used), None)
-            if frozen is None:
+            cached = next((each for each in current if not each.is_used), None)
+            if cached is None:
                 table = self._tables[lane[0]]
                 table.compact()
-                current.append(frozen := Frozen(TableSnapshot(table)))
-            frozen.is_used = True
-            self._open[lane] = Generation(self, lane, frozen)
+                current.append(cached := CachedSnapshot(TableSnapshot(table)))
+            cached.is_used = True
+            self._open[lane] = Generation(self, lane, cached)
             self.pending.append(self._open[lane])
         return self._open[lane]
 
@@ -303,45 +307,49 @@ class Generations:
     def release_unused(self) -> None:
         """Release the snapshots that are kept for reuse, since compaction would have to copy their arrays."""
         for table in list(self._current):
-            self._outdate(table)
+            self._invalidate(table)
 
-    def _outdate(self, table: int) -> None:
-        for frozen in self._current.pop(table, ()):
-            frozen.is_current = False
-            if not frozen.is_used:
-                frozen.snapshot.close()
+    def _invalidate(self, table: int) -> None:
+        for cached in self._current.pop(table, ()):
+            cached.is_current = False
+            if not cached.is_used:
+                cached.snapshot.close()
 
     def remove(self, generation: Generation) -> None:
         """Remove a generation that is complete or cancelled."""
         self.pending.remove(generation)
         self.close(generation)
-        generation.frozen.is_used = False
-        if not generation.frozen.is_current:
-            generation.frozen.snapshot.close()
+        generation.cached.is_used = False
+        if not generation.cached.is_current:
+            generation.cached.snapshot.close()
 
 
-def _reserves_keys(table: Table) -> bool:
+def _reserves_keys(table: ScanTable) -> bool:
     """Whether inserts depend on a sealed load, whose rows a snapshot lacks."""
-    return any(each.is_sealed for each in table.hidden.values())
+    return any(each.is_sealed for each in table.staged.values())
 
 
-def _reads_of(entry: Plain) -> list[tuple[ProcessId, int]]:
+def _reads_of(entry: DataEntry) -> list[tuple[ProcessId, int]]:
     if entry.shape.kind is not Kind.READ:
         return []
     numbers = entry.number.tolist() if isinstance(entry, Operations) else [entry.number]
     return [(entry.sender, number) for number in numbers]
 
 
-def _without(entry: Plain, names: Names) -> Plain | None:
+def _without(entry: DataEntry, names: ReadIds) -> DataEntry | None:
     kept = [name not in names for name in _reads_of(entry)]
     if all(kept):
         return entry
     return entry.keep(np.array(kept)) if isinstance(entry, Operations) and any(kept) else None
 
 
-def _n_rows(write: Plain) -> int:
+def _n_rows(write: DataEntry) -> int:
     """Return the number of rows of a columnar insert, or otherwise the number of writes."""
     if isinstance(write, Operations):
         return len(write)
-    given = write.parameters
-    return len(given[0]) if not isinstance(given, Row) and given and isinstance(given[0], Column) else 1
+    parameters = write.parameters
+    return (
+        len(parameters[0])
+        if not isinstance(parameters, Row) and parameters and isinstance(parameters[0], Column)
+        else 1
+    )

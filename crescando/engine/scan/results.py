@@ -10,19 +10,19 @@ from typing import Any
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.read.collector import Reader
-from crescando.engine.scan.read.paging import PIECE_BYTES
-from crescando.engine.scan.write.writer import Tally
-from crescando.engine.statement.operations import Members
-from crescando.engine.transactions import Transactions
-from crescando.engine.write_results import Written, cut_written, join_written
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.read.collector import Collector
+from crescando.engine.scan.read.paging import PAGE_BYTES
+from crescando.engine.scan.write.writer import WriteTally
+from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.transactions import WriteBatchFailures
+from crescando.engine.write_results import Written, join_written, split_written
 from crescando.types import ProcessId
 
-_NOBODY = ProcessId("", "")
+_NO_PROCESS = ProcessId("", "")
 
 
-class Answers:
+class ResultBuilder:
     """Collects the results of one batch by sender; `senders` may contain duplicates."""
 
     def __init__(self, senders: Iterable[ProcessId]) -> None:
@@ -30,9 +30,9 @@ class Answers:
         self._parts: dict[ProcessId, tuple[list[Any], list[Any], list[Any], list[Any]]] = {
             sender: ([], [], [], []) for sender in dict.fromkeys(senders)
         }
-        self.transactions = Transactions()
+        self.transactions = WriteBatchFailures()
 
-    def failed(self, members: Members, local: int, kind: str, text: str) -> None:
+    def fail(self, members: OperationArrays, local: int, kind: str, text: str) -> None:
         """Report that the member at index `local` was not executed. This fails its transaction, if any."""
         number, position = int(members.number[local]), int(members.position[local])
         fault = Failed(number, position, members.scope_of(local), kind, (), text)
@@ -42,31 +42,31 @@ class Answers:
         else:
             self._parts[members.sender_of(local)][3].append(fault)
 
-    def refused(self, members: Members, kind: str, text: str) -> None:
+    def fail_all(self, members: OperationArrays, kind: str, text: str) -> None:
         """Report that none of the members was executed."""
         for local in range(len(members)):
-            self.failed(members, local, kind, text)
+            self.fail(members, local, kind, text)
 
-    def read(self, reader: Reader, workers: Workers) -> None:
+    def add_reads(self, collector: Collector, workers: Workers) -> None:
         """Report the rows, partial aggregates and failures of a collector's reads."""
-        pieces, failures = reader.answers(workers)
-        for sender, piece in pieces:
-            self._parts[sender][isinstance(piece, Partials)].append(piece)
+        pages, failures = collector.results(workers)
+        for sender, page in pages:
+            self._parts[sender][isinstance(page, Partials)].append(page)
         for local, failed in failures.items():
-            self._parts[reader.members.sender_of(local)][3].append(failed)
+            self._parts[collector.members.sender_of(local)][3].append(failed)
 
-    def wrote(self, group: Group, tally: Tally) -> None:
+    def add_writes(self, group: ShapeGroup, tally: WriteTally) -> None:
         """Report the outcomes of a group's writes."""
         written = tally.written(group)
-        for sender, places in group.members.by_sender(group.every):
-            some = written if len(places) == len(written) else written.keep(places)
-            self._parts[sender][2].append(some)
+        for sender, indices in group.members.by_sender(group.every):
+            subset = written if len(indices) == len(written) else written.keep(indices)
+            self._parts[sender][2].append(subset)
 
     def add(self, sender: ProcessId, result: Rows | Written) -> None:
         """Report the result of an operation that was executed outside a cycle."""
         self._parts[sender][0 if isinstance(result, Rows) else 2].append(result)
 
-    def loaded(self, sender: ProcessId, outcome: Written | Failed) -> None:
+    def add_load_step(self, sender: ProcessId, outcome: Written | Failed) -> None:
         """Report the outcome of a load step."""
         self._parts[sender][3 if isinstance(outcome, Failed) else 2].append(outcome)
 
@@ -80,42 +80,42 @@ class Answers:
 
     def results(self, executed: int) -> list[Results]:
         """Return each sender's `Results`, split at about `PAGE_BYTES`. The caller fills in `process`."""
-        for sender, fault in self.transactions.failed():
+        for sender, fault in self.transactions.failures():
             self._parts[sender][3].append(fault)
-        given: list[Results] = []
+        messages: list[Results] = []
         for sender, (rows, partials, written, failed) in self._parts.items():
             if len(rows) + len(partials) + len(written) <= 1 and not (written and _may_be_long(written[0])):
-                given.append(
-                    Results(_NOBODY, sender, executed, (*rows,), (*partials,), (*written,), (*failed,))
+                messages.append(
+                    Results(_NO_PROCESS, sender, executed, (*rows,), (*partials,), (*written,), (*failed,))
                 )
                 continue
-            first, *others = _packed([*rows, *partials])
-            packs = cut_written(join_written(written), PIECE_BYTES) if written else []
-            given.extend(Results(_NOBODY, sender, executed, written=(pack,)) for pack in packs[:-1])
-            given.append(
-                Results(_NOBODY, sender, executed, *_by_kind(first), tuple(packs[-1:]), tuple(failed))
+            first, *others = _pack_messages([*rows, *partials])
+            packs = split_written(join_written(written), PAGE_BYTES) if written else []
+            messages.extend(Results(_NO_PROCESS, sender, executed, written=(pack,)) for pack in packs[:-1])
+            messages.append(
+                Results(_NO_PROCESS, sender, executed, *_by_kind(first), tuple(packs[-1:]), tuple(failed))
             )
-            given.extend(Results(_NOBODY, sender, executed, *_by_kind(pack)) for pack in others)
-        return given
+            messages.extend(Results(_NO_PROCESS, sender, executed, *_by_kind(pack)) for pack in others)
+        return messages
 
 
 def _may_be_long(written: Written) -> bool:
     return len(written) > 1 or bool(written.remarks)
 
 
-def _packed(pieces: list[Rows | Partials]) -> list[list[Rows | Partials]]:
+def _pack_messages(pages: list[Rows | Partials]) -> list[list[Rows | Partials]]:
     """Group consecutive results into messages of about `PAGE_BYTES`; return at least one, possibly empty."""
     packs: list[list[Rows | Partials]] = [[]]
     n_bytes = 0
-    for piece in pieces:
-        if packs[-1] and n_bytes + piece.n_bytes > PIECE_BYTES:
+    for page in pages:
+        if packs[-1] and n_bytes + page.n_bytes > PAGE_BYTES:
             packs.append([])
             n_bytes = 0
-        packs[-1].append(piece)
-        n_bytes += piece.n_bytes
+        packs[-1].append(page)
+        n_bytes += page.n_bytes
     return packs
 
 
 def _by_kind(pack: list[Rows | Partials]) -> tuple[tuple[Rows, ...], tuple[Partials, ...]]:
-    rows = tuple(piece for piece in pack if isinstance(piece, Rows))
-    return rows, tuple(piece for piece in pack if isinstance(piece, Partials))
+    rows = tuple(page for page in pack if isinstance(page, Rows))
+    return rows, tuple(page for page in pack if isinstance(page, Partials))

@@ -22,13 +22,13 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.bitmaps import Bitmaps
-from crescando.engine.scan.match.group import Coverage, Group
-from crescando.engine.scan.match.index import PIECE_PAIRS
+from crescando.engine.scan.match.group import Coverage, ShapeGroup
+from crescando.engine.scan.match.index import CHUNK_PAIRS
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.read.families import Families, Readers
+from crescando.engine.scan.read.families import Collectors, Families
 from crescando.engine.scan.write.inserts import KeySlots
-from crescando.engine.scan.write.matches import Found
-from crescando.engine.scan.write.write_set import Origins
+from crescando.engine.scan.write.matches import DirtyMatches
+from crescando.engine.scan.write.write_set import DirtyRows
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
@@ -36,17 +36,17 @@ _JOINED_PAIRS_MAX = 4_096
 """Copying up to this many pairs into one chunk costs less than the calls for several chunks."""
 
 
-class Search(NamedTuple):
+class ScanContext(NamedTuple):
     """What the tasks of a cycle share; `slots` holds the keys of the inserted and upserted rows."""
 
-    groups: Sequence[Group]
+    groups: Sequence[ShapeGroup]
     matcher: BatchMatcher
     coverage: Coverage | None
     families: Families
     slots: KeySlots | None
 
 
-class Part:
+class ScanTask:
     """Scans one thread's share of a table's blocks.
 
     Attributes
@@ -61,19 +61,19 @@ class Part:
         The key slots that match a stored row, and those rows' indices in `dirty_rows`.
     """
 
-    def __init__(self, search: Search, found: Found) -> None:
-        self._search = search
-        self.readers = Readers(search.families)
-        self.origins = Origins()
-        self.found = found
+    def __init__(self, context: ScanContext, matches: DirtyMatches) -> None:
+        self._context = context
+        self.collectors = Collectors(context.families)
+        self.dirty_rows = DirtyRows()
+        self.matches = matches
         self.slots: list[I64] = []
         self.slot_images: list[I64] = []
 
-    def join(self, other: Part) -> None:
+    def merge(self, other: ScanTask) -> None:
         """Merge the output of a task that scanned later blocks."""
-        first = self.origins.join(other.origins)
-        self.found.join(other.found, first)
-        self.readers.join(other.readers)
+        first = self.dirty_rows.merge(other.dirty_rows)
+        self.matches.merge(other.matches, first)
+        self.collectors.merge(other.collectors)
         self.slots += other.slots
         self.slot_images += [first + images for images in other.slot_images]
 
@@ -85,73 +85,73 @@ class Part:
         # is per thread, so each task sets it.
         with np.errstate(all="ignore"):
             for block in blocks:
-                unwanted = known if cancelled is None else cancelled()
-                if unwanted is not known:
-                    known = unwanted
+                latest = known if cancelled is None else cancelled()
+                if latest is not known:
+                    known = latest
                     if known:
-                        remaining = self.readers.cancel(known)
-                block.keep(True)
+                        remaining = self.collectors.cancel(known)
+                block.set_caching(True)
                 self._scan_block(block, remaining)
-                block.keep(False)
-            self.readers.flush()
+                block.set_caching(False)
+            self.collectors.flush()
 
     def _scan_block(self, block: Block, wanted: Mask | None) -> None:
-        groups, matcher, coverage, _, _ = self._search
-        live, arc = block.live(), block.segment.arc
-        if coverage is not None and (blind := coverage.skipped(arc)) is not None:
-            wanted = both_valid(wanted, ~blind)
+        groups, matcher, coverage, _, _ = self._context
+        live, range_index = block.live(), block.segment.range_index
+        if coverage is not None and (out_of_scope := coverage.skipped(range_index)) is not None:
+            wanted = both_valid(wanted, ~out_of_scope)
         # Aggregates and limits take whole blocks or bitmaps, unless a scope needs a test per row.
-        whole = condensed = None
-        is_cut = coverage is not None and coverage.is_cut[arc]
-        if matcher.is_condensed is not None and not is_cut:
-            condensed = both_valid(wanted, matcher.is_condensed)
-            wanted = both_valid(wanted, ~matcher.is_condensed)
-        if matcher.whole and not is_cut:
-            is_whole = matcher.mask(matcher.whole)
-            whole, wanted = both_valid(wanted, is_whole), both_valid(wanted, ~is_whole)
+        unfiltered = as_bitmaps = None
+        is_partial = coverage is not None and coverage.is_partial[range_index]
+        if matcher.uses_bitmaps is not None and not is_partial:
+            as_bitmaps = both_valid(wanted, matcher.uses_bitmaps)
+            wanted = both_valid(wanted, ~matcher.uses_bitmaps)
+        if matcher.unfiltered and not is_partial:
+            is_unfiltered = matcher.mask(matcher.unfiltered)
+            unfiltered, wanted = both_valid(wanted, is_unfiltered), both_valid(wanted, ~is_unfiltered)
         is_idle = wanted is not None and not np.count_nonzero(wanted)
         writes, reads = ((), ()) if is_idle else self._match(block, wanted, live)
         dirty = self._find_dirty(block, writes)
         self._read(block, reads, dirty)
-        if dirty is not None and (unpaired := [x for x in (whole, condensed) if x is not None]):
+        if dirty is not None and (unpaired := [x for x in (unfiltered, as_bitmaps) if x is not None]):
             # Those reads still need pairs on the dirty rows, for the replay.
-            for some in unpaired:
-                self._read(block, matcher.scan(block, some, both_valid(live, dirty)), dirty)
+            for subset in unpaired:
+                self._read(block, matcher.scan(block, subset, both_valid(live, dirty)), dirty)
             live = both_valid(live, ~dirty)
-        if condensed is not None and condensed.any():
-            for found in matcher.select(block, condensed, live):
+        if as_bitmaps is not None and as_bitmaps.any():
+            for found in matcher.select(block, as_bitmaps, live):
                 if isinstance(found, Bitmaps):
-                    self.readers.add_bitmaps(block, found)
+                    self.collectors.add_bitmaps(block, found)
                 else:
-                    self.readers.add_matched(block, found)
-        if whole is None:
+                    self.collectors.add_matched(block, found)
+        if unfiltered is None:
             return
-        for index in matcher.whole:
-            places = groups[index].order[whole[groups[index].order]]
-            if len(places):
-                self.readers.add_block(block, places, live)
+        for index in matcher.unfiltered:
+            indices = groups[index].order[unfiltered[groups[index].order]]
+            if len(indices):
+                self.collectors.add_block(block, indices, live)
 
     def _match(
         self, block: Block, wanted: Mask | None, live: Mask | None
     ) -> tuple[Iterable[Matched], Iterable[Matched]]:
         """Return the matches of the writes and of the reads, from one pass unless they are too many."""
-        matcher, is_write = self._search.matcher, self._search.matcher.is_write
+        matcher, is_write = self._context.matcher, self._context.matcher.is_write
         chunks = matcher.scan(block, wanted, live)
         if is_write is None:
             return (), chunks
-        if not self._search.families:
+        if not self._context.families:
             return chunks, ()
-        held, n_pairs = [], 0
+        buffered, n_pairs = [], 0
         for found in chunks:
-            held.append(found)
+            buffered.append(found)
             n_pairs += len(found.rows)
             # Dirty rows must be known before reads are collected; match twice instead of buffering.
-            if n_pairs > PIECE_PAIRS:
+            if n_pairs > CHUNK_PAIRS:
                 return matcher.scan(block, is_write, live), matcher.scan(
                     block, both_valid(wanted, ~is_write), live
                 )
         writes, reads = list[Matched](), list[Matched]()
-        for found in [Matched.join(held)] if 0 < n_pairs <= _JOINED_PAIRS_MAX else held:
+        for found in [Matched.join(buffered)] if 0 < n_pairs <= _JOINED_PAIRS_MAX else buffered:
             written = is_write[found.operations]
             n_written = np.count_nonzero(written)
             if 0 < n_written < len(written):
@@ -168,33 +168,33 @@ class Part:
             if dirty is None:
                 dirty = np.zeros(block.n_rows, np.bool_)
             dirty[found.rows] = True
-            for index, some in self._search.matcher.by_group(found):
-                self.found.add(index, some)
-        slots = self._search.slots
-        rows, names = (None, None) if slots is None else slots.find(block)
+            for index, subset in self._context.matcher.by_group(found):
+                self.matches.add_write(index, subset)
+        slots = self._context.slots
+        rows, slot_numbers = (None, None) if slots is None else slots.find(block)
         if rows is not None and len(rows):
             if dirty is None:
                 dirty = np.zeros(block.n_rows, np.bool_)
             dirty[rows] = True
         if dirty is None:
             return None
-        gathered = dirty.nonzero()[0]
-        first = self.origins.add(block, gathered)
-        self.found.place(gathered, first)
-        if rows is not None and names is not None:
-            self.slots.append(names)
-            self.slot_images.append(first + np.searchsorted(gathered, rows))
+        dirty_indices = dirty.nonzero()[0]
+        first = self.dirty_rows.add(block, dirty_indices)
+        self.matches.set_rows(dirty_indices, first)
+        if rows is not None and slot_numbers is not None:
+            self.slots.append(slot_numbers)
+            self.slot_images.append(first + np.searchsorted(dirty_indices, rows))
         return dirty
 
     def _read(self, block: Block, reads: Iterable[Matched], dirty: Mask | None) -> None:
         """Collect the in-scope matches of reads on clean rows, and keep those on dirty rows for replay."""
-        coverage = self._search.coverage
+        coverage = self._context.coverage
         for found in reads:
             if coverage is not None:
-                kept = coverage.inside(found.operations, block.segment.arc, block, found.rows)
+                kept = coverage.inside(found.operations, block.segment.range_index, block, found.rows)
                 found = found if kept is None else found.pick(kept)
             if dirty is not None and np.count_nonzero(touched := dirty[found.rows]):
-                for index, some in self._search.matcher.by_group(found.pick(touched)):
-                    self.found.add_read(index, some)
+                for index, subset in self._context.matcher.by_group(found.pick(touched)):
+                    self.matches.add_read(index, subset)
                 found = found.pick(~touched)
-            self.readers.add_matched(block, found)
+            self.collectors.add_matched(block, found)

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator, Sequence
 import numpy as np
 
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.read.collector import Reader
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 BYTES_MIN = 32 << 20
 """The minimum allowance of a cycle."""
@@ -29,14 +29,14 @@ BLOCK_PAIRS = 1 << 25
 BLOCK_ROWS_MIN = 1 << 12
 
 
-class Overflow(Exception):  # noqa: N818  # A signal to halve a batch, not a fault.
+class MemoryExceeded(Exception):  # noqa: N818  # A signal to halve a batch, not a fault.
     """The reads of a cycle hold too much memory together; no result has been reported."""
 
 
 class MemoryGuard:
     """The allowance of one cycle: half the size of its table, since laying out the results needs as much."""
 
-    def __init__(self, table: Table, groups: Sequence[Group]) -> None:
+    def __init__(self, table: ScanTable, groups: Sequence[ShapeGroup]) -> None:
         reads = [group for group in groups if group.plan.is_read]
         n_reads = sum(len(group.members) for group in reads)
         self._n_growing = sum(len(group.members) for group in reads if _grows(group.plan.shape))
@@ -59,13 +59,13 @@ class MemoryGuard:
             start = block.start
             while start < block.stop:
                 stop = min(start + n_rows, block.stop)
-                yield Block(block.segment, start, stop, block.types, block.pools)
+                yield Block(block.segment, start, stop, block.types, block.dictionaries)
                 start, n_rows = stop, n_rows + stop - start
 
-    def check(self, readers: Iterable[Reader], n_parts: int) -> None:
+    def check(self, collectors: Iterable[Collector], n_tasks: int) -> None:
         """Raise `MemoryExceeded` if one of `n_tasks` scan tasks exceeds its share."""
-        if self._is_active and n_parts * sum(map(_held_bytes, readers)) > self._bytes_max:
-            raise Overflow
+        if self._is_active and n_tasks * sum(map(_held_bytes, collectors)) > self._bytes_max:
+            raise MemoryExceeded
 
 
 def _grows(shape: Shape) -> bool:
@@ -75,21 +75,21 @@ def _grows(shape: Shape) -> bool:
     return shape.limit is None
 
 
-def _held_bytes(reader: Reader) -> int:
-    n_entries, n_values = reader.held
+def _held_bytes(collector: Collector) -> int:
+    n_entries, n_values = collector.usage
     return n_entries * (ENTRY_BYTES + VALUE_BYTES * n_values)
 
 
-def halve(groups: Sequence[Group]) -> list[list[Group]]:
+def halve(groups: Sequence[ShapeGroup]) -> list[list[ShapeGroup]]:
     """Divide the reads of a batch in two, each half with the writes that precede its last read."""
-    places = np.sort(np.concatenate([group.order for group in groups if group.plan.is_read]))
+    order = np.sort(np.concatenate([group.order for group in groups if group.plan.is_read]))
     halves = []
-    for some in np.array_split(places, 2):
+    for subset in np.array_split(order, 2):
         half = []
         for group in groups:
-            kept = (group.order >= (some[0] if group.plan.is_read else 0)) & (group.order <= some[-1])
+            kept = (group.order >= (subset[0] if group.plan.is_read else 0)) & (group.order <= subset[-1])
             if kept.any():
                 members = group.members.keep(kept)
-                half.append(Group(group.plan, members, Constants(members.given)))
+                half.append(ShapeGroup(group.plan, members, Constants(members.parameters)))
         halves.append(half)
     return halves

@@ -21,30 +21,30 @@ NONE, WHOLE, PART = 0, 1, 2
 """Results of `coverage`."""
 
 
-def checked_arcs(arcs: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
+def checked_ranges(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
     """Return the ranges as a tuple; raise `InvariantError` unless they are valid, disjoint and ascending."""
-    stated = tuple(KeyRange(*arc) for arc in arcs)
-    for low, high in stated:
+    checked = tuple(KeyRange(*key_range) for key_range in ranges)
+    for low, high in checked:
         if not 0 <= low <= high <= RING_MAX:
             raise InvariantError(f"[{low}, {high}] is not a valid key range")
-    for left, right in pairwise(stated):
+    for left, right in pairwise(checked):
         if left.high >= right.low:
             raise InvariantError(f"key ranges {left} and {right} are not disjoint and ascending")
-    return stated
+    return checked
 
 
-def arc_of(position: U64, arcs: Sequence[KeyRange]) -> I64:
+def range_index_of(position: U64, ranges: Sequence[KeyRange]) -> I64:
     """Return the index of the range that contains each position, or -1."""
-    if not arcs:
+    if not ranges:
         return np.full(len(position), -1)
-    lows = np.array([arc.low for arc in arcs], np.uint64)
-    highs = np.array([arc.high for arc in arcs], np.uint64)
-    place = np.searchsorted(lows, position, side="right") - 1
-    found: I64 = np.where((place >= 0) & (position <= highs[np.maximum(place, 0)]), place, -1)
+    lows = np.array([key_range.low for key_range in ranges], np.uint64)
+    highs = np.array([key_range.high for key_range in ranges], np.uint64)
+    index = np.searchsorted(lows, position, side="right") - 1
+    found: I64 = np.where((index >= 0) & (position <= highs[np.maximum(index, 0)]), index, -1)
     return found
 
 
-def lie_in(position: U64, scope: Scope) -> Mask:
+def in_scope(position: U64, scope: Scope) -> Mask:
     """Return a mask of the positions that lie in a scope."""
     inside = np.zeros(len(position), np.bool_)
     for low, high in scope:
@@ -52,24 +52,24 @@ def lie_in(position: U64, scope: Scope) -> Mask:
     return inside
 
 
-def cover_arc(scope: Scope, arc: KeyRange) -> int:
+def coverage(scope: Scope, key_range: KeyRange) -> int:
     """Return how much of a key range a scope covers: `NONE`, `PART` or `WHOLE`."""
-    low = arc.low
+    low = key_range.low
     touched = False
     for start, stop in scope:
-        if stop < arc.low or start > arc.high:
+        if stop < key_range.low or start > key_range.high:
             continue
         touched = True
         # `low` is the first position not yet covered; it stops at any gap, since the scope ascends.
         if start <= low:
             low = max(low, stop + 1)
-    if low > arc.high:
+    if low > key_range.high:
         return WHOLE
     return PART if touched else NONE
 
 
-def check_held(scope: Scope, arcs: Sequence[KeyRange]) -> None:
+def check_owned(scope: Scope, ranges: Sequence[KeyRange]) -> None:
     """Raise `InvariantError` unless `ranges` cover the whole scope."""
     for key_range in scope:
-        if cover_arc(tuple(arcs), key_range) != WHOLE:
+        if coverage(tuple(ranges), key_range) != WHOLE:
             raise InvariantError(f"{key_range} is outside the key ranges of this engine")

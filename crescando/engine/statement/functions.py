@@ -31,12 +31,12 @@ class Cause(IntEnum):
     RESERVED_KEY = 9
 
     @property
-    def text(self) -> str:
+    def message(self) -> str:
         """The description shown to users."""
-        return _CAUSE_TEXTS[self]
+        return _CAUSE_MESSAGES[self]
 
 
-_CAUSE_TEXTS = {
+_CAUSE_MESSAGES = {
     Cause.DIVISION_BY_ZERO: "division by zero",
     Cause.OVERFLOW: "overflow",
     Cause.INVALID_CONVERSION: "invalid conversion",
@@ -54,7 +54,7 @@ DATE_MIN, DATE_MAX = -719_162, 2_932_896
 TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
 """The same range in microseconds."""
 
-TEXT_MAX = 1 << 20
+STRING_LENGTH_MAX = 1 << 20
 """Maximum code points in a computed string; the value is a guess.
 
 Without a limit, repeatedly concatenating a column with itself would exhaust memory.
@@ -93,7 +93,7 @@ class Operator:
     name: str
     arity: tuple[int, int]
     typing: Callable[[str, Types], DataType]
-    wanted: tuple[DataType | None, ...] = ()
+    constant_types: tuple[DataType | None, ...] = ()
 
 
 def is_comparable(left: DataType, right: DataType) -> bool:
@@ -148,12 +148,12 @@ def _widest(types: Types) -> DataType:
     return DataType.decimal(DIGITS_MAX, max(kind.scale for kind in types))
 
 
-def _named(types: Types) -> str:
+def _type_names(types: Types) -> str:
     return ", ".join(kind.value for kind in types)
 
 
-def _refuse(op: str, types: Types, wanted: str) -> TypeMismatchError:
-    return TypeMismatchError(f"{op!r} takes {wanted}, not ({_named(types)})")
+def _type_error(op: str, types: Types, wanted: str) -> TypeMismatchError:
+    return TypeMismatchError(f"{op!r} takes {wanted}, not ({_type_names(types)})")
 
 
 def _comparison(op: str, types: Types) -> DataType:
@@ -170,13 +170,13 @@ def _any_to_bool(op: str, types: Types) -> DataType:
 
 def _logical(op: str, types: Types) -> DataType:
     if any(kind is not DataType.BOOL for kind in types):
-        raise _refuse(op, types, "predicates (bool)")
+        raise _type_error(op, types, "predicates (bool)")
     return DataType.BOOL
 
 
 def _arithmetic(op: str, types: Types) -> DataType:
     if not all(kind.is_number for kind in types):
-        raise _refuse(op, types, "numbers")
+        raise _type_error(op, types, "numbers")
     return _widest(types)
 
 
@@ -187,8 +187,8 @@ def _product(op: str, types: Types) -> DataType:
     scale = types[0].scale + types[1].scale
     if scale > DIGITS_MAX:
         raise TypeMismatchError(
-            f"the product of {_named(types)} has {scale} digits after the point, more than {DIGITS_MAX}; "
-            "cast one of them to a smaller scale"
+            f"the product of {_type_names(types)} has {scale} digits after the point, "
+            f"more than {DIGITS_MAX}; cast one of them to a smaller scale"
         )
     return DataType.decimal(DIGITS_MAX, scale)
 
@@ -211,7 +211,7 @@ def _true_division(op: str, types: Types) -> DataType:
 
 def _unary_number(op: str, types: Types) -> DataType:
     if not types[0].is_number:
-        raise _refuse(op, types, "a number")
+        raise _type_error(op, types, "a number")
     return types[0] if types[0].is_exact else DataType.FLOAT64
 
 
@@ -222,19 +222,19 @@ def _floor(op: str, types: Types) -> DataType:
 
 def _round(op: str, types: Types) -> DataType:
     if len(types) == 2 and not types[1].is_integer:
-        raise _refuse(op, types, "a number and an integer digit count")
+        raise _type_error(op, types, "a number and an integer digit count")
     found = _unary_number(op, types)
     return DataType.decimal(DIGITS_MAX, found.scale) if found.is_decimal else found
 
 
-def _exactly(result: DataType, *wanted: DataType | None) -> Callable[[str, Types], DataType]:
+def _fixed_signature(result: DataType, *wanted: DataType | None) -> Callable[[str, Types], DataType]:
     """Return the typing rule for fixed argument types; None accepts any integer type."""
 
     def typing(op: str, types: Types) -> DataType:
         for kind, want in zip(types, wanted, strict=False):
             if not kind.is_integer if want is None else kind is not want:
                 names = ", ".join("integer" if want is None else want.value for want in wanted)
-                raise _refuse(op, types, f"({names})")
+                raise _type_error(op, types, f"({names})")
         return result
 
     return typing
@@ -242,26 +242,26 @@ def _exactly(result: DataType, *wanted: DataType | None) -> Callable[[str, Types
 
 def _concat(op: str, types: Types) -> DataType:
     if not types[0].is_textual or types[0] is not types[1]:
-        raise _refuse(op, types, "two strings or two bytes values")
+        raise _type_error(op, types, "two strings or two bytes values")
     return types[0]
 
 
 def _length(op: str, types: Types) -> DataType:
     if not types[0].is_textual:
-        raise _refuse(op, types, "a string or bytes")
+        raise _type_error(op, types, "a string or bytes")
     return DataType.INT64
 
 
 def _substr(op: str, types: Types) -> DataType:
     if not types[0].is_textual or not all(kind.is_integer for kind in types[1:]):
-        raise _refuse(op, types, "a string or bytes, and integers")
+        raise _type_error(op, types, "a string or bytes, and integers")
     return types[0]
 
 
 def _coalesce(op: str, types: Types) -> DataType:
     found = common_type(types)
     if found is None:
-        raise _refuse(op, types, "arguments of one type")
+        raise _type_error(op, types, "arguments of one type")
     return found
 
 
@@ -274,10 +274,10 @@ def _case(op: str, types: Types) -> DataType:
     if len(types) % 2 == 0:
         raise TypeMismatchError("'case' takes pairs of condition and value, then the value of ELSE")
     if any(kind is not DataType.BOOL for kind in types[:-1:2]):
-        raise _refuse(op, types, "predicates as conditions")
+        raise _type_error(op, types, "predicates as conditions")
     found = common_type([*types[1::2], types[-1]])
     if found is None:
-        raise _refuse(op, types, "values of one type")
+        raise _type_error(op, types, "values of one type")
     return found
 
 
@@ -286,7 +286,7 @@ def _calendar(result: DataType | None, *accepted: DataType) -> Callable[[str, Ty
 
     def typing(op: str, types: Types) -> DataType:
         if types[0] not in accepted:
-            raise _refuse(op, types, " or ".join(kind.value for kind in accepted))
+            raise _type_error(op, types, " or ".join(kind.value for kind in accepted))
         return result or types[0]
 
     return typing
@@ -301,7 +301,7 @@ def _shift(*accepted: DataType) -> Callable[[str, Types], DataType]:
 
     def typing(op: str, types: Types) -> DataType:
         if types[0] not in accepted or not types[1].is_integer:
-            raise _refuse(op, types, " or ".join(kind.value for kind in accepted) + ", and an integer")
+            raise _type_error(op, types, " or ".join(kind.value for kind in accepted) + ", and an integer")
         return types[0]
 
     return typing
@@ -309,7 +309,7 @@ def _shift(*accepted: DataType) -> Callable[[str, Types], DataType]:
 
 def _micros_between(op: str, types: Types) -> DataType:
     if not all(kind.is_timestamp for kind in types):
-        raise _refuse(op, types, "two timestamps")
+        raise _type_error(op, types, "two timestamps")
     return DataType.INT64
 
 
@@ -317,7 +317,7 @@ def _row_hash(op: str, types: Types) -> DataType:
     return DataType.INT64
 
 
-def _table() -> dict[str, Operator]:
+def _build_operators() -> dict[str, Operator]:
     entries: list[Operator] = []
 
     def add(
@@ -330,7 +330,7 @@ def _table() -> dict[str, Operator]:
         entries.extend(Operator(name, (least, most), typing, wanted) for name in names.split())
 
     def fixed(names: str, least: int, result: DataType, *arguments: DataType) -> None:
-        typing = _exactly(result, *(None if kind.is_integer else kind for kind in arguments))
+        typing = _fixed_signature(result, *(None if kind.is_integer else kind for kind in arguments))
         add(names, least, len(arguments), typing, *arguments)
 
     integer, real = DataType.INT64, DataType.FLOAT64
@@ -354,10 +354,10 @@ def _table() -> dict[str, Operator]:
     add("add_months", 2, 2, _shift(*TEMPORAL), None, integer)
     add("add_micros", 2, 2, _shift(*TIMESTAMPS), timestamp, integer)
     add("micros_between", 2, 2, _micros_between, timestamp, timestamp)
-    add("date_add", 2, 2, _exactly(date, date, None))
-    add("date_diff", 2, 2, _exactly(DataType.INT64, date, date))
+    add("date_add", 2, 2, _fixed_signature(date, date, None))
+    add("date_diff", 2, 2, _fixed_signature(DataType.INT64, date, date))
     add("concat", 2, 2, _concat)
-    add("lower upper", 1, 1, _exactly(string, string))
+    add("lower upper", 1, 1, _fixed_signature(string, string))
     add("length", 1, 1, _length)
     add("substr", 2, 3, _substr)
     fixed("starts_with ends_with contains", 2, DataType.BOOL, string, string)
@@ -381,7 +381,7 @@ def _table() -> dict[str, Operator]:
     return {entry.name: entry for entry in entries}
 
 
-OPERATORS: dict[str, Operator] = _table()
+OPERATORS: dict[str, Operator] = _build_operators()
 """The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg", "count_distinct"})

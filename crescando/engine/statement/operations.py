@@ -58,15 +58,15 @@ class Operations(msgspec.Struct, frozen=True):
 
     def keep(self, kept: Mask) -> Operations:
         """Return the operations selected by a mask."""
-        return self._picked(kept, tuple(column.keep(kept) for column in self.parameters))
+        return self._select(kept, tuple(column.keep(kept) for column in self.parameters))
 
     def cut(self, start: int, stop: int) -> Operations:
         """Return operations ``start:stop``, trimming their string dictionaries where that is cheap."""
         columns = tuple(column.slice_apart(start, stop) for column in self.parameters)
-        return self._picked(slice(start, stop), columns)
+        return self._select(slice(start, stop), columns)
 
-    def _picked(self, places: slice | Mask, columns: tuple[Column, ...]) -> Operations:
-        position, number, scope = self.position[places], self.number[places], self.scope[places]
+    def _select(self, indexes: slice | Mask, columns: tuple[Column, ...]) -> Operations:
+        position, number, scope = self.position[indexes], self.number[indexes], self.scope[indexes]
         return Operations(position, number, self.sender, self.shape, scope, self.scopes, columns)
 
     def rows(self) -> list[tuple[Any, ...]]:
@@ -77,10 +77,10 @@ class Operations(msgspec.Struct, frozen=True):
     def split(self) -> list[Operation]:
         """Return the operations as individual `Operation` objects."""
         position, number, scope = self.position.tolist(), self.number.tolist(), self.scope.tolist()
-        named = zip(position, number, self.rows(), scope, strict=True)
+        fields = zip(position, number, self.rows(), scope, strict=True)
         return [
             Operation(position, self.sender, number, self.shape, row, self.scopes[scope])
-            for position, number, row, scope in named
+            for position, number, row, scope in fields
         ]
 
 
@@ -100,17 +100,19 @@ class Interleaved(msgspec.Struct, frozen=True):
 
     def split(self) -> list[Operation]:
         """Return the operations one by one, in order."""
-        every = [x for part in self.parts for x in (part.split() if isinstance(part, Operations) else part)]
-        return [every[place] for place in np.argsort(np.concatenate(self.places)).tolist()]
+        operations = [
+            x for part in self.parts for x in (part.split() if isinstance(part, Operations) else part)
+        ]
+        return [operations[index] for index in np.argsort(np.concatenate(self.places)).tolist()]
 
 
-Plain = Operation | Operations
+DataEntry = Operation | Operations
 """An entry that reads or writes table rows, as opposed to a load step."""
 
-Entry = Plain | LoadStep | Interleaved
+Entry = DataEntry | LoadStep | Interleaved
 
 
-def singles(entries: Iterable[Plain | Interleaved]) -> list[Operation]:
+def singles(entries: Iterable[DataEntry | Interleaved]) -> list[Operation]:
     """Flatten the entries of a batch into individual operations."""
     found: list[Operation] = []
     for entry in entries:
@@ -129,7 +131,7 @@ def last_position(entry: Entry) -> int:
 
 
 @dataclass(slots=True)
-class Members:
+class OperationArrays:
     """The operations of one shape within a batch, in log order, as parallel arrays.
 
     Attributes
@@ -152,52 +154,54 @@ class Members:
     scope: I64
     senders: list[ProcessId]
     scopes: list[Scope]
-    given: list[list[tuple[Any, ...]] | Operations]
+    parameters: list[list[tuple[Any, ...]] | Operations]
 
     def __len__(self) -> int:
         return len(self.order)
 
-    def keep(self, kept: Mask) -> Members:
+    def keep(self, kept: Mask) -> OperationArrays:
         """Return the operations selected by a mask."""
-        given: list[list[tuple[Any, ...]] | Operations] = []
+        parameters: list[list[tuple[Any, ...]] | Operations] = []
         start = 0
-        for piece in self.given:
-            chosen = kept[start : start + len(piece)]
-            start += len(piece)
-            if isinstance(piece, Operations):
-                given.append(piece.keep(chosen))
+        for part in self.parameters:
+            mask = kept[start : start + len(part)]
+            start += len(part)
+            if isinstance(part, Operations):
+                parameters.append(part.keep(mask))
             else:
-                given.append([row for row, wanted in zip(piece, chosen.tolist(), strict=True) if wanted])
-        return self._picked(kept, given)
+                parameters.append([row for row, wanted in zip(part, mask.tolist(), strict=True) if wanted])
+        return self._select(kept, parameters)
 
-    def pick(self, places: I64) -> Members:
+    def reorder(self, indexes: I64) -> OperationArrays:
         """Return the operations at `indexes`, in that order and without their parameters."""
-        return self._picked(places, [])
+        return self._select(indexes, [])
 
-    def _picked(self, places: I64 | Mask, given: list[list[tuple[Any, ...]] | Operations]) -> Members:
-        return Members(
-            self.order[places],
-            self.position[places],
-            self.number[places],
-            self.step[places],
-            self.sender[places],
-            self.scope[places],
+    def _select(
+        self, indexes: I64 | Mask, parameters: list[list[tuple[Any, ...]] | Operations]
+    ) -> OperationArrays:
+        return OperationArrays(
+            self.order[indexes],
+            self.position[indexes],
+            self.number[indexes],
+            self.step[indexes],
+            self.sender[indexes],
+            self.scope[indexes],
             self.senders,
             self.scopes,
-            given,
+            parameters,
         )
 
     def rows(self) -> list[tuple[Any, ...]]:
         """Return the parameter tuple of each operation."""
-        return [row for given in self.given for row in _rows(given)]
+        return [row for part in self.parameters for row in _rows(part)]
 
-    def sender_of(self, local: int) -> ProcessId:
+    def sender_of(self, index: int) -> ProcessId:
         """Return the sender of one operation."""
-        return self.senders[int(self.sender[local])]
+        return self.senders[int(self.sender[index])]
 
-    def scope_of(self, local: int) -> Scope:
+    def scope_of(self, index: int) -> Scope:
         """Return the scope of one operation."""
-        return self.scopes[int(self.scope[local])]
+        return self.scopes[int(self.scope[index])]
 
     def by_sender(self, kept: I64) -> list[tuple[ProcessId, I64]]:
         """Group ascending operation indexes by sender, ordering the senders by their first operation."""
@@ -210,47 +214,47 @@ class Members:
         return sorted(found, key=lambda each: each[1].item(0))
 
 
-def by_shape(entries: Sequence[Plain]) -> list[tuple[Shape, Members]]:
+def by_shape(entries: Sequence[DataEntry]) -> list[tuple[Shape, OperationArrays]]:
     """Group a batch by shape object (identity, not equality), in order of first occurrence."""
-    pieces: dict[int, tuple[Shape, list[Members]]] = {}
+    parts: dict[int, tuple[Shape, list[OperationArrays]]] = {}
     start = 0
-    for kind, some in groupby(entries, type):
+    for kind, group in groupby(entries, type):
         if kind is Operations:
             found = []
-            for run in cast("Iterable[Operations]", some):
+            for run in cast("Iterable[Operations]", group):
                 found.append((run.shape, _of_run(run, start)))
                 start += len(run)
         else:
-            operations = singles(some)
+            operations = singles(group)
             found = _of_singles(operations, start)
             start += len(operations)
         for shape, members in found:
-            pieces.setdefault(id(shape), (shape, []))[1].append(members)
-    return [(shape, join(some)) for shape, some in pieces.values()]
+            parts.setdefault(id(shape), (shape, []))[1].append(members)
+    return [(shape, join(group)) for shape, group in parts.values()]
 
 
-def _of_run(run: Operations, start: int) -> Members:
+def _of_run(run: Operations, start: int) -> OperationArrays:
     n = len(run)
     order, step, sender = np.arange(start, start + n), np.full(n, -1), np.zeros(n, np.int64)
-    return Members(
+    return OperationArrays(
         order, run.position, run.number, step, sender, run.scope, [run.sender], list(run.scopes), [run]
     )
 
 
-def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, Members]]:
+def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, OperationArrays]]:
     """Group operations by shape. The arrays of all groups are views of one allocation."""
     groups: defaultdict[int, list[tuple[int, Operation]]] = defaultdict(list)
-    for placed in enumerate(operations, start):
-        groups[id(placed[1].shape)].append(placed)
+    for indexed in enumerate(operations, start):
+        groups[id(indexed[1].shape)].append(indexed)
     flat: list[int] = []
     lists = []
     for group in groups.values():
         first = group[0][1]
         senders, scopes, rows = {first.sender: 0}, {first.scope: 0}, []
-        for place, each in group:
-            who = 0 if each.sender is first.sender else senders.setdefault(each.sender, len(senders))
-            where = 0 if each.scope is first.scope else scopes.setdefault(each.scope, len(scopes))
-            flat += place, each.position, each.number, each.step, who, where
+        for index, each in group:
+            sender_index = 0 if each.sender is first.sender else senders.setdefault(each.sender, len(senders))
+            scope_index = 0 if each.scope is first.scope else scopes.setdefault(each.scope, len(scopes))
+            flat += index, each.position, each.number, each.step, sender_index, scope_index
             rows.append(each.parameters)
         lists.append((first.shape, list(senders), list(scopes), rows))
     order, position, number, step, sender, scope = np.array(flat, np.int64).reshape(-1, 6).T.copy()
@@ -258,54 +262,54 @@ def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, Me
     for shape, own_senders, own_scopes, rows in lists:
         at = slice(at.stop, at.stop + len(rows))
         arrays = order[at], position[at], number[at], step[at], sender[at], scope[at]
-        found.append((shape, Members(*arrays, own_senders, own_scopes, [rows])))
+        found.append((shape, OperationArrays(*arrays, own_senders, own_scopes, [rows])))
     return found
 
 
-def merge(pieces: Sequence[Members]) -> Members:
+def merge(parts: Sequence[OperationArrays]) -> OperationArrays:
     """Merge groups with equal shapes into batch order."""
-    if len(pieces) == 1:
-        return pieces[0]
-    whole = join(sorted(pieces, key=lambda piece: int(piece.order[0])))
-    if (whole.order[1:] > whole.order[:-1]).all():
-        return whole
-    by_order = np.argsort(whole.order)
-    rows = whole.rows()
-    return whole._picked(by_order, [[rows[place] for place in by_order.tolist()]])
+    if len(parts) == 1:
+        return parts[0]
+    joined = join(sorted(parts, key=lambda part: int(part.order[0])))
+    if (joined.order[1:] > joined.order[:-1]).all():
+        return joined
+    by_order = np.argsort(joined.order)
+    rows = joined.rows()
+    return joined._select(by_order, [[rows[index] for index in by_order.tolist()]])
 
 
-def _rows(given: list[tuple[Any, ...]] | Operations) -> list[tuple[Any, ...]]:
+def _rows(part: list[tuple[Any, ...]] | Operations) -> list[tuple[Any, ...]]:
     """Return the parameter tuples of one part."""
-    return given.rows() if isinstance(given, Operations) else given
+    return part.rows() if isinstance(part, Operations) else part
 
 
-def join(pieces: Sequence[Members]) -> Members:
+def join(parts: Sequence[OperationArrays]) -> OperationArrays:
     """Concatenate groups of one shape, without sorting."""
-    if len(pieces) == 1:
-        return pieces[0]
-    sender, senders = _renumbered([(piece.sender, piece.senders) for piece in pieces])
-    scope, scopes = _renumbered([(piece.scope, piece.scopes) for piece in pieces])
-    return Members(
-        np.concatenate([piece.order for piece in pieces]),
-        np.concatenate([piece.position for piece in pieces]),
-        np.concatenate([piece.number for piece in pieces]),
-        np.concatenate([piece.step for piece in pieces]),
+    if len(parts) == 1:
+        return parts[0]
+    sender, senders = _renumbered([(part.sender, part.senders) for part in parts])
+    scope, scopes = _renumbered([(part.scope, part.scopes) for part in parts])
+    return OperationArrays(
+        np.concatenate([part.order for part in parts]),
+        np.concatenate([part.position for part in parts]),
+        np.concatenate([part.number for part in parts]),
+        np.concatenate([part.step for part in parts]),
         sender,
         scope,
         senders,
         scopes,
-        [given for piece in pieces for given in piece.given],
+        [values for part in parts for values in part.parameters],
     )
 
 
-def _renumbered(pieces: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
+def _renumbered(parts: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
     """Concatenate (indexes, values) pairs into indexes over one list of distinct values."""
-    first = pieces[0][1]
-    if len(first) == 1 and all(items == first for _, items in pieces):
-        return np.concatenate([index for index, _ in pieces]), first
-    known: dict[V, int] = {}
+    first = parts[0][1]
+    if len(first) == 1 and all(items == first for _, items in parts):
+        return np.concatenate([index for index, _ in parts]), first
+    index_of: dict[V, int] = {}
     numbers = []
-    for index, items in pieces:
-        codes = [known.setdefault(item, len(known)) for item in items]
+    for index, items in parts:
+        codes = [index_of.setdefault(item, len(index_of)) for item in items]
         numbers.append(index if codes == [0] else np.array(codes)[index])
-    return np.concatenate(numbers), list(known)
+    return np.concatenate(numbers), list(index_of)

@@ -23,10 +23,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.derived_positions import Placing
+from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels.texts import hash_slices, hash_words
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Column, Scalar
@@ -85,8 +85,8 @@ def row_positions(schema: TableSchema, column_ids: Sequence[int], *received: Seq
     """Return the concatenated ring positions of the rows of inserts or load chunks. Never runs a plug-in."""
     if carries_positions(schema):
         return np.concatenate([columns[-1].values for columns in received], dtype=np.int64).view(np.uint64)
-    place = column_ids.index(schema.column(schema.partition_key).id)
-    return ring_positions(schema, Column.join([columns[place] for columns in received]))
+    index = column_ids.index(schema.column(schema.partition_key).id)
+    return ring_positions(schema, Column.join([columns[index] for columns in received]))
 
 
 def _number_positions(partition: HashPartition | RangePartition, kind: DataType, values: NDArray[Any]) -> U64:
@@ -95,7 +95,7 @@ def _number_positions(partition: HashPartition | RangePartition, kind: DataType,
     return _spread_numbers(partition, to_floats(values, kind.scale) if kind.is_decimal else values)
 
 
-def placing(schema: TableSchema) -> Placing | None:
+def position_rule(schema: TableSchema) -> PositionRule | None:
     """Return the rule that derives a table's ring positions from its key, or None if they are stored.
 
     Positions of string keys are stored because computing them is slower than reading them.
@@ -103,7 +103,7 @@ def placing(schema: TableSchema) -> Placing | None:
     if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
     assert not isinstance(schema.partition, CustomPartition)
-    return Placing(key.id, partial(_number_positions, schema.partition, key.type))
+    return PositionRule(key.id, partial(_number_positions, schema.partition, key.type))
 
 
 def position_of(schema: TableSchema, value: Scalar) -> int:
@@ -118,7 +118,7 @@ def position_function(schema: TableSchema) -> Callable[[Any], int]:
         if isinstance(partition, HashPartition) and not kind.is_float:
             return partial(_hash_string if kind.is_textual else _hash_integer, int(_seed(partition.salt)))
         if isinstance(partition, RangePartition) and not kind.is_decimal:
-            return partial(spread_position, partition)
+            return partial(bound_position, partition)
     return lambda value: int(positions_of(schema, [value])[0])
 
 
@@ -152,7 +152,7 @@ def positions_of(schema: TableSchema, values: Sequence[Scalar]) -> U64:
     return ring_positions(schema, column)
 
 
-def spread_position(partition: RangePartition, value: int | float | Fraction | str) -> int:
+def bound_position(partition: RangePartition, value: int | float | Fraction | str) -> int:
     """Return the ring position of a predicate's bound under range partitioning.
 
     Unlike in `position_of`, the value need not fit the column's type. The result is still ordered
@@ -162,8 +162,8 @@ def spread_position(partition: RangePartition, value: int | float | Fraction | s
         return _spread_strings(partition, [value])[0]
     wide, low, high = float(value), float(partition.low), float(partition.high)
     width = high * 0.5 - low * 0.5
-    if low < wide < high and width and 0.0 < (share := (wide * 0.5 - low * 0.5) / width) < 1.0:
-        return int(share * _RING_SIZE)
+    if low < wide < high and width and 0.0 < (fraction := (wide * 0.5 - low * 0.5) / width) < 1.0:
+        return int(fraction * _RING_SIZE)
     return int(_spread_numbers(partition, np.array([wide]))[0])
 
 
@@ -190,9 +190,9 @@ def _hash_words(words: U64, salt: int) -> U64:
     return kernels.selected(hash_words)(words, _seed(salt))
 
 
-def hash_list(texts: Texts, salt: int) -> U64:
+def hash_strings(strings: StringArray, salt: int) -> U64:
     """Hash each string: its length first, then its bytes in zero-padded 8-byte words."""
-    return kernels.selected(hash_slices)(texts.heap, texts.starts, texts.lengths, _seed(salt))
+    return kernels.selected(hash_slices)(strings.heap, strings.starts, strings.lengths, _seed(salt))
 
 
 def _string_positions(partition: HashPartition | RangePartition, column: Column) -> U64:
@@ -201,15 +201,15 @@ def _string_positions(partition: HashPartition | RangePartition, column: Column)
         return np.zeros(0, np.uint64)
     valid = True if column.valid is None else column.valid
     codes = np.where(valid, column.values, 0).astype(np.int64)
-    if not len(column.texts):
+    if not len(column.strings):
         return np.zeros(len(codes), np.uint64)  # All are NULL.
-    texts = column.texts
-    if len(texts) > 2 * len(codes):
+    strings = column.strings
+    if len(strings) > 2 * len(codes):
         used, codes = np.unique(codes, return_inverse=True)
-        texts = texts.take(used)
+        strings = strings.take(used)
     if isinstance(partition, HashPartition):
-        return hash_list(texts, partition.salt)[codes]
-    return np.array(_spread_strings(partition, texts.to_list()), np.uint64)[codes]
+        return hash_strings(strings, partition.salt)[codes]
+    return np.array(_spread_strings(partition, strings.to_list()), np.uint64)[codes]
 
 
 def _spread_numbers(partition: RangePartition, values: NDArray[Any]) -> U64:
@@ -220,17 +220,17 @@ def _spread_numbers(partition: RangePartition, values: NDArray[Any]) -> U64:
     low, high = float(partition.low), float(partition.high)
     wide = values.astype(np.float64)
     with np.errstate(invalid="ignore", over="ignore"):
-        share = (wide * 0.5 - low * 0.5) / (high * 0.5 - low * 0.5)
-        inside = (wide > low) & (wide < high) & (share > 0.0) & (share < 1.0)
+        fraction = (wide * 0.5 - low * 0.5) / (high * 0.5 - low * 0.5)
+        inside = (wide > low) & (wide < high) & (fraction > 0.0) & (fraction < 1.0)
         # A float64 below 1.0 times 2**64 is at most 2**64 - 2048, which fits in uint64.
-        positions = np.where(inside, share * float(_RING_SIZE), 0.0).astype(np.uint64)
+        positions = np.where(inside, fraction * float(_RING_SIZE), 0.0).astype(np.uint64)
     # NaN sorts above +inf. It is never stored, but can be a bound.
-    above = (wide >= high) | np.isnan(wide) | (share >= 1.0)
+    above = (wide >= high) | np.isnan(wide) | (fraction >= 1.0)
     positions[above & ~(wide <= low)] = RING_MAX
     return positions
 
 
-def _spread_strings(partition: RangePartition, texts: list[str]) -> list[int]:
+def _spread_strings(partition: RangePartition, strings: list[str]) -> list[int]:
     """Map strings linearly onto the ring by the bytes after the bounds' common prefix.
 
     The result is monotone because UTF-8 preserves code point order, and every string between the bounds
@@ -241,13 +241,13 @@ def _spread_strings(partition: RangePartition, texts: list[str]) -> list[int]:
     bottom = _leading_number(low[skip:])
     width = _leading_number(high[skip:]) - bottom
     positions = []
-    for text in texts:
-        if text <= low:
+    for string in strings:
+        if string <= low:
             positions.append(0)
-        elif text >= high:
+        elif string >= high:
             positions.append(RING_MAX)
         else:
-            offset = (_leading_number(text[skip:]) - bottom) * _RING_SIZE // width
+            offset = (_leading_number(string[skip:]) - bottom) * _RING_SIZE // width
             positions.append(min(offset, RING_MAX))
     return positions
 
@@ -262,10 +262,10 @@ def _common_prefix(left: str, right: str) -> int:
     return count
 
 
-def _leading_number(text: str) -> int:
+def _leading_number(string: str) -> int:
     """Interpret the first bytes as base-257 digits, where 0 stands for a missing byte."""
     number = 0
-    data = text[:_DIGITS].encode("utf-8", "surrogatepass")[:_DIGITS]
+    data = string[:_DIGITS].encode("utf-8", "surrogatepass")[:_DIGITS]
     for byte in data:
         number = number * 257 + byte + 1
     return number * int(257 ** (_DIGITS - len(data)))

@@ -48,7 +48,7 @@ class CheckedPartitioner:
         positions, values = np.zeros(len(column), np.uint64), column.values[present]
         if len(values) and self._kind.is_textual:
             codes, inverse = np.unique(values, return_inverse=True)
-            keys = self._keys(column.texts.take(codes.astype(np.int64)).to_list())
+            keys = self._keys(column.strings.take(codes.astype(np.int64)).to_list())
             positions[present] = self._rechecked(keys, self._call(keys))[inverse]
         elif len(values):
             keys = self._keys(values)

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.engine.statement.partition import positions_of, spread_position
+from crescando.engine.statement.partition import bound_position, positions_of
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
 from crescando.schema import CustomPartition, DataType, RangePartition, TableSchema
@@ -39,7 +39,7 @@ def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, .
 
     The result is never empty: an unsatisfiable predicate yields position 0, so that one process replies.
     """
-    found = _FULL if where is None or not schema.partition_key else _touched(schema, where, parameters)
+    found = _FULL if where is None or not schema.partition_key else _term_ranges(schema, where, parameters)
     return merge_neighbours(found) if found else (KeyRange(0, 0),)
 
 
@@ -62,7 +62,7 @@ def ranges_of_positions(positions: NDArray[np.uint64]) -> Ranges:
     return tuple(KeyRange(low, high) for low, high in zip(lows.tolist(), highs.tolist(), strict=True))
 
 
-def unite(left: Ranges, right: Ranges) -> Ranges:
+def union(left: Ranges, right: Ranges) -> Ranges:
     """Return the union as disjoint, ascending ranges."""
     merged: list[KeyRange] = []
     for low, high in sorted((*left, *right)):
@@ -137,29 +137,29 @@ def _float_constant(kind: DataType, value: Scalar | Fraction) -> float | None:
     return wide if narrow == wide or wide != wide else None
 
 
-def _touched(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> Ranges:
+def _term_ranges(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> Ranges:
     if not isinstance(term, Apply):
         return _FULL
     if term.op == "or":
         found: Ranges = ()
         for argument in term.args:
-            found = unite(found, _touched(schema, argument, parameters))
+            found = union(found, _term_ranges(schema, argument, parameters))
             if found == _FULL:
                 break
         return found
     if term.op != "and":
         comparison = _comparison(schema, term, parameters)
-        return _FULL if comparison is None else _compared(schema, *comparison)
+        return _FULL if comparison is None else _comparison_ranges(schema, *comparison)
     found, bounds = _FULL, []
     for argument in term.args:
         # A partitioner need not preserve order, so it receives both ends of an interval together.
         comparison = _comparison(schema, argument, parameters)
         if comparison is None:
-            found = intersect(found, _touched(schema, argument, parameters))
+            found = intersect(found, _term_ranges(schema, argument, parameters))
         elif comparison[0] in _ORDERINGS and comparison[1] is not None:
             bounds.append(comparison)
         else:
-            found = intersect(found, _compared(schema, *comparison))
+            found = intersect(found, _comparison_ranges(schema, *comparison))
     return intersect(found, key_interval(schema, bounds)) if bounds else found
 
 
@@ -180,16 +180,16 @@ def _comparison(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) ->
     return op, number_of(right.type, constant)
 
 
-def _compared(schema: TableSchema, op: str, constant: Any) -> Ranges:
+def _comparison_ranges(schema: TableSchema, op: str, constant: Any) -> Ranges:
     """Return the ranges that ``partition_key op constant`` can touch."""
     if op == "in":
-        return _equal(schema, constant)
+        return _point_ranges(schema, constant)
     if op not in _FLIPPED:
         return _FULL
     if constant is None:
         return ()
     if op == "=":
-        return _equal(schema, (constant,))
+        return _point_ranges(schema, (constant,))
     return key_interval(schema, [(op, constant)])
 
 
@@ -197,8 +197,8 @@ def key_interval(schema: TableSchema, bounds: list[tuple[str, Any]]) -> Ranges:
     """Return the ranges of the keys that satisfy all `bounds`, such as ``(">=", 3)``."""
     partition = schema.partition
     if isinstance(partition, RangePartition):
-        first = max((spread_position(partition, x) for op, x in bounds if op[0] == ">"), default=0)
-        last = min((spread_position(partition, x) for op, x in bounds if op[0] == "<"), default=RING_MAX)
+        first = max((bound_position(partition, x) for op, x in bounds if op[0] == ">"), default=0)
+        last = min((bound_position(partition, x) for op, x in bounds if op[0] == "<"), default=RING_MAX)
         return (KeyRange(first, last),) if first <= last else ()
     if not isinstance(partition, CustomPartition):
         return _FULL
@@ -208,7 +208,7 @@ def key_interval(schema: TableSchema, bounds: list[tuple[str, Any]]) -> Ranges:
     high = min((x for side, x in closed if side == "<"), default=None)
     if low is not None and high is not None and low > high:
         return ()
-    return unite(load_partitioner(partition, kind).ranges(low, high), ())
+    return union(load_partitioner(partition, kind).ranges(low, high), ())
 
 
 def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
@@ -228,7 +228,7 @@ def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
     return key_constant(kind, number_of(kind, bound))
 
 
-def _equal(schema: TableSchema, constants: Iterable[Any]) -> Ranges:
+def _point_ranges(schema: TableSchema, constants: Iterable[Any]) -> Ranges:
     """Return a single-position range for each constant that the partition key can equal."""
     kind = schema.column(schema.partition_key).type
     folded = {key_constant(kind, constant) for constant in constants} - {None}

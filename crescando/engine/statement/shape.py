@@ -21,7 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.string_heap import NO_TEXTS, Texts
+from crescando.engine.columns.string_heap import NO_STRINGS, StringArray
 from crescando.schema import DataType
 from crescando.types import ProcessId, Scope
 
@@ -206,9 +206,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
 
 
 if TYPE_CHECKING:
-    Dictionary = Sequence[Any]
+    StringValues = Sequence[Any]
 else:
-    Dictionary = Texts
+    StringValues = StringArray
 
 
 class Column(msgspec.Struct, frozen=True, array_like=True):
@@ -231,16 +231,16 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
     type: DataType
     values: NDArray[Any]
     valid: NDArray[np.bool_] | None = None
-    dictionary: Dictionary = NO_TEXTS
+    dictionary: StringValues = NO_STRINGS
 
     def __post_init__(self) -> None:
-        if type(self.dictionary) is not Texts:
-            msgspec.structs.force_setattr(self, "dictionary", Texts.of(self.dictionary))
+        if type(self.dictionary) is not StringArray:
+            msgspec.structs.force_setattr(self, "dictionary", StringArray.of(self.dictionary))
 
     @property
-    def texts(self) -> Texts:
+    def strings(self) -> StringArray:
         """The dictionary, typed as `StringArray`."""
-        assert isinstance(self.dictionary, Texts)
+        assert isinstance(self.dictionary, StringArray)
         return self.dictionary
 
     def __len__(self) -> int:
@@ -260,7 +260,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         first = int(codes[0])
         if not (codes == np.arange(first, first + n)).all():
             return part
-        return Column(self.type, codes - codes[0], part.valid, self.texts.slice(first, first + n))
+        return Column(self.type, codes - codes[0], part.valid, self.strings.slice(first, first + n))
 
     def keep(self, kept: NDArray[np.bool_]) -> Column:
         """Return the rows selected by a mask. The dictionary is shared."""
@@ -280,19 +280,19 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
             )
         if not kind.is_textual:
             return Column(kind, values, valid)
-        sizes = np.array([len(column.texts) for column in columns])
+        sizes = np.array([len(column.strings) for column in columns])
         starts = np.repeat(np.cumsum(sizes) - sizes, [len(column.values) for column in columns])
         codes = (starts + values).astype(PHYSICAL[kind])
-        return Column(kind, codes, valid, Texts.join([column.texts for column in columns]))
+        return Column(kind, codes, valid, StringArray.join([column.strings for column in columns]))
 
     def to_list(self) -> list[Scalar]:
         """Return the physical values as Python objects, with None for NULL."""
         if self.type.is_textual and self.valid is None:
-            return list(map(self.texts.to_list().__getitem__, self.values.tolist()))
+            return list(map(self.strings.to_list().__getitem__, self.values.tolist()))
         if self.type.is_textual:
             # The codes of NULL rows are undefined and may lie outside the dictionary, which can be empty.
-            texts, n = self.texts.to_list(), len(self.dictionary)
-            values: list[Any] = [texts[c] if 0 <= c < n else None for c in self.values.tolist()]
+            strings, n = self.strings.to_list(), len(self.dictionary)
+            values: list[Any] = [strings[c] if 0 <= c < n else None for c in self.values.tolist()]
         else:
             values = self.values.tolist()
         if self.valid is not None:
@@ -341,7 +341,9 @@ def _column_of(kind: DataType, values: Sequence[Any]) -> Column:
         values = [0 if value is None else codes.setdefault(value, len(codes)) for value in values]
     elif valid is not None:
         values = [0 if value is None else value for value in values]
-    return Column(kind, np.array(values, PHYSICAL[kind]), valid, Texts.of(codes) if codes else NO_TEXTS)
+    return Column(
+        kind, np.array(values, PHYSICAL[kind]), valid, StringArray.of(codes) if codes else NO_STRINGS
+    )
 
 
 class Operation(msgspec.Struct, frozen=True, gc=False):
@@ -376,15 +378,15 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
 # MessagePack extension 1 is a NumPy array (dtype name and data); extension 2 is a `StringArray`.
 
 
-def _pieces_of_array(values: NDArray[Any]) -> list[bytes | memoryview]:
+def _array_buffers(values: NDArray[Any]) -> list[bytes | memoryview]:
     head = values.dtype.str.encode()
     return [bytes([len(head)]) + head, np.ascontiguousarray(values).data]
 
 
 def _encode_array(value: Any) -> Any:
     if isinstance(value, np.ndarray):
-        return msgspec.msgpack.Ext(1, b"".join(_pieces_of_array(value)))
-    if isinstance(value, Texts):
+        return msgspec.msgpack.Ext(1, b"".join(_array_buffers(value)))
+    if isinstance(value, StringArray):
         return msgspec.msgpack.Ext(2, value.to_wire())
     raise TypeError(f"cannot serialise {type(value).__qualname__}")
 
@@ -392,27 +394,27 @@ def _encode_array(value: Any) -> Any:
 _FIXED_EXTENSIONS = {1: b"\xd4", 2: b"\xd5", 4: b"\xd6", 8: b"\xd7", 16: b"\xd8"}
 
 
-def _extension(code: int, pieces: list[bytes | memoryview]) -> list[bytes | memoryview]:
+def _extension(code: int, buffers: list[bytes | memoryview]) -> list[bytes | memoryview]:
     """Return a MessagePack extension as a list of buffers, without copying its data."""
-    size = sum(piece.nbytes if isinstance(piece, memoryview) else len(piece) for piece in pieces)
+    size = sum(buffer.nbytes if isinstance(buffer, memoryview) else len(buffer) for buffer in buffers)
     if size in _FIXED_EXTENSIONS:
         head = _FIXED_EXTENSIONS[size]
     else:
         width = 0 if size < 1 << 8 else 1 if size < 1 << 16 else 2
         head = bytes([0xC7 + width]) + size.to_bytes(1 << width, "big")
-    return [head + bytes([code]), *pieces]
+    return [head + bytes([code]), *buffers]
 
 
 def _encode_columns(columns: tuple[Column, ...]) -> list[bytes | memoryview]:
     """Encode columns as `_ENCODER` does, but as a list of buffers that avoids copying the arrays."""
     n = len(columns)
-    pieces: list[bytes | memoryview] = [bytes([0x90 + n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")]
+    buffers: list[bytes | memoryview] = [bytes([0x90 + n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")]
     for column in columns:
-        pieces += (b"\x94", _ENCODER.encode(column.type))
-        pieces += _extension(1, _pieces_of_array(column.values))
-        pieces += [b"\xc0"] if column.valid is None else _extension(1, _pieces_of_array(column.valid))
-        pieces += _extension(2, column.texts.wire_pieces())
-    return pieces
+        buffers += (b"\x94", _ENCODER.encode(column.type))
+        buffers += _extension(1, _array_buffers(column.values))
+        buffers += [b"\xc0"] if column.valid is None else _extension(1, _array_buffers(column.valid))
+        buffers += _extension(2, column.strings.wire_buffers())
+    return buffers
 
 
 _DTYPES = {
@@ -425,7 +427,7 @@ _DTYPES = {
 
 def _decode_array(code: int, data: memoryview) -> Any:
     if code == 2:
-        return Texts.from_wire(bytes(data))
+        return StringArray.from_wire(bytes(data))
     if code != 1:
         raise ValueError(f"unknown MessagePack extension {code}")
     split = 1 + data[0]
@@ -438,7 +440,7 @@ def _decode_array(code: int, data: memoryview) -> Any:
 
 
 def _accept_array(_type: Any, value: Any) -> Any:
-    if isinstance(value, (np.ndarray, Texts)):
+    if isinstance(value, (np.ndarray, StringArray)):
         return value
     raise TypeError(f"expected an array, not {type(value).__qualname__}")
 
@@ -459,7 +461,7 @@ _CELLS = {
     for kind, dtype in PHYSICAL.items()
 }
 _ONE_STRING = struct.Struct("<BBQII")
-_NULL, _NO_STRINGS = _encode_array(np.zeros(1, np.bool_)), _encode_array(NO_TEXTS)
+_NULL, _NO_STRINGS = _encode_array(np.zeros(1, np.bool_)), _encode_array(NO_STRINGS)
 
 
 def _encode_row(row: Row) -> bytes:
@@ -502,7 +504,7 @@ def decode_row(data: bytes) -> Row | None:
     return Row(tuple(types), tuple(values))
 
 
-class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CallPayload(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The payload of one message: an index into the submission's shapes, and encoded parameters.
 
     For a write batch, these describe the first write and `then` holds the others in order.
@@ -510,15 +512,15 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     shape: int
     parameters: bytes
-    then: tuple[Call, ...] = ()
+    then: tuple[CallPayload, ...] = ()
 
     @property
-    def steps(self) -> tuple[Call, ...]:
+    def steps(self) -> tuple[CallPayload, ...]:
         """All writes of the batch, or just this call."""
         return (self, *self.then)
 
 
-_CALL_DECODER = msgspec.msgpack.Decoder(Call)
+_CALL_DECODER = msgspec.msgpack.Decoder(CallPayload)
 _SHAPES_DECODER = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
@@ -552,32 +554,32 @@ def decode_parameters(shape: Shape, data: bytes) -> tuple[Any, ...]:
     return values
 
 
-def encode_call(shape: int, parameters: bytes, then: tuple[Call, ...] = ()) -> bytes:
+def encode_call(shape: int, parameters: bytes, then: tuple[CallPayload, ...] = ()) -> bytes:
     """Encode a message payload; `shape` indexes the submission's shapes."""
-    return _ENCODER.encode(Call(shape, parameters, then))
+    return _ENCODER.encode(CallPayload(shape, parameters, then))
 
 
-def encode_alike(shape: int, parameters: Sequence[tuple[Any, ...]]) -> tuple[bytes, list[int]]:
+def encode_calls(shape: int, parameters: Sequence[tuple[Any, ...]]) -> tuple[bytes, list[int]]:
     """Return the concatenated `encode_call` payloads of many operations of one shape, and their lengths."""
     constants = list(map(_ENCODER.encode, parameters))
     lengths = list(map(len, constants))
-    heads = {length: _head(shape, length) for length in set(lengths)}
-    around = {length: len(head) + length + len(_NO_STEPS) for length, head in heads.items()}
+    heads = {length: _call_header(shape, length) for length in set(lengths)}
+    payload_sizes = {length: len(head) + length + len(_NO_STEPS) for length, head in heads.items()}
     if len(heads) == 1:
         (head,) = heads.values()
         payload = head + (_NO_STEPS + head).join(constants) + _NO_STEPS
     else:
         parts = zip(map(heads.__getitem__, lengths), constants, repeat(_NO_STEPS))
         payload = b"".join(chain.from_iterable(parts))
-    return payload, list(map(around.__getitem__, lengths))
+    return payload, list(map(payload_sizes.__getitem__, lengths))
 
 
-def _head(shape: int, n_bytes: int) -> bytes:
+def _call_header(shape: int, n_bytes: int) -> bytes:
     """Return the bytes that precede `n_bytes` of parameters in the payload of a single operation."""
     return encode_call(shape, bytes(n_bytes))[: -n_bytes - len(_NO_STEPS)]
 
 
-def decode_call(data: bytes) -> Call:
+def decode_call(data: bytes) -> CallPayload:
     """Decode the output of `encode_call`.
 
     Raises `msgspec.DecodeError` if it is malformed, or is a write batch that is nested or too long.

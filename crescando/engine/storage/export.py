@@ -13,16 +13,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import Lane, Packed
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.encoded import ColumnData, EncodedColumn
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.texts import renumber
+from crescando.engine.kernels.texts import compact_codes
 from crescando.engine.statement.shape import Column
-from crescando.engine.storage.segment import Stored
-from crescando.engine.storage.segment_set import Holding
-from crescando.engine.storage.table import Hidden, Table
+from crescando.engine.storage.segment import SegmentData
+from crescando.engine.storage.segment_set import SegmentSet
+from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange, Scope
 
@@ -33,30 +33,30 @@ SPREAD = 4
 """Runs are decoded in one call if they span at most this multiple of their row count."""
 
 
-class Extract(NamedTuple):
+class RowSelection(NamedTuple):
     """Selected rows of a segment or segment snapshot: slices in `runs`, or else indexes in `rows`."""
 
-    source: Stored
+    source: SegmentData
     n_rows: int
     rows: I64
     runs: list[slice]
 
-    def gather(self, array: Lane, target: NDArray[Any]) -> None:
+    def gather(self, array: ColumnData, target: NDArray[Any]) -> None:
         """Decode the selected rows of one of the source's columns into `target`."""
-        if isinstance(array, Narrowed) and array.numbers.ndim == 1:
+        if isinstance(array, FrameOfReference) and array.numbers.ndim == 1:
             # Gather the encoded offsets first, so that they are decoded once and not per run.
             numbers = np.empty(self.n_rows, array.numbers.dtype)
             self.gather(array.numbers, numbers)
-            array.widen(numbers, target)
+            array.decode(numbers, target)
             return
-        before = 0
-        if isinstance(array, Packed):
+        base = 0
+        if isinstance(array, EncodedColumn):
             if not self.runs:
                 target[:] = array[self.rows]
                 return
             first, last = self.runs[0].start, self.runs[-1].stop
             if last - first <= SPREAD * self.n_rows:
-                array, before = array[first:last], first
+                array, base = array[first:last], first
         elif not self.runs:
             if target.dtype == array.dtype:
                 # Twice as fast with `out` and without bounds checks.
@@ -67,10 +67,10 @@ class Extract(NamedTuple):
         start = 0
         for run in self.runs:
             stop = start + run.stop - run.start
-            target[start:stop] = array[run.start - before : run.stop - before]
+            target[start:stop] = array[run.start - base : run.stop - base]
             start = stop
 
-    def place_of(self, index: int) -> int:
+    def source_row(self, index: int) -> int:
         """Return the row number in the source of the selected row `index`."""
         if not self.runs:
             return int(self.rows[index])
@@ -84,35 +84,35 @@ class Extract(NamedTuple):
 _NO_ROWS: I64 = np.zeros(0, np.int64)
 
 
-def export_columns(table: Table, key_range: KeyRange) -> tuple[Column, ...]:
+def export_columns(table: ScanTable, key_range: KeyRange) -> tuple[Column, ...]:
     """Return the table's rows in a key range, as columns in schema order."""
-    extracts = _extracts(table, key_range)
-    return tuple(_column(table, column.id, extracts) for column in table.schema.columns)
+    selections = _select_range(table, key_range)
+    return tuple(_column(table, column.id, selections) for column in table.schema.columns)
 
 
-def extract(source: Stored, scope: Scope | None, start: int, stop: int) -> Extract:
+def select_rows(source: SegmentData, scope: Scope | None, start: int, stop: int) -> RowSelection:
     """Select the live rows in ``start:stop`` that lie in `scope` (None for all)."""
-    inside = source.inside(scope, start, stop)
+    inside = source.live_in_scope(scope, start, stop)
     if inside is None:
-        return Extract(source, stop - start, _NO_ROWS, [slice(start, stop)])
+        return RowSelection(source, stop - start, _NO_ROWS, [slice(start, stop)])
     count = int(np.count_nonzero(inside))
-    borders = (np.diff(inside, prepend=False, append=False)).nonzero()[0]
-    if len(borders) * RUN_ROWS > 2 * count:
-        return Extract(source, count, inside.nonzero()[0] + start, [])
-    borders += start
-    starts, stops = borders[::2].tolist(), borders[1::2].tolist()
-    return Extract(source, count, _NO_ROWS, list(map(slice, starts, stops)))
+    edges = (np.diff(inside, prepend=False, append=False)).nonzero()[0]
+    if len(edges) * RUN_ROWS > 2 * count:
+        return RowSelection(source, count, inside.nonzero()[0] + start, [])
+    edges += start
+    starts, stops = edges[::2].tolist(), edges[1::2].tolist()
+    return RowSelection(source, count, _NO_ROWS, list(map(slice, starts, stops)))
 
 
 def gather(
-    column_id: int, dtype: np.dtype[Any], extracts: Sequence[Extract]
+    column_id: int, dtype: np.dtype[Any], selections: Sequence[RowSelection]
 ) -> tuple[NDArray[Any], Mask | None]:
     """Return the values and validity mask (None without NULLs) of one column over all selections."""
-    n_rows = sum(each.n_rows for each in extracts)
+    n_rows = sum(each.n_rows for each in selections)
     values: NDArray[Any] = np.empty(n_rows, dtype)
     valid: Mask | None = None
     start = 0
-    for each in extracts:
+    for each in selections:
         stop = start + each.n_rows
         each.gather(each.source.data[column_id], values[start:stop])
         mask = each.source.valid.get(column_id)
@@ -128,30 +128,30 @@ def gather(
     return values, valid
 
 
-def export_hidden(hidden: Hidden, key_range: KeyRange) -> tuple[Column, ...]:
+def export_staged(staged: StagedRows, key_range: KeyRange) -> tuple[Column, ...]:
     """Return all columns of the rows that a load has staged in a key range."""
-    extracts = _extracts(hidden, key_range)
-    return tuple(_column(hidden, column_id, extracts) for column_id in hidden.types)
+    selections = _select_range(staged, key_range)
+    return tuple(_column(staged, column_id, selections) for column_id in staged.types)
 
 
-def _extracts(rows: Holding, key_range: KeyRange) -> list[Extract]:
+def _select_range(rows: SegmentSet, key_range: KeyRange) -> list[RowSelection]:
     scope = None if key_range == FULL_RING else (key_range,)
-    extracts = [extract(segment, scope, 0, segment.n_rows) for segment in rows.all_segments()]
-    return [each for each in extracts if each.n_rows]
+    selections = [select_rows(segment, scope, 0, segment.n_rows) for segment in rows.all_segments()]
+    return [each for each in selections if each.n_rows]
 
 
-def _column(table: Holding, column_id: int, extracts: Sequence[Extract]) -> Column:
+def _column(table: SegmentSet, column_id: int, selections: Sequence[RowSelection]) -> Column:
     kind = table.types[column_id]
-    values, valid = gather(column_id, PHYSICAL[kind], extracts)
-    pool = table.pools.get(column_id)
-    return Column(kind, values, valid) if pool is None else _texts(values, valid, pool)
+    values, valid = gather(column_id, PHYSICAL[kind], selections)
+    dictionary = table.dictionaries.get(column_id)
+    return Column(kind, values, valid) if dictionary is None else _string_column(values, valid, dictionary)
 
 
-def _texts(codes: NDArray[np.int32], valid: Mask | None, pool: Pool) -> Column:
-    kind = DataType.BYTES if pool.binary else DataType.STRING
-    n_texts = len(pool)
+def _string_column(codes: NDArray[np.int32], valid: Mask | None, dictionary: Dictionary) -> Column:
+    kind = DataType.BYTES if dictionary.binary else DataType.STRING
+    n_strings = len(dictionary)
     # Keep a dictionary that is small relative to the rows; otherwise reduce it to the strings in use.
-    if 4 * n_texts <= len(codes) and pool.text_bytes - 4 * n_texts <= 2 * len(codes):
-        return Column(kind, codes, valid, pool.texts)
-    used = kernels.selected(renumber)(codes, n_texts)
-    return Column(kind, codes, valid, pool.texts if len(used) == n_texts else pool.take(used))
+    if 4 * n_strings <= len(codes) and dictionary.string_bytes - 4 * n_strings <= 2 * len(codes):
+        return Column(kind, codes, valid, dictionary.strings)
+    used = kernels.selected(compact_codes)(codes, n_strings)
+    return Column(kind, codes, valid, dictionary.strings if len(used) == n_strings else dictionary.take(used))

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, expand, order_keys
+from crescando.engine.columns.sort_keys import I64, expand_ranges, order_keys
 
 if TYPE_CHECKING:
-    from crescando.engine.storage.segment import Stored
+    from crescando.engine.storage.segment import SegmentData
 
 TAIL_ROWS = 1 << 13
 """The buckets are rebuilt when the tail exceeds both this and a sixteenth of the indexed rows."""
@@ -55,15 +55,15 @@ class Locator:
         self._n_built = self._n_rows = self._run_shift = 0
         self._bucket_shift = 24
         self._starts = np.zeros(2, np.int32)
-        self._marks = b""
+        self._fingerprints = b""
         self._runs = self._tail = np.zeros(0, np.uint16)
 
     @property
     def n_bytes(self) -> int:
         """Memory use in bytes."""
-        return self._starts.nbytes + len(self._marks) + self._runs.nbytes + self._tail.nbytes
+        return self._starts.nbytes + len(self._fingerprints) + self._runs.nbytes + self._tail.nbytes
 
-    def is_due(self, n_rows: int) -> bool:
+    def needs_rebuild(self, n_rows: int) -> bool:
         """Whether the next lookup in a segment of this size rebuilds the buckets."""
         return n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
 
@@ -75,22 +75,22 @@ class Locator:
         if (other._n_built, other._n_rows) > (self._n_built, self._n_rows):
             vars(self).update(vars(other))
 
-    def _update(self, segment: Stored) -> None:
+    def _update(self, segment: SegmentData) -> None:
         n_rows = segment.n_rows
-        is_due = self.is_due(n_rows)
-        first = 0 if is_due else self._n_rows
+        needs_rebuild = self.needs_rebuild(n_rows)
+        first = 0 if needs_rebuild else self._n_rows
         hashes = np.empty(n_rows - first, np.int32)
         for start in range(first, n_rows, _HASH_ROWS):
             stop = min(start + _HASH_ROWS, n_rows)
             words = [order_keys(segment.data[key][start:stop]) for key in self.key_ids]
             hashes[start - first : stop - first] = hash_keys(words)
-        if is_due:
+        if needs_rebuild:
             self._build(segment, hashes)
         else:
             self._tail = np.concatenate((self._tail, hashes.astype(np.uint16)))
         self._n_rows = n_rows
 
-    def _build(self, segment: Stored, hashes: Any) -> None:
+    def _build(self, segment: SegmentData, hashes: Any) -> None:
         bits = min(max(len(hashes).bit_length() - 5, 0), 16)
         buckets = (hashes >> (24 - bits)).astype(np.uint16)
         rows = np.argsort(buckets, kind="stable")
@@ -99,37 +99,37 @@ class Locator:
             buckets = buckets[rows]
         self._bucket_shift, self._run_shift = 24 - bits, max((len(hashes) - 1).bit_length() - RUN_BITS, 0)
         self._starts = np.append(0, np.bincount(buckets, minlength=1 << bits).cumsum()).astype(np.int32)
-        self._marks = hashes.astype(np.uint8)[rows].tobytes()
+        self._fingerprints = hashes.astype(np.uint8)[rows].tobytes()
         self._runs = (rows >> self._run_shift).astype(np.uint16)
         self._tail, self._n_built = np.zeros(0, np.uint16), len(hashes)
 
-    def find_one(self, segment: Stored, key: Sequence[int], hashed: int) -> int:
+    def find_one(self, segment: SegmentData, key: Sequence[int], hashed: int) -> int:
         """Return the live row with this key, or -1. The key has no floats; `hashed` is its `hash_key`."""
         if segment.n_rows != self._n_rows:
             self._update(segment)
-        bucket, mark = hashed >> self._bucket_shift, hashed & 0xFF
+        bucket, fingerprint = hashed >> self._bucket_shift, hashed & 0xFF
         at, end = self._starts.item(bucket) - 1, self._starts.item(bucket + 1)
-        while (at := self._marks.find(mark, at + 1, end)) >= 0:
+        while (at := self._fingerprints.find(fingerprint, at + 1, end)) >= 0:
             start = self._runs.item(at) << self._run_shift
             stop = min(start + (1 << self._run_shift), self._n_built)
             for row, word in enumerate(segment.data[self.key_ids[0]][start:stop].tolist(), start):
-                if word == key[0] and self._has(segment, row, key):
+                if word == key[0] and self._has_key(segment, row, key):
                     return row
         if self._n_rows > self._n_built:
             same = self._tail == hashed & 0xFFFF
             if segment.alive is not None:
                 same &= segment.alive[self._n_built : self._n_rows]
             for row in same.nonzero()[0].tolist():
-                if self._has(segment, self._n_built + row, key):
+                if self._has_key(segment, self._n_built + row, key):
                     return int(self._n_built + row)
         return -1
 
-    def _has(self, segment: Stored, row: int, key: Sequence[int]) -> bool:
+    def _has_key(self, segment: SegmentData, row: int, key: Sequence[int]) -> bool:
         if segment.alive is not None and not segment.alive[row]:
             return False
         return [segment.data[column].item(row) for column in self.key_ids] == list(key)
 
-    def find(self, segment: Stored, words: Sequence[I64], hashes: I64) -> tuple[I64, I64]:
+    def find(self, segment: SegmentData, words: Sequence[I64], hashes: I64) -> tuple[I64, I64]:
         """Return the live rows that match any of the keys, ascending, and the index of each row's key."""
         if segment.n_rows != self._n_rows:
             self._update(segment)
@@ -154,22 +154,22 @@ class Locator:
         buckets = hashes >> self._bucket_shift
         starts = self._starts[buckets].astype(np.int64)
         counts = self._starts[buckets + 1] - starts
-        entries = expand(starts, counts)
-        marks = np.frombuffer(self._marks, np.uint8)[entries]
-        hits = (marks == hashes.astype(np.uint8).repeat(counts)).nonzero()[0]
+        entries = expand_ranges(starts, counts)
+        fingerprints = np.frombuffer(self._fingerprints, np.uint8)[entries]
+        hits = (fingerprints == hashes.astype(np.uint8).repeat(counts)).nonzero()[0]
         length = 1 << self._run_shift
         rows = self._runs[entries[hits], None].astype(np.int64) * length + np.arange(length)
         keys = counts.cumsum().searchsorted(hits, "right")
         return np.minimum(rows.ravel(), self._n_built - 1), keys.repeat(length)
 
-    def _in_tail(self, segment: Stored, marks: I64) -> tuple[I64, I64]:
+    def _in_tail(self, segment: SegmentData, fingerprints: I64) -> tuple[I64, I64]:
         wanted = np.zeros(1 << 16, np.bool_)
-        wanted[marks] = True
+        wanted[fingerprints] = True
         hits = wanted.take(self._tail).nonzero()[0]
         if segment.alive is not None:
             hits = hits[segment.alive[self._n_built + hits]]
-        order = marks.argsort()
-        ordered, met = marks[order], self._tail[hits]
-        starts = ordered.searchsorted(met)
-        counts = ordered.searchsorted(met, "right") - starts
-        return (self._n_built + hits).repeat(counts), order[expand(starts, counts)]
+        order = fingerprints.argsort()
+        ordered, hit_fingerprints = fingerprints[order], self._tail[hits]
+        starts = ordered.searchsorted(hit_fingerprints)
+        counts = ordered.searchsorted(hit_fingerprints, "right") - starts
+        return (self._n_built + hits).repeat(counts), order[expand_ranges(starts, counts)]

@@ -16,17 +16,22 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.derived_positions import Placed, Placing
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.derived_positions import DerivedPositions, PositionRule
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import Bits, Lane, Packed, lane_parts
-from crescando.engine.columns.frame_of_reference import Narrowed, can_narrow, narrow, unknown
-from crescando.engine.columns.runs import Runs
-from crescando.engine.columns.sequential_codes import Counted
+from crescando.engine.columns.encoded import BitColumn, ColumnData, EncodedColumn, column_buffers
+from crescando.engine.columns.frame_of_reference import (
+    FrameOfReference,
+    can_encode,
+    choose_encoding,
+    placeholder,
+)
+from crescando.engine.columns.runs import RunLengthColumn
+from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import Gathering
+from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.arcs import lie_in
+from crescando.engine.statement.arcs import in_scope
 from crescando.engine.storage.locator import Locator
 from crescando.schema import DataType
 from crescando.types import Scope
@@ -41,7 +46,7 @@ def code_dtype(n_codes: int) -> np.dtype[Any]:
     return np.dtype(np.int16 if n_codes <= 1 << 15 else np.int32)
 
 
-class Stored:
+class SegmentData:
     """The columns of a segment or segment snapshot.
 
     Attributes
@@ -57,29 +62,29 @@ class Stored:
         Rows in use, and the tombstones among them.
     """
 
-    __slots__ = ("_placing", "_positions", "alive", "data", "n_dead", "n_rows", "valid")
+    __slots__ = ("_position_rule", "_positions", "alive", "data", "n_dead", "n_rows", "valid")
 
     alive: Mask | None
-    data: dict[int, Lane]
+    data: dict[int, ColumnData]
     n_dead: int
     n_rows: int
-    valid: dict[int, Bits]
-    _placing: Placing | None
+    valid: dict[int, BitColumn]
+    _position_rule: PositionRule | None
     _positions: U64 | None
 
     @property
-    def position(self) -> Lane:
+    def position(self) -> ColumnData:
         """The ring position of each row, either stored or derived from the partition key on access."""
         if self._positions is not None:
             return self._positions
-        assert self._placing is not None
-        return Placed(self.data[self._placing.column_id], self._placing.positions)
+        assert self._position_rule is not None
+        return DerivedPositions(self.data[self._position_rule.column_id], self._position_rule.positions)
 
     def live_rows(self) -> Mask:
         """Return a mask of the rows that are not deleted; shape (n_rows,)."""
         return np.ones(self.n_rows, np.bool_) if self.alive is None else self.alive[: self.n_rows]
 
-    def inside(self, scope: Scope | None, start: int, stop: int) -> Mask | None:
+    def live_in_scope(self, scope: Scope | None, start: int, stop: int) -> Mask | None:
         """Return a mask of the live rows in ``start:stop`` that lie in `scope`.
 
         A `scope` of None is the whole ring. A result of None selects every row.
@@ -87,24 +92,29 @@ class Stored:
         alive = None if self.alive is None or not self.n_dead else self.alive[start:stop]
         if scope is None:
             return alive
-        inside = lie_in(self.position[start:stop], scope)
+        inside = in_scope(self.position[start:stop], scope)
         return inside if alive is None else inside & alive
 
     def count(self, scope: Scope | None) -> int:
         """Count the live rows in `scope` (None for all)."""
         if scope is None:
             return self.n_rows - self.n_dead
-        inside = self.inside(scope, 0, self.n_rows)
+        inside = self.live_in_scope(scope, 0, self.n_rows)
         return self.n_rows if inside is None else int(np.count_nonzero(inside))
 
-    def _parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+    def _arrays(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Return every underlying array, with the bytes that its first `n_rows` rows occupy."""
         # Copy to a list first: statistics are read from other threads while the columns change.
-        lanes: list[Lane | None] = [*self.data.values(), *self.valid.values(), self._positions, self.alive]
-        return [part for lane in lanes if lane is not None for part in lane_parts(lane, n_rows)]
+        columns: list[ColumnData | None] = [
+            *self.data.values(),
+            *self.valid.values(),
+            self._positions,
+            self.alive,
+        ]
+        return [part for column in columns if column is not None for part in column_buffers(column, n_rows)]
 
 
-class Still(Stored):
+class SegmentSnapshot(SegmentData):
     """A copy-on-write snapshot of a segment."""
 
     __slots__ = ("__weakref__", "_ids")
@@ -112,20 +122,20 @@ class Still(Stored):
     def __init__(self, segment: Segment) -> None:
         self.data = dict(segment.data)
         self.valid = dict(segment.valid)
-        self._placing, self._positions = segment._placing, segment._positions
+        self._position_rule, self._positions = segment._position_rule, segment._positions
         self.alive = segment.alive
         self.n_rows = segment.n_rows
         self.n_dead = segment.n_dead
-        self._ids = frozenset(id(array) for array, _ in self._parts(0))
+        self._ids = frozenset(id(array) for array, _ in self._arrays(0))
 
-    def has(self, array: NDArray[Any]) -> bool:
+    def shares(self, array: NDArray[Any]) -> bool:
         """Return whether the snapshot references this array."""
         # The ids cannot be reused while the snapshot keeps the arrays alive.
         return id(array) in self._ids
 
     def array_bytes(self) -> dict[int, int]:
         """Return the bytes that the snapshot's rows occupy in each array, by array id."""
-        return {id(array): n_bytes for array, n_bytes in self._parts(self.n_rows)}
+        return {id(array): n_bytes for array, n_bytes in self._arrays(self.n_rows)}
 
     def close(self) -> None:
         """Release the arrays, so that the segment can modify them in place again."""
@@ -135,7 +145,7 @@ class Still(Stored):
         self._ids = frozenset()
 
 
-class Segment(Stored):
+class Segment(SegmentData):
     """A fixed-capacity, writable set of rows from one key range of one table.
 
     Parameters
@@ -149,71 +159,87 @@ class Segment(Stored):
         contradicts it.
     """
 
-    __slots__ = ("_kinds", "_locator", "_n_touched", "_sizes", "_stills", "arc", "capacity", "coded")
+    __slots__ = (
+        "_high_water",
+        "_locator",
+        "_sizes",
+        "_snapshots",
+        "_types",
+        "capacity",
+        "range_index",
+        "string_columns",
+    )
 
     def __init__(
-        self, arc: int, capacity: int, types: dict[int, DataType], placing: Placing | None = None
+        self,
+        range_index: int,
+        capacity: int,
+        types: dict[int, DataType],
+        position_rule: PositionRule | None = None,
     ) -> None:
-        self.arc = arc
+        self.range_index = range_index
         self.capacity = capacity
         # Columns start in their narrowest encoding; `store` widens them when a value does not fit.
-        self.data = {key: self._lane(kind) for key, kind in types.items()}
-        self._kinds = dict(types)
-        self.coded = {key for key, kind in types.items() if kind.is_textual}
+        self.data = {key: self._new_column(kind) for key, kind in types.items()}
+        self._types = dict(types)
+        self.string_columns = {key for key, kind in types.items() if kind.is_textual}
         self.valid = {}
-        self._placing = placing
-        self._positions = np.empty(capacity, np.uint64) if placing is None else None
+        self._position_rule = position_rule
+        self._positions = np.empty(capacity, np.uint64) if position_rule is None else None
         self.alive = None
         self.n_rows = 0
         self.n_dead = 0
-        self._n_touched = 0
-        self._stills: tuple[weakref.ref[Still], ...] = ()
+        self._high_water = 0
+        self._snapshots: tuple[weakref.ref[SegmentSnapshot], ...] = ()
         self._locator: Locator | None = None
         self._sizes: list[tuple[int, int]] = []
         """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
 
     @classmethod
-    def of_still(cls, still: Still, arc: int, coded: set[int]) -> Segment:
+    def from_snapshot(cls, snapshot: SegmentSnapshot, range_index: int, string_columns: set[int]) -> Segment:
         """Wrap a snapshot as a read-only segment, valid until the snapshot is closed."""
         segment = cls.__new__(cls)
-        segment.arc = arc
-        segment.capacity = segment.n_rows = segment._n_touched = still.n_rows
-        segment.data, segment.valid = still.data, still.valid
-        segment._placing, segment._positions = still._placing, still._positions
-        segment.alive, segment.n_dead = still.alive, still.n_dead
-        segment.coded = coded
-        segment._kinds = {}
-        segment._stills = ()
+        segment.range_index = range_index
+        segment.capacity = segment.n_rows = segment._high_water = snapshot.n_rows
+        segment.data, segment.valid = snapshot.data, snapshot.valid
+        segment._position_rule, segment._positions = snapshot._position_rule, snapshot._positions
+        segment.alive, segment.n_dead = snapshot.alive, snapshot.n_dead
+        segment.string_columns = string_columns
+        segment._types = {}
+        segment._snapshots = ()
         segment._locator, segment._sizes = None, []
         return segment
 
-    def _lane(self, kind: DataType) -> Narrowed | NDArray[Any]:
+    def _new_column(self, kind: DataType) -> FrameOfReference | NDArray[Any]:
         """Allocate an empty column in the narrowest encoding of its type."""
-        if can_narrow(kind):
-            return unknown(kind, self.capacity)
+        if can_encode(kind):
+            return placeholder(kind, self.capacity)
         return np.empty(self.capacity, np.uint8 if kind.is_textual else PHYSICAL[kind])
 
-    def still(self) -> Still:
+    def snapshot(self) -> SegmentSnapshot:
         """Return a copy-on-write snapshot of the current rows."""
-        still = Still(self)
-        self._stills = (*(each for each in self._stills if each() is not None), weakref.ref(still))
-        return still
+        snapshot = SegmentSnapshot(self)
+        self._snapshots = (*(each for each in self._snapshots if each() is not None), weakref.ref(snapshot))
+        return snapshot
 
     def array_ids(self) -> set[int]:
         """Return the ids of the underlying arrays, to detect sharing with snapshots."""
-        return {id(array) for array, _ in self._parts(0)}
+        return {id(array) for array, _ in self._arrays(0)}
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
-        if not self._stills:
+        if not self._snapshots:
             return False
-        return any(still is not None and still.has(array) for still in (each() for each in self._stills))
+        return any(
+            snapshot is not None and snapshot.shares(array)
+            for snapshot in (each() for each in self._snapshots)
+        )
 
     @property
     def n_bytes(self) -> int:
         """Resident size in bytes. Pages that were never written take no memory and are not counted."""
-        sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._n_touched)
+        sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._high_water)
         if not sizes or sizes[0][0] != n_rows:
-            sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._parts(n_rows)]))]
+            sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._arrays(n_rows)]))]
         return sizes[0][1] + (0 if locator is None else locator.n_bytes)
 
     def locator(self, key_ids: tuple[int, ...]) -> Locator:
@@ -225,190 +251,196 @@ class Segment(Stored):
     def append(self, values: Mapping[int, Any], position: int) -> None:
         """Add one row, with every column as in `put`."""
         self.put(self.n_rows, values)
-        self.place(slice(self.n_rows, self.n_rows + 1), np.array((position,), np.uint64))
+        self.store_positions(slice(self.n_rows, self.n_rows + 1), np.array((position,), np.uint64))
         self.n_rows += 1
 
     def put(self, row: int, values: Mapping[int, Any]) -> None:
         """Write physical values or codes (None for NULL) by column id into a row in use or the next one."""
         is_new = row == self.n_rows
         # Copy on write and changes of encoding are left to `store`.
-        is_plain = not self._is_time(1) if is_new else all(each() is None for each in self._stills)
+        in_place = not self._should_reencode(1) if is_new else all(each() is None for each in self._snapshots)
         for column_id, value in values.items():
-            if not (is_plain and self._put_in_place(column_id, row, value)):
-                data = np.array([0 if value is None else value], PHYSICAL[self._kinds[column_id]])
+            if not (in_place and self._put_in_place(column_id, row, value)):
+                data = np.array([0 if value is None else value], PHYSICAL[self._types[column_id]])
                 rows = slice(row, row + 1) if is_new else np.array([row])
                 self.store(column_id, rows, data, np.zeros(1, np.bool_) if value is None else None)
 
     def _put_in_place(self, column_id: int, row: int, value: Any) -> bool:
-        lane, bits = self.data[column_id], self.valid.get(column_id)
+        column, bits = self.data[column_id], self.valid.get(column_id)
         if value is None and bits is None:
             return False
-        if type(lane) is Narrowed:
-            if not lane.put(row, value):
+        if type(column) is FrameOfReference:
+            if not column.put(row, value):
                 return False
-        elif not isinstance(lane, np.ndarray) or (
-            column_id in self.coded and code_dtype((value or 0) + 1).itemsize > lane.itemsize
+        elif not isinstance(column, np.ndarray) or (
+            column_id in self.string_columns and code_dtype((value or 0) + 1).itemsize > column.itemsize
         ):
             return False
         else:
-            lane[row] = 0 if value is None else value
+            column[row] = 0 if value is None else value
         if bits is not None and bits.item(row) == (value is None):
             bits.packed[row >> 3] ^= 1 << (row & 7)
         return True
 
     def store(self, column_id: int, rows: I64 | slice, values: NDArray[Any], valid: Mask | None) -> None:
         """Write values of one column, re-encoding it if needed. Indexes update rows; a slice appends."""
-        lane = self.data[column_id]
+        column = self.data[column_id]
         if len(values) == 0:
             return
-        if column_id in self.coded:
-            lane = self._coded(column_id, rows, values, valid)
-        elif isinstance(lane, Narrowed):
-            lane, values = self._narrowed(column_id, lane, values, valid)
-        elif isinstance(lane, Runs):
+        if column_id in self.string_columns:
+            column = self._fit_codes(column_id, rows, values, valid)
+        elif isinstance(column, FrameOfReference):
+            column, values = self._fit_numbers(column_id, column, values, valid)
+        elif isinstance(column, RunLengthColumn):
             assert isinstance(rows, slice)
-            lane = lane.appended(self.n_rows, values, self.capacity)
-        if isinstance(lane, Narrowed):
-            numbers = self._written(lane.numbers, rows, values)
-            lane = lane if numbers is lane.numbers else lane.of(numbers)
-        elif not isinstance(lane, Packed):
-            lane = self._written(lane, rows, values)
-        if lane is not self.data[column_id]:
-            self.data[column_id], self._sizes = lane, []
+            column = column.appended(self.n_rows, values, self.capacity)
+        if isinstance(column, FrameOfReference):
+            numbers = self._write_array(column.numbers, rows, values)
+            column = column if numbers is column.numbers else column.with_numbers(numbers)
+        elif not isinstance(column, EncodedColumn):
+            column = self._write_array(column, rows, values)
+        if column is not self.data[column_id]:
+            self.data[column_id], self._sizes = column, []
         bits = self.valid.get(column_id)
         if bits is None:
             if valid is None or valid.all():
                 return
-            bits = Bits.of(self.capacity, True)
+            bits = BitColumn.of(self.capacity, True)
         elif not isinstance(rows, slice) and self._is_shared(bits.packed):
-            bits = Bits(bits.packed.copy())
+            bits = BitColumn(bits.packed.copy())
         bits.put(rows, valid)
         if bits is not self.valid.get(column_id):
             self.valid[column_id], self._sizes = bits, []
 
-    def place(self, target: slice, positions: U64) -> None:
+    def store_positions(self, target: slice, positions: U64) -> None:
         """Set the ring positions of rows being appended, whose keys must already be stored."""
         if self._positions is None:
             if not np.count_nonzero(self.position[target] != positions):
                 return
-            held = self.position[: self.n_rows]
+            existing = self.position[: self.n_rows]
             self._positions = np.empty(self.capacity, np.uint64)
-            self._positions[: self.n_rows] = held
+            self._positions[: self.n_rows] = existing
         self._positions[target] = positions
 
-    def _written(self, array: NDArray[Any], rows: I64 | slice, values: Any) -> NDArray[Any]:
+    def _write_array(self, array: NDArray[Any], rows: I64 | slice, values: Any) -> NDArray[Any]:
         """Write to `array`, or to a copy if a snapshot shares the rows; return the array written."""
         if not isinstance(rows, slice) and self._is_shared(array):
-            array = self._copied(array)
+            array = self._copy_array(array)
         array[rows] = values
         return array
 
-    def _copied(self, array: NDArray[Any], dtype: np.dtype[Any] | None = None) -> NDArray[Any]:
+    def _copy_array(self, array: NDArray[Any], dtype: np.dtype[Any] | None = None) -> NDArray[Any]:
         """Copy the rows in use to a new array of full capacity."""
         copied = np.empty((self.capacity, *array.shape[1:]), array.dtype if dtype is None else dtype)
         copied[: self.n_rows] = array[: self.n_rows]
         return copied
 
-    def _coded(
+    def _fit_codes(
         self, column_id: int, rows: I64 | slice, codes: NDArray[Any], valid: Mask | None
-    ) -> Counted | NDArray[Any]:
+    ) -> SequentialCodes | NDArray[Any]:
         """Prepare a string column for `codes`.
 
         Return a sequentially encoded column that already contains them, or an array wide enough for them.
         """
-        lane = self.data[column_id]
-        if isinstance(lane, Counted):
+        column = self.data[column_id]
+        if isinstance(column, SequentialCodes):
             if isinstance(rows, slice):
-                counted = lane.appended(self.n_rows, codes, valid)
+                sequential = column.appended(self.n_rows, codes, valid)
             else:
-                counted = lane.changed(rows, codes, valid, self.n_rows)
-            if counted is not None:
-                return counted
-            held = lane[: self.n_rows]
-            return self._copied(held, code_dtype(max(int(held.max(initial=0)), int(codes.max())) + 1))
-        assert not isinstance(lane, Packed)
+                sequential = column.updated(rows, codes, valid, self.n_rows)
+            if sequential is not None:
+                return sequential
+            existing = column[: self.n_rows]
+            return self._copy_array(
+                existing, code_dtype(max(int(existing.max(initial=0)), int(codes.max())) + 1)
+            )
+        assert not isinstance(column, EncodedColumn)
         dtype = code_dtype(int(codes.max()) + 1)
-        is_wider = dtype.itemsize > lane.itemsize
-        if isinstance(rows, slice) and (is_wider or (lane.itemsize > 1 and self._is_time(len(codes)))):
-            known = self._known(column_id, valid, len(codes))
-            counted = Counted.of(np.append(lane[: self.n_rows], codes), known, self.capacity)
-            if counted is not None:
-                return counted
-        return self._copied(lane, dtype) if is_wider else lane
+        is_wider = dtype.itemsize > column.itemsize
+        if isinstance(rows, slice) and (
+            is_wider or (column.itemsize > 1 and self._should_reencode(len(codes)))
+        ):
+            not_null = self._validity(column_id, valid, len(codes))
+            sequential = SequentialCodes.of(np.append(column[: self.n_rows], codes), not_null, self.capacity)
+            if sequential is not None:
+                return sequential
+        return self._copy_array(column, dtype) if is_wider else column
 
-    def _is_time(self, n_more: int) -> bool:
+    def _should_reencode(self, n_more: int) -> bool:
         """Return whether to reconsider sequential codes: true each time the row count quadruples."""
         return (self.n_rows + n_more).bit_length() // 2 > self.n_rows.bit_length() // 2
 
-    def _known(self, column_id: int, valid: Mask | None, n_more: int) -> Mask | None:
+    def _validity(self, column_id: int, valid: Mask | None, n_more: int) -> Mask | None:
         """Return the validity mask of the existing rows plus `n_more` new ones; None if there is no mask."""
-        held = self.valid.get(column_id)
-        if held is None and valid is None:
+        existing = self.valid.get(column_id)
+        if existing is None and valid is None:
             return None
-        known = np.ones(self.n_rows + n_more, np.bool_)
-        if held is not None:
-            known[: self.n_rows] = held[: self.n_rows]
+        not_null = np.ones(self.n_rows + n_more, np.bool_)
+        if existing is not None:
+            not_null[: self.n_rows] = existing[: self.n_rows]
         if valid is not None:
-            known[self.n_rows :] = valid
-        return known
+            not_null[self.n_rows :] = valid
+        return not_null
 
-    def _narrowed(
-        self, column_id: int, lane: Narrowed, values: NDArray[Any], valid: Mask | None
-    ) -> tuple[Lane, NDArray[Any]]:
+    def _fit_numbers(
+        self, column_id: int, column: FrameOfReference, values: NDArray[Any], valid: Mask | None
+    ) -> tuple[ColumnData, NDArray[Any]]:
         """Return a frame-of-reference column, widened if necessary, and `values` in its encoding.
 
         Falls back to a plain array if no encoding holds both the old and the new values.
         """
-        numbers = lane.encode(values, valid)
+        numbers = column.encode(values, valid)
         if numbers is not None:
-            return lane, numbers
-        held, mask = lane[: self.n_rows], self.valid.get(column_id)
-        known = None if mask is None else mask[: self.n_rows]
+            return column, numbers
+        existing, mask = column[: self.n_rows], self.valid.get(column_id)
+        not_null = None if mask is None else mask[: self.n_rows]
         # If all existing rows are NULL, the old encoding does not constrain the new one.
-        before = lane if self.n_rows and (known is None or known.any()) else None
-        wider = narrow(self._kinds[column_id], values, valid, before, held, known, self.capacity)
+        before = column if self.n_rows and (not_null is None or not_null.any()) else None
+        wider = choose_encoding(
+            self._types[column_id], values, valid, before, existing, not_null, self.capacity
+        )
         numbers = None if wider is None else wider.encode(values, valid)
         if wider is not None and numbers is not None:
             return wider, numbers
-        plain = np.empty(self.capacity, lane.dtype)
-        plain[: self.n_rows] = held
+        plain = np.empty(self.capacity, column.dtype)
+        plain[: self.n_rows] = existing
         return plain, values
 
     def recode(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> None:
         """Replace each dictionary code ``c`` of a column with ``codes[c]``."""
         recoded = codes[self.data[column_id][: self.n_rows]]
-        self.data[column_id] = self._recoded(column_id, recoded, dtype)
+        self.data[column_id] = self._encode_codes(column_id, recoded, dtype)
         self._sizes = []
         if self._locator is not None and column_id in self._locator.key_ids:
             self._locator = None
 
-    def _recoded(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> Lane:
+    def _encode_codes(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> ColumnData:
         """Return a new column for the codes of all rows, sequentially encoded if that suits them."""
         if dtype.itemsize > 1:
-            counted = Counted.of(codes, self._known(column_id, None, 0), self.capacity)
-            if counted is not None:
-                return counted
-        return self._copied(codes, dtype)
+            sequential = SequentialCodes.of(codes, self._validity(column_id, None, 0), self.capacity)
+            if sequential is not None:
+                return sequential
+        return self._copy_array(codes, dtype)
 
     def add_column(self, column_id: int, kind: DataType) -> None:
         """Add a column that is NULL in every row."""
         if kind.is_textual:
-            self.coded.add(column_id)
-        self._kinds[column_id] = kind
-        lane = self.data[column_id] = self._lane(kind)
-        (lane.numbers if isinstance(lane, Narrowed) else lane)[: self.n_rows] = 0
-        self.valid[column_id] = Bits.of(self.capacity, False)
+            self.string_columns.add(column_id)
+        self._types[column_id] = kind
+        column = self.data[column_id] = self._new_column(kind)
+        (column.numbers if isinstance(column, FrameOfReference) else column)[: self.n_rows] = 0
+        self.valid[column_id] = BitColumn.of(self.capacity, False)
         self._sizes = []
 
     def drop_column(self, column_id: int) -> None:
         """Drop a column."""
-        self.coded.discard(column_id)
-        self._kinds.pop(column_id, None)
+        self.string_columns.discard(column_id)
+        self._types.pop(column_id, None)
         self.data.pop(column_id, None)
         self.valid.pop(column_id, None)
         self._sizes = []
 
-    def kill(self, rows: I64) -> None:
+    def mark_deleted(self, rows: I64) -> None:
         """Turn live rows into tombstones."""
         if self.alive is None:
             self.alive, self._sizes = np.ones(self.capacity, np.bool_), []
@@ -417,19 +449,19 @@ class Segment(Stored):
         self.alive[rows] = False
         self.n_dead += len(rows)
 
-    def take_over(self, other: Segment, rows: I64) -> int:
+    def copy_rows(self, other: Segment, rows: I64) -> int:
         """Append as many of another segment's `rows` (ascending, not empty) as fit; return how many."""
-        some = rows[: self.capacity - self.n_rows]
-        first, last = int(some[0]), int(some[-1])
+        batch = rows[: self.capacity - self.n_rows]
+        first, last = int(batch[0]), int(batch[-1])
         # A contiguous run is copied as a slice.
-        source: I64 | slice = slice(first, last + 1) if last - first < len(some) else some
-        target = slice(self.n_rows, self.n_rows + len(some))
+        source: I64 | slice = slice(first, last + 1) if last - first < len(batch) else batch
+        target = slice(self.n_rows, self.n_rows + len(batch))
         for column_id, array in other.data.items():
             mask = other.valid.get(column_id)
             self.store(column_id, target, array[source], None if mask is None else mask[source])
-        self.place(target, other.position[source])
-        self.n_rows += len(some)
-        return len(some)
+        self.store_positions(target, other.position[source])
+        self.n_rows += len(batch)
+        return len(batch)
 
     @property
     def is_sparse(self) -> bool:
@@ -440,64 +472,75 @@ class Segment(Stored):
     def is_indexed(self) -> bool:
         """Whether a key can be looked up without building the locator first."""
         locator = self._locator
-        return locator is not None and not locator.is_due(self.n_rows)
+        return locator is not None and not locator.needs_rebuild(self.n_rows)
 
     @property
     def n_wasted(self) -> int:
         """The number of resident row slots that hold no live row."""
-        return max(self.n_rows, self._n_touched) - self.n_rows + self.n_dead
+        return max(self.n_rows, self._high_water) - self.n_rows + self.n_dead
 
     def compact(self, *, release: bool = False) -> None:
         """Remove tombstones. With `release`, copy to new arrays, which frees the unused pages."""
         if not (self.n_dead or release):
             return
         kept = self.live_rows().nonzero()[0]
-        moved = {column_id: lane[kept] for column_id, lane in self.data.items() if isinstance(lane, Counted)}
-        for column_id, lane in self.data.items():
-            assert not isinstance(lane, Runs), "staged rows are not compacted"
-            if isinstance(lane, Narrowed):
-                self.data[column_id] = lane.of(self._compacted(lane.numbers, kept, release))
-            elif not isinstance(lane, Packed):
-                self.data[column_id] = self._compacted(lane, kept, release)
+        moved = {
+            column_id: column[kept]
+            for column_id, column in self.data.items()
+            if isinstance(column, SequentialCodes)
+        }
+        for column_id, column in self.data.items():
+            assert not isinstance(column, RunLengthColumn), "staged rows are not compacted"
+            if isinstance(column, FrameOfReference):
+                self.data[column_id] = column.with_numbers(self._compact_array(column.numbers, kept, release))
+            elif not isinstance(column, EncodedColumn):
+                self.data[column_id] = self._compact_array(column, kept, release)
         for column_id, bits in self.valid.items():
             valid = bits[kept]
             if self._is_shared(bits.packed):
-                bits = self.valid[column_id] = Bits.of(self.capacity, True)
+                bits = self.valid[column_id] = BitColumn.of(self.capacity, True)
             bits.put(slice(0, len(kept)), valid)
         if self._positions is not None:
-            self._positions = self._compacted(self._positions, kept, release)
+            self._positions = self._compact_array(self._positions, kept, release)
         self.alive = None
-        self._n_touched = 0 if release else max(self._n_touched, self.n_rows)
+        self._high_water = 0 if release else max(self._high_water, self.n_rows)
         self.n_rows, self.n_dead = len(kept), 0
         for column_id, codes in moved.items():
-            self.data[column_id] = self._recoded(column_id, codes, code_dtype(int(codes.max(initial=0)) + 1))
+            self.data[column_id] = self._encode_codes(
+                column_id, codes, code_dtype(int(codes.max(initial=0)) + 1)
+            )
         self._locator, self._sizes = None, []
 
-    def _compacted(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
+    def _compact_array(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)
         target = np.empty((self.capacity, *array.shape[1:]), array.dtype) if is_new else array
         target[: len(kept)] = array[kept]
         return target
 
 
-class Block(Gathering):
+class Block(GatherSource):
     """A slice of a segment that is scanned as a unit; a column source for `engine.expressions.frame`."""
 
-    __slots__ = ("_kept", "pools", "segment", "start", "stop", "types")
+    __slots__ = ("_cache", "dictionaries", "segment", "start", "stop", "types")
 
     def __init__(
-        self, segment: Segment, start: int, stop: int, types: dict[int, DataType], pools: dict[int, Pool]
+        self,
+        segment: Segment,
+        start: int,
+        stop: int,
+        types: dict[int, DataType],
+        dictionaries: dict[int, Dictionary],
     ) -> None:
         self.segment = segment
         self.start = start
         self.stop = stop
         self.types = types
-        self.pools = pools
-        self._kept: dict[Packed, NDArray[Any]] | None = None
+        self.dictionaries = dictionaries
+        self._cache: dict[EncodedColumn, NDArray[Any]] | None = None
 
-    def keep(self, is_kept: bool) -> None:
+    def set_caching(self, enabled: bool) -> None:
         """Start or stop caching decoded columns. Caching must stop before rows change."""
-        self._kept = {} if is_kept else None
+        self._cache = {} if enabled else None
 
     @property
     def n_rows(self) -> int:
@@ -509,18 +552,18 @@ class Block(Gathering):
         valid = self.segment.valid.get(column_id)
         return Value(
             self.types[column_id],
-            self._whole(self.segment.data[column_id]),
-            None if valid is None else self._whole(valid),
+            self._decode(self.segment.data[column_id]),
+            None if valid is None else self._decode(valid),
             None,
-            self.pools.get(column_id),
+            self.dictionaries.get(column_id),
         )
 
-    def _whole(self, lane: Lane) -> NDArray[Any]:
-        if self._kept is None or not isinstance(lane, Packed):
-            return lane[self.start : self.stop]
-        found = self._kept.get(lane)
+    def _decode(self, column: ColumnData) -> NDArray[Any]:
+        if self._cache is None or not isinstance(column, EncodedColumn):
+            return column[self.start : self.stop]
+        found = self._cache.get(column)
         if found is None:
-            found = self._kept[lane] = lane[self.start : self.stop]
+            found = self._cache[column] = column[self.start : self.stop]
         return found
 
     def take(self, column_id: int, rows: NDArray[Any]) -> Value:
@@ -532,25 +575,25 @@ class Block(Gathering):
             self.segment.data[column_id][rows],
             None if valid is None else valid[rows],
             None,
-            self.pools.get(column_id),
+            self.dictionaries.get(column_id),
         )
 
-    def counts_up(self, column_id: int) -> bool:
+    def has_sequential_codes(self, column_id: int) -> bool:
         """Return whether a column uses sequential codes, which `find` requires."""
-        return isinstance(self.segment.data[column_id], Counted)
+        return isinstance(self.segment.data[column_id], SequentialCodes)
 
     def find(self, column_id: int, codes: I64) -> tuple[I64, I64]:
         """Return the non-NULL rows that hold one of `codes`, ascending, and the index of each row's code.
 
         `codes` must be ascending and distinct.
         """
-        lane, valid = self.segment.data[column_id], self.segment.valid.get(column_id)
-        assert isinstance(lane, Counted)
-        rows, places = lane.find(codes, self.start, self.stop)
+        column, valid = self.segment.data[column_id], self.segment.valid.get(column_id)
+        assert isinstance(column, SequentialCodes)
+        rows, indexes = column.find(codes, self.start, self.stop)
         if valid is not None:
-            known = valid[rows].nonzero()[0]
-            rows, places = rows[known], places[known]
-        return rows - self.start, places
+            not_null = valid[rows].nonzero()[0]
+            rows, indexes = rows[not_null], indexes[not_null]
+        return rows - self.start, indexes
 
     def positions(self, rows: I64 | None = None) -> U64:
         """Return the ring positions of the given rows, or of all rows."""

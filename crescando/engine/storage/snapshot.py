@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.dictionary_view import PoolView
-from crescando.engine.storage.table import Table
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary_view import DictionaryView
+from crescando.engine.storage.table import ScanTable
 
 
 class TableSnapshot:
@@ -14,41 +14,41 @@ class TableSnapshot:
     `freeze_dictionaries` until `close`.
     """
 
-    def __init__(self, live: Table) -> None:
-        self.table, self._stills = live.still()
-        self._pools: dict[int, Pool] = dict(live.pools)
-        self._views: dict[int, PoolView] = {}
+    def __init__(self, live: ScanTable) -> None:
+        self.table, self._snapshots = live.snapshot()
+        self._dictionaries: dict[int, Dictionary] = dict(live.dictionaries)
+        self._views: dict[int, DictionaryView] = {}
         segments = (each for each in live.all_segments() if each.n_rows)
         self._locators = [
-            (theirs.locator(live.key_ids), ours.locator(live.key_ids))
-            for theirs, ours in zip(segments, self.table.all_segments(), strict=True)
+            (original.locator(live.key_ids), copy.locator(live.key_ids))
+            for original, copy in zip(segments, self.table.all_segments(), strict=True)
         ]
-        for theirs, ours in self._locators:
-            ours.adopt(theirs)
+        for original, copy in self._locators:
+            copy.adopt(original)
 
     def freeze_dictionaries(self) -> None:
         """Freeze the dictionaries in their current state, including strings added since the snapshot."""
-        for column, pool in self._pools.items():
+        for column, dictionary in self._dictionaries.items():
             view = self._views.get(column)
-            if view is None or len(view) != len(pool):
+            if view is None or len(view) != len(dictionary):
                 if view is not None:
                     view.close()
-                self.table.pools[column] = self._views[column] = PoolView(pool)
+                self.table.dictionaries[column] = self._views[column] = DictionaryView(dictionary)
 
     def close(self) -> None:
         """Release the arrays, so that writes no longer copy them."""
         # Hand back any locators built here; otherwise every snapshot would have to build them again.
-        for theirs, ours in self._locators:
-            theirs.adopt(ours)
+        for original, copy in self._locators:
+            original.adopt(copy)
         for view in self._views.values():
             view.close()
-        for still in self._stills:
-            still.close()
-        self._stills, self._locators, self._pools, self._views = [], [], {}, {}
+        for snapshot in self._snapshots:
+            snapshot.close()
+        self._snapshots, self._locators, self._dictionaries, self._views = [], [], {}, {}
 
     def array_bytes(self) -> dict[int, int]:
         """Return the size of each retained array and dictionary, by its id."""
-        kept = {id(pool): pool.n_bytes for pool in self._pools.values()}
-        for still in self._stills:
-            kept |= still.array_bytes()
+        kept = {id(dictionary): dictionary.n_bytes for dictionary in self._dictionaries.values()}
+        for snapshot in self._snapshots:
+            kept |= snapshot.array_bytes()
         return kept

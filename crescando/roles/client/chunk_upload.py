@@ -23,33 +23,39 @@ from crescando.errors import LoadLostError, RefusedError, refusal_error
 from crescando.process import earliest
 from crescando.protocol.loads import (
     HOLDERS_MAX,
-    AskStaged,
-    Bring,
-    Brought,
-    ChunkOrder,
-    Lack,
-    StagedTold,
-    Unknown,
+    ChunkAck,
+    ChunkData,
+    ChunkEntry,
+    ChunkUnknown,
+    FetchChunk,
+    StagingReply,
+    StagingRequest,
     encode_chunk,
 )
 from crescando.protocol.requests import LoadEnd, Request, StagedChunk
-from crescando.roles.client.reads.config_cache import KnownLayout
-from crescando.roles.client.tracking.records import Asked, Completion, Executed, Told, Waiting
+from crescando.roles.client.reads.config_cache import ConfigCache
+from crescando.roles.client.tracking.records import (
+    ClientEvent,
+    Completion,
+    ExecutedBatch,
+    TokenBatch,
+    TokenRequest,
+)
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
 from crescando.routing.control import CommitLoad, LoadMessage, PublishLoad, SealLoad, Winner, encode_message
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 
-AGAIN_S = 0.2
+RETRY_S = 0.2
 """Delay before retrying a replica that had no room, lacked chunks or was disconnected."""
 
-SILENT_S = 2.0
+REPLY_TIMEOUT_S = 2.0
 """Delay before resending to a replica that has not replied."""
 
 
 @dataclass(slots=True, eq=False)
-class _Open:
+class _PendingStep:
     """A step that is not logged yet.
 
     `due_s` maps the replicas that have not confirmed it to the time of the next message to each. `config` is
@@ -58,15 +64,15 @@ class _Open:
 
     token: int
     request: Request
-    asked_s: float
+    started_s: float
     due_s: dict[ProcessId, float] = field(default_factory=dict)
-    done: set[ProcessId] = field(default_factory=set)
+    confirmed: set[ProcessId] = field(default_factory=set)
     config: Config | None = None
     n_bytes: int = 0
-    n_again: int = 0
+    n_retries: int = 0
 
 
-class Beside:
+class ChunkUploader:
     """One client's load steps that are not logged yet, and the bytes of logged chunks without an outcome.
 
     `numbers` yields the numbers of out-of-band requests. Steps that fail are appended to `events`.
@@ -76,148 +82,152 @@ class Beside:
         self,
         me: ProcessId,
         limits: ClientLimits,
-        layout: KnownLayout,
+        config_cache: ConfigCache,
         numbers: Iterator[int],
-        ended: list[Told],
+        events: list[ClientEvent],
     ) -> None:
         self.me = me
         self.limits = limits
         self.wake_at_s: float | None = None
-        self._layout = layout
+        self._config_cache = config_cache
         self._numbers = numbers
-        self._waiting: deque[Waiting] = deque()
-        self._open: dict[int, _Open] = {}
-        self._open_bytes = 0
+        self._waiting: deque[TokenRequest] = deque()
+        self._pending: dict[int, _PendingStep] = {}
+        self._pending_bytes = 0
         self._by_digest: dict[bytes, set[int]] = {}
-        self._asked: dict[int, tuple[int, ProcessId]] = {}
-        self._kept: dict[int, StagedChunk] = {}
+        self._queries: dict[int, tuple[int, ProcessId]] = {}
+        self._logged: dict[int, StagedChunk] = {}
         """Logged chunks that have no outcome, by token."""
         self._to_send: list[tuple[ProcessId, Any]] = []
-        self._ended = ended
+        self._events = events
         self._now_s = 0.0
 
     def __len__(self) -> int:
         """Return the number of steps that are not logged."""
-        return len(self._waiting) + len(self._open)
+        return len(self._waiting) + len(self._pending)
 
-    def append(self, steps: Asked) -> None:
+    def append(self, steps: TokenBatch) -> None:
         """Queue steps of loads."""
-        self._waiting += steps.each()
+        self._waiting += steps.pairs()
 
-    def finish(self, told: Iterable[Told]) -> None:
+    def finish(self, events: Iterable[ClientEvent]) -> None:
         """Release the bytes of the chunks whose outcomes are among the events."""
-        if not self._kept:
+        if not self._logged:
             return
-        for each in told:
-            if isinstance(each, Executed):
+        for each in events:
+            if isinstance(each, ExecutedBatch):
                 for token in each.tokens:
-                    self._kept.pop(token, None)
+                    self._logged.pop(token, None)
             elif isinstance(each, Completion) and not each.is_stable:
-                self._kept.pop(each.token, None)
+                self._logged.pop(each.token, None)
 
     def take_all(self) -> list[int]:
         """Abandon the steps that are not logged, and return their tokens."""
-        tokens = [*self._open, *(token for token, _ in self._waiting)]
+        tokens = [*self._pending, *(token for token, _ in self._waiting)]
         self._waiting.clear()
-        self._open.clear()
-        self._asked.clear()
+        self._pending.clear()
+        self._queries.clear()
         self._by_digest.clear()
-        self._open_bytes = 0
+        self._pending_bytes = 0
         return tokens
 
     # Messages.
 
-    def on_message(self, peer: ProcessId, message: Brought | Lack | StagedTold) -> None:
+    def on_message(self, peer: ProcessId, message: ChunkAck | FetchChunk | StagingReply) -> None:
         """Handle a storage process's reply, or its request for a chunk that it lacks."""
         match message:
-            case Brought(digest, refusal):
+            case ChunkAck(digest, refusal):
                 for token in self._by_digest.get(digest, ()):
-                    self._on_said(self._open[token], peer, is_done=not refusal)
-            case Lack(digest):
+                    self._on_reply(self._pending[token], peer, is_done=not refusal)
+            case FetchChunk(digest):
                 payload = self._payload(digest)
-                self._to_send.append((peer, Unknown(digest) if payload is None else Bring(digest, payload)))
-            case StagedTold(request, lacking, lost):
-                token, _ = self._asked.pop(request, (0, peer))
-                step = self._open.get(token)
+                self._to_send.append(
+                    (peer, ChunkUnknown(digest) if payload is None else ChunkData(digest, payload))
+                )
+            case StagingReply(request, n_missing, lost):
+                token, _ = self._queries.pop(request, (0, peer))
+                step = self._pending.get(token)
                 if step is not None and lost:
                     self._close(step)
-                    self._ended.append(Completion(token, error=LoadLostError(lost)))
+                    self._events.append(Completion(token, error=LoadLostError(lost)))
                 elif step is not None:
-                    self._on_said(step, peer, is_done=lacking == 0)
+                    self._on_reply(step, peer, is_done=n_missing == 0)
 
     def _payload(self, digest: bytes) -> bytes | None:
         for token in self._by_digest.get(digest, ()):
-            load = self._open[token].request.load
+            load = self._pending[token].request.load
             assert isinstance(load, StagedChunk)
             return load.payload
-        return next((each.payload for each in self._kept.values() if each.digest == digest), None)
+        return next((each.payload for each in self._logged.values() if each.digest == digest), None)
 
-    def _on_said(self, step: _Open, peer: ProcessId, *, is_done: bool) -> None:
+    def _on_reply(self, step: _PendingStep, peer: ProcessId, *, is_done: bool) -> None:
         if peer not in step.due_s:
             return
         if is_done:
             del step.due_s[peer]
-            step.done.add(peer)
+            step.confirmed.add(peer)
         else:
-            step.n_again += 1
-            step.due_s[peer] = self._now_s + AGAIN_S * 2.0 ** min(step.n_again // 4, 2)
+            step.n_retries += 1
+            step.due_s[peer] = self._now_s + RETRY_S * 2.0 ** min(step.n_retries // 4, 2)
 
-    def end_session(self, peer: ProcessId) -> None:
+    def on_disconnected(self, peer: ProcessId) -> None:
         """Resend at once whatever the peer has not confirmed."""
-        self._asked = {number: each for number, each in self._asked.items() if each[1] != peer}
-        for step in self._open.values():
+        self._queries = {number: each for number, each in self._queries.items() if each[1] != peer}
+        for step in self._pending.values():
             if peer in step.due_s:
                 step.due_s[peer] = 0.0
 
     # Sending.
 
-    def flush(self, now_s: float, lead: ProcessId | None, reachable: Collection[ProcessId]) -> list[Asked]:
+    def flush(
+        self, now_s: float, lead: ProcessId | None, reachable: Collection[ProcessId]
+    ) -> list[TokenBatch]:
         """Return the steps that can now enter the log, one per batch, because a commit is sent alone."""
         self._now_s = now_s
-        ordered: list[Asked] = []
-        self._let_in(now_s)
-        for step in list(self._open.values()):
-            fault = self._find_owners(step)
-            if fault is not None:
+        ready: list[TokenBatch] = []
+        self._admit(now_s)
+        for step in list(self._pending.values()):
+            error = self._find_replicas(step)
+            if error is not None:
                 self._close(step)
-                self._ended.append(Completion(step.token, error=fault))
+                self._events.append(Completion(step.token, error=error))
             elif step.config is not None and not step.due_s:
                 self._close(step)
-                ordered.append(Asked.of_one(step.token, self._ordered(step)))
-            elif now_s >= step.asked_s + self.limits.beside_s:
+                ready.append(TokenBatch.of_one(step.token, self._log_request(step)))
+            elif now_s >= step.started_s + self.limits.beside_s:
                 self._close(step)
-                self._ended.append(Completion(step.token, error=self._overdue(step)))
+                self._events.append(Completion(step.token, error=self._timeout_error(step)))
             else:
-                self._tell(step, now_s, reachable)
-        if self._open:
-            self._to_send += self._layout.ask(now_s, lead)
+                self._send_due(step, now_s, reachable)
+        if self._pending:
+            self._to_send += self._config_cache.poll(now_s, lead)
         self.wake_at_s = self._next_s()
-        return ordered
+        return ready
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
         """Return and clear the outgoing messages."""
         to_send, self._to_send = self._to_send, []
         return to_send
 
-    def _let_in(self, now_s: float) -> None:
+    def _admit(self, now_s: float) -> None:
         while self._waiting:
             token, request = self._waiting[0]
             load = request.load
             n_bytes = len(load.payload) if isinstance(load, StagedChunk) else 0
-            if self._open_bytes and self._open_bytes + n_bytes > self.limits.beside_bytes:
+            if self._pending_bytes and self._pending_bytes + n_bytes > self.limits.beside_bytes:
                 break
             self._waiting.popleft()
-            self._open[token] = _Open(token, request, now_s, n_bytes=n_bytes)
-            self._open_bytes += n_bytes
+            self._pending[token] = _PendingStep(token, request, now_s, n_bytes=n_bytes)
+            self._pending_bytes += n_bytes
             if isinstance(load, StagedChunk):
                 self._by_digest.setdefault(load.digest, set()).add(token)
             else:
                 # A replica that this client does not know yet may hold some of the chunks.
-                self._layout.want()
+                self._config_cache.refresh()
 
-    def _close(self, step: _Open) -> None:
-        del self._open[step.token]
-        self._open_bytes -= step.n_bytes
+    def _close(self, step: _PendingStep) -> None:
+        del self._pending[step.token]
+        self._pending_bytes -= step.n_bytes
         load = step.request.load
         if isinstance(load, StagedChunk):
             tokens = self._by_digest[load.digest]
@@ -225,62 +235,64 @@ class Beside:
             if not tokens:
                 del self._by_digest[load.digest]
 
-    def _find_owners(self, step: _Open) -> Exception | None:
+    def _find_replicas(self, step: _PendingStep) -> Exception | None:
         """Update the step's replicas from the cached Config; return an error if it refuses the step."""
-        config, load = self._layout.config, step.request.load
+        config, load = self._config_cache.config, step.request.load
         is_new = config is not None and config is not step.config
         if isinstance(load, LoadEnd):
             if load.kind == "publish":
                 step.config = config or step.config
                 return None
-            is_new = is_new and self._layout.reached >= load.staged
-        if config is None or (isinstance(load, LoadEnd) and self._layout.reached < load.staged):
-            self._layout.want()
+            is_new = is_new and self._config_cache.router_position >= load.staged
+        if config is None or (isinstance(load, LoadEnd) and self._config_cache.router_position < load.staged):
+            self._config_cache.refresh()
             return None
         if not is_new:
             return None
         assert load is not None
         ranges = step.request.ranges if isinstance(load, StagedChunk) else (FULL_RING,)
         try:
-            owners = _owners(config, self.me, step.request.shape.table, ranges)
+            replicas = _replicas_of(config, self.me, step.request.shape.table, ranges)
         except Refusal as refusal:
             # The cached Config may be stale, so wait briefly for a newer one.
-            if step.config is None and self._now_s < step.asked_s + SILENT_S:
-                self._layout.want()
+            if step.config is None and self._now_s < step.started_s + REPLY_TIMEOUT_S:
+                self._config_cache.refresh()
                 return None
             return refusal_error(refusal.reason)
         step.config = config
-        step.due_s = {owner: step.due_s.get(owner, 0.0) for owner in owners if owner not in step.done}
+        step.due_s = {
+            replica: step.due_s.get(replica, 0.0) for replica in replicas if replica not in step.confirmed
+        }
         return None
 
-    def _tell(self, step: _Open, now_s: float, reachable: Collection[ProcessId]) -> None:
+    def _send_due(self, step: _PendingStep, now_s: float, reachable: Collection[ProcessId]) -> None:
         """Send the messages that are due. An unreachable replica may have been replaced, so refresh the
         Config.
         """
         load = step.request.load
-        for owner, due_s in step.due_s.items():
+        for replica, due_s in step.due_s.items():
             if now_s < due_s:
                 continue
-            if owner not in reachable:
-                self._layout.want()
-                step.due_s[owner] = now_s + AGAIN_S
+            if replica not in reachable:
+                self._config_cache.refresh()
+                step.due_s[replica] = now_s + RETRY_S
                 continue
-            step.due_s[owner] = now_s + SILENT_S
+            step.due_s[replica] = now_s + REPLY_TIMEOUT_S
             if isinstance(load, StagedChunk):
-                self._to_send.append((owner, Bring(load.digest, load.payload)))
+                self._to_send.append((replica, ChunkData(load.digest, load.payload)))
             elif load is not None:
                 number = next(self._numbers)
-                self._asked[number] = step.token, owner
+                self._queries[number] = step.token, replica
                 attempts = tuple((partition, attempt) for partition, attempt, _, _ in load.winners)
-                self._to_send.append((owner, AskStaged(number, load.load, load.staged, attempts)))
+                self._to_send.append((replica, StagingRequest(number, load.load, load.staged, attempts)))
 
-    def _ordered(self, step: _Open) -> Request:
+    def _log_request(self, step: _PendingStep) -> Request:
         """Return the step's request with its log entry in place of its data."""
         load = step.request.load
         if isinstance(load, StagedChunk):
-            self._kept[step.token] = load
-            holders = tuple(sorted(step.done))[:HOLDERS_MAX]
-            order = ChunkOrder(
+            self._logged[step.token] = load
+            holders = tuple(sorted(step.confirmed))[:HOLDERS_MAX]
+            entry = ChunkEntry(
                 load.load,
                 load.partition,
                 load.attempt,
@@ -290,29 +302,31 @@ class Beside:
                 step.request.ranges,
                 holders,
             )
-            return msgspec.structs.replace(step.request, load=None, order=encode_chunk(order))
+            return msgspec.structs.replace(step.request, load=None, entry=encode_chunk(entry))
         assert load is not None
         return msgspec.structs.replace(
-            step.request, load=None, order=encode_message(_message(load)), is_config=True
+            step.request, load=None, entry=encode_message(_message(load)), is_config=True
         )
 
-    def _overdue(self, step: _Open) -> Exception:
-        silent = ", ".join(map(str, sorted(step.due_s))) or "the lead router"
+    def _timeout_error(self, step: _PendingStep) -> Exception:
+        unresponsive = ", ".join(map(str, sorted(step.due_s))) or "the lead router"
         what = "the rows" if isinstance(step.request.load, StagedChunk) else "the complete load"
         return RefusedError(
-            f"the request was not submitted because {silent} did not acknowledge {what} within "
+            f"the request was not submitted because {unresponsive} did not acknowledge {what} within "
             f"{self.limits.beside_s:g} s; try again"
         )
 
     def _next_s(self) -> float | None:
-        due = [due_s for step in self._open.values() for due_s in step.due_s.values()]
-        over = [step.asked_s + self.limits.beside_s for step in self._open.values()]
+        due = [due_s for step in self._pending.values() for due_s in step.due_s.values()]
+        deadlines = [step.started_s + self.limits.beside_s for step in self._pending.values()]
         return earliest(
-            min(due, default=None), min(over, default=None), self._layout.wake_at_s if self._open else None
+            min(due, default=None),
+            min(deadlines, default=None),
+            self._config_cache.wake_at_s if self._pending else None,
         )
 
 
-def _owners(config: Config, me: ProcessId, table: int, ranges: Iterable[KeyRange]) -> list[ProcessId]:
+def _replicas_of(config: Config, me: ProcessId, table: int, ranges: Iterable[KeyRange]) -> list[ProcessId]:
     """Return the destinations of a write to the key ranges."""
     return sorted(config.destset(Message(me, 1, MessageKind.WRITE, table, tuple(ranges), 0, b"")))
 

@@ -10,11 +10,11 @@ from crescando.routing.base import NotStable
 from crescando.routing.ecast.messages import ConfigState
 
 
-class Configurations:
+class PendingConfigs:
     """Configuration messages without an outcome; `queries` holds the tokens of pending Config queries."""
 
     def __init__(self) -> None:
-        self.asked: list[int] = []
+        self.queries: list[int] = []
         self._tokens: dict[int, int] = {}
 
     def __len__(self) -> int:
@@ -24,29 +24,31 @@ class Configurations:
         """Track a submitted message."""
         self._tokens[number] = token
 
-    def answered(self, state: ConfigState) -> list[Completion]:
+    def on_reply(self, state: ConfigState) -> list[Completion]:
         """Complete the queries with the leader's reply. A reply without a Config answers another request."""
-        return [] if not state.config else [Completion(token, outcome=state) for token in self.take_asked()]
+        return [] if not state.config else [Completion(token, outcome=state) for token in self.take_queries()]
 
-    def take_asked(self) -> list[int]:
+    def take_queries(self) -> list[int]:
         """Remove and return the tokens of the queries."""
-        asked, self.asked = self.asked, []
-        return asked
+        queries, self.queries = self.queries, []
+        return queries
 
     def take_above(self, last: int) -> list[tuple[int, int]]:
         """Remove the messages numbered above `last`; return their numbers and tokens."""
         return [(number, self._tokens.pop(number)) for number in list(self._tokens) if number > last]
 
-    def settle(self, upto: int, excepted: Mapping[int, NotStable]) -> list[Completion]:
+    def on_stable(self, upto: int, excepted: Mapping[int, NotStable]) -> list[Completion]:
         """Complete the messages that are stable, up to number `upto`, and fail those in `excepted`."""
         completions = []
-        for number in [known for known in self._tokens if known <= upto or known in excepted]:
+        for number in [number for number in self._tokens if number <= upto or number in excepted]:
             exception = excepted.get(number)
             error = None if exception is None else refusal_error(exception.reason)
             completions.append(Completion(self._tokens.pop(number), is_stable=error is None, error=error))
         return completions
 
-    def end(self, error: Exception, which: Callable[[int], bool] = lambda number: True) -> list[Completion]:
+    def fail(
+        self, error: Exception, predicate: Callable[[int], bool] = lambda number: True
+    ) -> list[Completion]:
         """Fail the messages whose numbers satisfy the predicate."""
-        ended = [number for number in self._tokens if which(number)]
-        return [Completion(self._tokens.pop(number), error=error) for number in ended]
+        failed = [number for number in self._tokens if predicate(number)]
+        return [Completion(self._tokens.pop(number), error=error) for number in failed]

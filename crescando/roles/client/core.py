@@ -42,25 +42,46 @@ from crescando.errors import (
 from crescando.process import Output, earliest
 from crescando.protocol.commits import CONFLICT
 from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import Brought, Lack, StagedTold
-from crescando.protocol.messages import Answered, Attach, BasicRefused, Inquired, Ping, Pong, Taken, is_long
+from crescando.protocol.loads import ChunkAck, FetchChunk, StagingReply
+from crescando.protocol.messages import (
+    Attach,
+    BasicRefused,
+    InquiryReply,
+    OutcomesAck,
+    PageCredit,
+    Ping,
+    Pong,
+    is_long,
+)
 from crescando.protocol.requests import Request, SchemaChanged
-from crescando.roles.client.chunk_upload import Beside
-from crescando.roles.client.config_requests import Configurations
-from crescando.roles.client.liveness import Contact, QuorumWatch, Reconnects
-from crescando.roles.client.outcomes import GivenUp, Inquiries, Receipts
-from crescando.roles.client.queue import Requests
+from crescando.roles.client.chunk_upload import ChunkUploader
+from crescando.roles.client.config_requests import PendingConfigs
+from crescando.roles.client.liveness import QuorumWatch, Reconnector, StorageWatch
+from crescando.roles.client.outcomes import Acknowledger, Inquiries, LostOutcome
+from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
-from crescando.roles.client.reads.replica import ANSWERS, no_session
+from crescando.roles.client.reads.replica import DIRECT_REPLIES, not_connected
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.in_flight_batches import Runs
-from crescando.roles.client.tracking.payload import Spread
-from crescando.roles.client.tracking.reassembly import Answer, Parts, answers_of
-from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Told
+from crescando.roles.client.tracking.in_flight_batches import InFlightTable
+from crescando.roles.client.tracking.payload import ReplicaOffsets
+from crescando.roles.client.tracking.reassembly import PageAssembler, ReadReply, replies_of
+from crescando.roles.client.tracking.records import (
+    ClientEvent,
+    Completion,
+    ExecutedBatch,
+    StableBatch,
+    TokenBatch,
+)
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Message, submission
-from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Quorum, ReadRefused, Welcome
+from crescando.routing.ecast.messages import (
+    ConfigRequest,
+    ConfigState,
+    QuorumStatus,
+    ReadRefused,
+    RouterWelcome,
+)
 from crescando.routing.ecast.messages import Stable as StableMessage
 from crescando.types import MessageKind, ProcessId, Verdict
 
@@ -105,148 +126,148 @@ class Client:
         self._storages = dict.fromkeys(storages)
         self.reachable: dict[ProcessId, None] = {}
         self.supers: set[ProcessId] = set()
-        self._reconnects = Reconnects((*storages, *supers))
-        self._operations = Runs()
-        self._configurations = Configurations()
-        self._completions: list[Told] = []
+        self._reconnector = Reconnector((*storages, *supers))
+        self._operations = InFlightTable()
+        self._configs = PendingConfigs()
+        self._events: list[ClientEvent] = []
         self._resubmissions: dict[int, int] = {}
         self._verdict_by_s: float | None = None
-        self._contact = Contact(storages, self.limits.give_up_s, self.limits.alone_s)
+        self._storage_watch = StorageWatch(storages, self.limits.give_up_s, self.limits.alone_s)
         self._inquiries = Inquiries(self.limits)
-        self._parts = Parts()
+        self._pages = PageAssembler()
         self._direct = DirectReads(me, self.limits, config_type)
         self._replicas = self._direct.replicas
-        self._requests = Requests(self._direct)
-        self.layout = self._direct.basics.layout
-        self._beside = Beside(me, self.limits, self.layout, self._direct.numbers, self._completions)
-        self._watch = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
+        self._requests = RequestQueue(self._direct)
+        self.config_cache = self._direct.basics.config_cache
+        self._uploader = ChunkUploader(me, self.limits, self.config_cache, self._direct.numbers, self._events)
+        self._quorum = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
         self._seen = -1
         self._submitted_s = 0.0
-        self._receipts = Receipts()
+        self._acks = Acknowledger()
         self._closed = ""
         self._out = Output()
         self._submit([Message(me, 1, MessageKind.CONFIG, -1, (), 0, join)], b"")
-        self._offsets = Spread(me.incarnation)
+        self._offsets = ReplicaOffsets(me.incarnation)
 
     # Requests from the driver.
 
     @property
-    def is_over(self) -> bool:
+    def is_closed(self) -> bool:
         """Whether the client accepts no more requests, normally because it was expelled."""
         return bool(self._closed)
 
     @property
     def n_in_flight(self) -> int:
         """The number of data operations without an outcome, including queued ones."""
-        return len(self._requests) + len(self._operations) + len(self._direct) + len(self._beside)
+        return len(self._requests) + len(self._operations) + len(self._direct) + len(self._uploader)
 
     @property
     def _refusal(self) -> CrescandoError | None:
         """The error with which new requests are refused, if any."""
-        return ClosedError(self._closed) if self._closed else self._watch.hopeless
+        return ClosedError(self._closed) if self._closed else self._quorum.quorum_error
 
     def request(self, token: int, request: Request) -> None:
         """Call `request_batch` with a batch of one."""
-        self.request_batch(Asked.of_one(token, request))
+        self.request_batch(TokenBatch.of_one(token, request))
 
-    def request_batch(self, batch: Asked) -> None:
+    def request_batch(self, batch: TokenBatch) -> None:
         """Queue data operations behind all earlier ones; `flush` sends them."""
         refusal = self._refusal
         for route, part in batch.split_by_route():
             # Storage processes keep serving basic reads for a while after the routers lose their quorum.
             if refusal is not None and (self._closed or route != "basic"):
-                self._completions += [Completion(token, error=refusal) for token in part.tokens]
+                self._events += [Completion(token, error=refusal) for token in part.tokens]
             elif route == "sequential":
                 self._requests.append(part)
             elif route == "load":
-                self._beside.append(part)
+                self._uploader.append(part)
             else:
                 self._requests.append_direct(part)
 
-    def configure(self, token: int, payload: bytes) -> int | None:
+    def submit_config(self, token: int, payload: bytes) -> int | None:
         """Submit a configuration message after all queued operations; return its number unless refused."""
         refusal = self._refusal
         if refusal is not None:
-            self._completions.append(Completion(token, error=refusal))
+            self._events.append(Completion(token, error=refusal))
             return None
         self._submit_waiting(None)
         number = self.multicast.next_number
-        self._configurations.add(number, token)
+        self._configs.add(number, token)
         self._submit([Message(self.me, number, MessageKind.CONFIG, -1, (), 0, payload)], b"")
         return number
 
-    def ask_config(self, token: int) -> None:
+    def query_config(self, token: int) -> None:
         """Request the current Config from the leader; the outcome is a `ConfigState`."""
         if self._closed:
             # No router welcomes an expelled client, so it may never learn the leader.
-            self._completions.append(Completion(token, error=ClosedError(self._closed)))
+            self._events.append(Completion(token, error=ClosedError(self._closed)))
             return
-        self._configurations.asked.append(token)
-        self._ask_config()
+        self._configs.queries.append(token)
+        self._send_config_request()
 
     def cancel(self, tokens: Iterable[int]) -> None:
         """Cancel reads at the next flush. Tokens of writes and of completed operations are ignored."""
-        self._receipts.cancel(tokens)
+        self._acks.cancel(tokens)
 
-    def ask(self, token: int, process: ProcessId, question: Callable[[int], Any]) -> None:
+    def send_request(self, token: int, process: ProcessId, make_request: Callable[[int], Any]) -> None:
         """Send ``make_request(number)`` out of band to a storage process or supervisor."""
         if process not in self.reachable and process not in self.supers:
-            self._completions.append(no_session(token, process))
+            self._events.append(not_connected(token, process))
         else:
-            self._out.send.append((process, question(self._replicas.ask(token, process))))
+            self._out.send.append((process, make_request(self._replicas.register(token, process))))
 
     def numbers(self) -> dict[int, int]:
         """Return the message number of each submitted operation without an outcome, by token."""
         return dict(self._operations.tokens())
 
-    def take_told(self) -> list[Told]:
+    def take_events(self) -> list[ClientEvent]:
         """Return and clear the events that have occurred since the last call."""
-        if not self._completions:
+        if not self._events:
             return []
-        self._beside.finish(self._completions)
-        told = self._completions.copy()
-        self._completions.clear()
-        return told
+        self._uploader.finish(self._events)
+        events = self._events.copy()
+        self._events.clear()
+        return events
 
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
-        self._out.connect.extend(self._reconnects.wanted)
+        self._out.connect.extend(self._reconnector.wanted)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        self._reconnects.drop(peer)
+        self._reconnector.cancel(peer)
         if peer.role == "storage":
-            self._contact.on_connected(peer, now_s)
+            self._storage_watch.on_connected(peer, now_s)
             self.reachable[peer] = None
-            self._out.send += [(peer, Attach()), (peer, Answered(self._receipts.answered))]
+            self._out.send += [(peer, Attach()), (peer, OutcomesAck(self._acks.acknowledged))]
             # Results sent while there was no connection are lost.
-            self._inquiries.suspect()
-            self._direct.snapshots.lose_session()
+            self._inquiries.expedite()
+            self._direct.snapshots.on_connection_lost()
         elif peer.role == "super":
             self.supers.add(peer)
         else:
-            self._watch.on_connected(peer)
+            self._quorum.on_connected(peer)
             self.multicast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        self._direct.end_session(peer, now_s)
-        self._reconnects.lost(peer, now_s + self.limits.inquire_s)
-        self._completions += self._replicas.end(peer, "disconnected before responding")
+        self._direct.on_disconnected(peer, now_s)
+        self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
+        self._events += self._replicas.fail_all(peer, "disconnected before responding")
         if peer.role != "storage":
             self.supers.discard(peer)
-            self._watch.on_disconnected(peer)
+            self._quorum.on_disconnected(peer)
             self.multicast.on_disconnected(peer, now_s)
             return
         self.reachable.pop(peer, None)
-        self._contact.on_disconnected(peer, now_s)
-        self._inquiries.suspect()
-        self._inquiries.end_session(peer)
-        self._parts.end_session(peer)
-        self._beside.end_session(peer)
+        self._storage_watch.on_disconnected(peer, now_s)
+        self._inquiries.expedite()
+        self._inquiries.on_disconnected(peer)
+        self._pages.on_disconnected(peer)
+        self._uploader.on_disconnected(peer)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        self._reconnects.lost(peer, now_s + self.limits.inquire_s)
+        self._reconnector.schedule(peer, now_s + self.limits.inquire_s)
         self.multicast.on_refused(peer, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
@@ -254,43 +275,47 @@ class Client:
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router, storage process or supervisor."""
-        self._contact.hear(peer, now_s)
+        self._storage_watch.on_message(peer, now_s)
         match message:
             case StableMessage():
-                self._watch.hear(peer)
+                self._quorum.on_message(peer)
                 self.multicast.on_message(peer, message, now_s)
             case Results():
                 if is_long(message):
-                    self._out.send.append((peer, Taken(1)))
+                    self._out.send.append((peer, PageCredit(1)))
                 self._on_results(message, now_s)
-            case Inquired():
+            case InquiryReply():
                 self._on_inquired(peer, message)
-            case _ if isinstance(message, ANSWERS):
-                self._completions += self._replicas.answered(message)
+            case _ if isinstance(message, DIRECT_REPLIES):
+                self._events += self._replicas.on_reply(message)
             case ReadRefused() | BasicRefused():
                 for read in self._direct.on_refused(peer, message, now_s):
                     self._fail(read, refusal_error(message.reason))
             case Ping():
                 self._out.send.append((peer, Pong(message.sent_s)))
-                self._out.connect += self._reconnects.hear(peer, message, self._storages, self._contact)
+                self._out.connect += self._reconnector.on_ping(
+                    peer, message, self._storages, self._storage_watch
+                )
             case Changed():
                 self.changed.append(message.table)
             case Pong():
                 """Its arrival, recorded above, is all that matters."""
-            case Brought() | Lack() | StagedTold():
-                self._beside.on_message(peer, message)
-            case Quorum():
-                self._watch.on_quorum(peer, is_there=message.is_there)
+            case ChunkAck() | FetchChunk() | StagingReply():
+                self._uploader.on_message(peer, message)
+            case QuorumStatus():
+                self._quorum.on_quorum(peer, is_there=message.has_leader)
             case ConfigState():
-                self.layout.answered(message.position, message.config)
-                self._completions += self._configurations.answered(message)
+                self.config_cache.on_reply(message.position, message.config)
+                self._events += self._configs.on_reply(message)
                 self._inquiries.confirm(message.storages)
-                self._out.connect += self._reconnects.meet(message.storages, self._storages, self._contact)
+                self._out.connect += self._reconnector.add_storages(
+                    message.storages, self._storages, self._storage_watch
+                )
             case _:
-                self._watch.hear(peer)
+                self._quorum.on_message(peer)
                 self.multicast.on_message(peer, message, now_s)
-                if isinstance(message, Welcome):
-                    self._ask_config()
+                if isinstance(message, RouterWelcome):
+                    self._send_config_request()
 
     def flush(self, now_s: float) -> Output:
         """Process stability events and timeouts, submit queued operations, and return the output."""
@@ -299,27 +324,22 @@ class Client:
                 self._on_stable(event, now_s)
             elif isinstance(event, ExpelledEvent):
                 self._on_expelled(event, now_s)
-        for given_up in self._inquiries.conclude(self._operations, now_s):
-            self._give_up(given_up)
-        direct, beside, configurations = self._direct, self._beside, self._configurations
-        is_asked = bool(
-            self._operations
-            or self._requests
-            or direct.is_active
-            or beside
-            or configurations
-            or configurations.asked
+        for lost in self._inquiries.conclude(self._operations, now_s):
+            self._give_up(lost)
+        direct, uploader, configs = self._direct, self._uploader, self._configs
+        has_pending = bool(
+            self._operations or self._requests or direct.is_active or uploader or configs or configs.queries
         )
-        if self._watch.look(now_s, is_asked=is_asked, is_member=not self._closed):
+        if self._quorum.poll(now_s, has_pending=has_pending, is_member=not self._closed):
             self._fail_without_quorum()
         if self._verdict_by_s is not None and now_s >= self._verdict_by_s:
             self._verdict_by_s = None
             self._fail_unstable(self._closed, self.multicast.next_number)
-        look_at_s = self._look_after(now_s)
-        if self._receipts.has_cancelled:
-            self._call_off()
-        if beside or beside.wake_at_s is not None:
-            for step in beside.flush(now_s, self.multicast.lead, self.reachable):
+        poll_at_s = self._check_storages(now_s)
+        if self._acks.has_cancelled:
+            self._fail_cancelled()
+        if uploader or uploader.wake_at_s is not None:
+            for step in uploader.flush(now_s, self.multicast.lead, self.reachable):
                 self._requests.append(step)
         self._submit_waiting(now_s)
         if direct.is_active:
@@ -327,10 +347,10 @@ class Client:
         self._inquire(now_s)
         # Let the replicas discard outcomes that have arrived and reads that were cancelled.
         lowest = self._operations.lowest(self.multicast.next_number)
-        for message in self._receipts.take(lowest, now_s, is_idle=not self._operations):
+        for message in self._acks.take_messages(lowest, now_s, is_idle=not self._operations):
             self._out.send.extend((peer, message) for peer in self.reachable)
-        self._out.send += self._beside.take_to_send()
-        self._out.connect += self._reconnects.take_due(now_s)
+        self._out.send += self._uploader.take_to_send()
+        self._out.connect += self._reconnector.take_due(now_s)
         protocol = self.multicast.flush(now_s)
         out, self._out = self._out, Output()
         out.reset += protocol.reset
@@ -340,12 +360,12 @@ class Client:
             protocol.wake_at_s,
             self._inquiries.wake_at_s,
             self._verdict_by_s,
-            look_at_s,
-            self._receipts.wake_at_s,
+            poll_at_s,
+            self._acks.wake_at_s,
             direct.wake_at_s if direct.is_active else None,
-            self._beside.wake_at_s,
-            self._watch.wake_at_s,
-            self._reconnects.wake_at_s,
+            self._uploader.wake_at_s,
+            self._quorum.wake_at_s,
+            self._reconnector.wake_at_s,
             # Wake only if the stall timeout would permit a submission; otherwise the loop would spin.
             self._submitted_s + self.limits.stall_s if self._requests and self._may_submit(1e99) else None,
         )
@@ -368,17 +388,17 @@ class Client:
 
     def _send_direct(self, now_s: float) -> None:
         """Send the snapshot and basic reads that no longer wait for an earlier write of the session."""
-        turn = self._direct.flush(
+        result = self._direct.flush(
             now_s,
             lead=self.multicast.lead,
             lowest=self._operations.lowest(self.multicast.next_number),
             seen=self._seen,
             reachable=self.reachable,
             offset=self._offsets.__next__,
-            hopeless=self._watch.hopeless,
+            quorum_error=self._quorum.quorum_error,
         )
-        self._out.send += turn.send
-        self._completions += turn.ended
+        self._out.send += result.send
+        self._events += result.failed
 
     def _may_submit(self, now_s: float) -> bool:
         n_unstable, limits = self.multicast.n_unstable, self.limits
@@ -390,63 +410,63 @@ class Client:
 
     def _on_results(self, results: Results, now_s: float) -> None:
         if self._direct.is_active:
-            self._direct.hear(results, now_s)
+            self._direct.record_latency(results, now_s)
         pages: tuple[Rows | Partials, ...] = results.rows + results.partials
         for page in pages:
-            others: Iterable[Answer]
-            if self._parts or page.part or page.has_more or not len(page.number):
-                others = answers_of(page)
+            others: Iterable[ReadReply]
+            if self._pages or page.part or page.has_more or not len(page.number):
+                others = replies_of(page)
             else:
-                told, others = (self._direct if page.number.item(0) < 0 else self._operations).on_rows(page)
-                self._take(told)
-            for answer in others:
-                self._on_answer(results.process, answer)
+                events, others = (self._direct if page.number.item(0) < 0 else self._operations).on_rows(page)
+                self._report(events)
+            for reply in others:
+                self._on_read_reply(results.process, reply)
         self._on_written(results.written)
         for failed in results.failed:
             self._on_failed(failed)
 
-    def _take(self, told: Sequence[Stable | Executed]) -> None:
+    def _report(self, events: Sequence[StableBatch | ExecutedBatch]) -> None:
         """Report events, and advance the highest log position that the session has seen."""
-        self._completions += told
-        for each in told:
-            if isinstance(each, Executed):
+        self._events += events
+        for each in events:
+            if isinstance(each, ExecutedBatch):
                 self._seen = max(self._seen, max(map(_POSITION, each.outcomes)))
                 if self._resubmissions:
                     for token in each.tokens:
                         self._resubmissions.pop(token, None)
 
-    def _find(self, number: int, at: int) -> InFlight | None:
+    def _find(self, number: int, position: int) -> InFlight | None:
         """Return the operation in flight to which a result belongs, if any."""
         if number < 0:
-            return self._direct.find(number, at)
+            return self._direct.find(number, position)
         return self._operations.get(number)
 
-    def _on_answer(self, process: ProcessId, answer: Answer) -> None:
-        number, at = answer.number, answer.position
-        is_of_replica = number < 0 and self._replicas.is_open(number)
-        operation = None if is_of_replica else self._find(number, at)
-        whole = self._parts.join(process, answer) if is_of_replica or operation is not None else None
-        if whole is None:
+    def _on_read_reply(self, process: ProcessId, reply: ReadReply) -> None:
+        number, position = reply.number, reply.position
+        is_process_request = number < 0 and self._replicas.is_pending(number)
+        operation = None if is_process_request else self._find(number, position)
+        pages = self._pages.add(process, reply) if is_process_request or operation is not None else None
+        if pages is None:
             return
         if operation is None:
-            self._completions.append(self._replicas.complete(number, at, whole))
-        elif operation.cover(answer.content.scope, at):
-            operation.take(whole)
+            self._events.append(self._replicas.complete(number, position, pages))
+        elif operation.cover(reply.content.scope, position):
+            operation.add_pages(pages)
             self._finish_if_done(operation)
 
-    def _on_written(self, pieces: Iterable[Written]) -> None:
-        for written in pieces:
-            told, others = self._operations.on_written(written)
-            self._take(told)
+    def _on_written(self, batches: Iterable[Written]) -> None:
+        for written in batches:
+            events, others = self._operations.on_written(written)
+            self._report(events)
             for report in others:
                 if operation := self._operations.get(report.number):
-                    operation.count(report, written.arcs)
+                    operation.add_counts(report, written.arcs)
                     self._finish_if_done(operation)
 
     def _on_failed(self, failed: Failed) -> None:
         token = self._replicas.take(failed.number)
         if token is not None:
-            self._completions.append(Completion(token, error=CrescandoError(failed.text)))
+            self._events.append(Completion(token, error=CrescandoError(failed.text)))
             return
         operation = self._find(failed.number, failed.position)
         if operation is not None and failed.kind != "read":
@@ -460,44 +480,44 @@ class Client:
             self._complete(operation, operation.completion())
 
     def _complete(self, operation: InFlight, completion: Completion) -> None:
-        if self._parts:
-            self._parts.end_read(operation.number)
+        if self._pages:
+            self._pages.discard(operation.number)
         if operation.number < 0:
             self._direct.finish(operation.number)
         else:
             del self._operations[operation.number]
             self._resubmissions.pop(operation.token, None)
         if completion.error is not None:
-            self._completions.append(completion)
+            self._events.append(completion)
             return
         self._seen = max(self._seen, operation.latest)
         if not operation.is_stable:
             # A read's result proves that a majority has ordered its message.
-            self._completions.append(Stable((operation.token,)))
-        self._completions.append(Executed((operation.token,), (completion.outcome,)))
+            self._events.append(StableBatch((operation.token,)))
+        self._events.append(ExecutedBatch((operation.token,), (completion.outcome,)))
 
     def _fail(self, operation: InFlight, error: Exception) -> None:
         self._complete(operation, Completion(operation.token, error=error))
 
     def _on_stable(self, event: StableEvent, now_s: float) -> None:
-        if event.exceptions or self._configurations:
+        if event.exceptions or self._configs:
             self._on_verdicts(event)
-        told, records = self._operations.on_stable(event.upto, now_s)
-        if told:
+        events, records = self._operations.on_stable(event.upto, now_s)
+        if events:
             self._inquiries.expect(now_s)
-        self._take(told)
+        self._report(events)
         for operation in records:
             if not operation.is_stable:
                 operation.is_stable, operation.stable_s = True, now_s
                 self._inquiries.expect(now_s)
-                self._completions.append(Stable((operation.token,)))
+                self._events.append(StableBatch((operation.token,)))
                 if not operation.missing:
                     self._finish_if_done(operation)
 
     def _on_verdicts(self, event: StableEvent) -> None:
         """Complete configuration messages, and fail or resubmit the operations that were refused or lost."""
         excepted = {exception.number: exception for exception in event.exceptions}
-        self._completions += self._configurations.settle(event.upto, excepted)
+        self._events += self._configs.on_stable(event.upto, excepted)
         lost: list[InFlight] = []
         for number, exception in sorted(excepted.items()):
             operation = self._operations.get(number)
@@ -523,7 +543,7 @@ class Client:
             if number > event.learned and not self._operations[number].is_stable:
                 self._fail(self._operations[number], RefusedError(f"not executed: {self._closed}"))
         void = RefusedError(f"not executed: {self._closed}")
-        self._completions += self._configurations.end(void, lambda number: number > event.learned)
+        self._events += self._configs.fail(void, lambda number: number > event.learned)
         self._fail_unsent(ClosedError(self._closed))
 
     def _fail_unstable(self, reason: str, below: int) -> None:
@@ -534,37 +554,37 @@ class Client:
             if not operation.is_stable:
                 lost = ReadLostError(f"{reason}; retry the read")
                 self._fail(operation, lost if operation.is_read else error)
-        self._completions += self._configurations.end(error, lambda number: number < below)
+        self._events += self._configs.fail(error, lambda number: number < below)
 
-    def _call_off(self) -> None:
+    def _fail_cancelled(self) -> None:
         """Fail the reads that were cancelled."""
-        unsent, sent = self._receipts.take_cancelled(self._requests, self._operations, self._direct)
+        unsent, sent = self._acks.take_cancelled(self._requests, self._operations, self._direct)
         error = ReadCancelledError("the read was cancelled")
         for operation in sent:
             self._fail(operation, error)
-        self._completions += [Completion(token, error=error) for token in unsent]
+        self._events += [Completion(token, error=error) for token in unsent]
 
-    def _look_after(self, now_s: float) -> float | None:
+    def _check_storages(self, now_s: float) -> float | None:
         """Check that the storage processes respond while work is pending; return when to check next."""
-        contact = self._contact
-        if not (self._operations or self._requests or self._configurations or self._replicas):
+        watch = self._storage_watch
+        if not (self._operations or self._requests or self._configs or self._replicas):
             # Short pauses keep the schedule, or every blocking call would ping every process.
-            if contact.silent:
-                contact.rest()
+            if watch.unresponsive:
+                watch.stop()
             return None
-        for peer in contact.look(now_s, self.multicast.next_number):
+        for peer in watch.poll(now_s, self.multicast.next_number):
             self._out.send.append((peer, Ping(now_s)))
-        if contact.silent:
-            self._fail_silent()
-        return contact.wake_at_s
+        if watch.unresponsive:
+            self._fail_unresponsive()
+        return watch.wake_at_s
 
-    def _fail_silent(self) -> None:
+    def _fail_unresponsive(self) -> None:
         """Fail the work that an unresponsive storage process may never confirm or answer."""
-        for peer in self._contact.silent:
-            self._completions += self._replicas.end(peer, "is not responding")
-        reason = f"timed out waiting for {', '.join(map(str, sorted(self._contact.silent)))}"
-        self._fail_unstable(reason, self._contact.hopeless)
-        if self._requests and self._contact.hopeless >= self.multicast.next_number:
+        for peer in self._storage_watch.unresponsive:
+            self._events += self._replicas.fail_all(peer, "is not responding")
+        reason = f"timed out waiting for {', '.join(map(str, sorted(self._storage_watch.unresponsive)))}"
+        self._fail_unstable(reason, self._storage_watch.expired_below)
+        if self._requests and self._storage_watch.expired_below >= self.multicast.next_number:
             # Even the last submission has timed out, so the in-flight limits will keep the queue blocked.
             error = RefusedError(f"not sent because too many operations are unconfirmed: {reason}")
             self._end_unsent(self._requests.clear(), error)
@@ -572,22 +592,22 @@ class Client:
     def _fail_unsent(self, error: Exception) -> None:
         """Fail unsent requests and out-of-band reads. Basic reads continue unless the client is closed."""
         direct = self._direct if self._closed else self._direct.snapshots
-        unsent = [*self._requests.clear(), *direct.take_all(), *self._beside.take_all()]
-        self._end_unsent([*unsent, *self._configurations.take_asked()], error)
+        unsent = [*self._requests.clear(), *direct.take_all(), *self._uploader.take_all()]
+        self._end_unsent([*unsent, *self._configs.take_queries()], error)
 
     def _end_unsent(self, tokens: list[int], error: Exception) -> None:
         for token in tokens:
             self._resubmissions.pop(token, None)
-        self._requests.forget_writes()
-        self._completions += [Completion(token, error=error) for token in tokens]
+        self._requests.release_barriers()
+        self._events += [Completion(token, error=error) for token in tokens]
 
     def _fail_without_quorum(self) -> None:
         """Fail everything that needs the routers, stating whether it may have been applied."""
-        self._fail_unsent(self._watch.error("no"))
+        self._fail_unsent(self._quorum.error("no"))
         for operation in list(self._operations.values()):
             if not operation.is_stable:
-                self._fail(operation, self._watch.error("no" if operation.is_read else "unknown"))
-        self._completions += self._configurations.end(self._watch.error("unknown"))
+                self._fail(operation, self._quorum.error("no" if operation.is_read else "unknown"))
+        self._events += self._configs.fail(self._quorum.error("unknown"))
 
     def _resubmit(self, operation: InFlight) -> None:
         """Queue a lost read for a new log position, unless it would then see a later write of the session."""
@@ -605,37 +625,37 @@ class Client:
             return
         self._resubmissions[operation.token] = attempt
         del self._operations[operation.number]
-        self._parts.end_read(operation.number)
+        self._pages.discard(operation.number)
         self.resubmitted += 1
-        self._requests.prepend(Asked.of_one(operation.token, operation.request))
+        self._requests.prepend(TokenBatch.of_one(operation.token, operation.request))
 
     # Inquiries about missing outcomes.
 
     def _inquire(self, now_s: float) -> None:
         """Ask every connected replica about the stable operations that lack an outcome."""
-        question = self._inquiries.look(self._operations, self.reachable, now_s, known=self._storages)
-        if question is not None:
-            self._out.send.extend((peer, question) for peer in self.reachable)
-            self._ask_config()
+        inquiry = self._inquiries.poll(self._operations, self.reachable, now_s, known=self._storages)
+        if inquiry is not None:
+            self._out.send.extend((peer, inquiry) for peer in self.reachable)
+            self._send_config_request()
 
-    def _give_up(self, given_up: GivenUp) -> None:
+    def _give_up(self, lost: LostOutcome) -> None:
         """Handle an outcome that no replica will report: fail a write, and resubmit a read if possible."""
-        operation = given_up.operation
+        operation = lost.operation
         if not operation.is_read:
-            self._direct.basics.doubt()
-            self._fail(operation, CountUnknownError(given_up.reason))
+            self._direct.basics.on_write_position_unknown()
+            self._fail(operation, CountUnknownError(lost.reason))
         elif self.reachable:
             self._resubmit(operation)
         else:
-            self._fail(operation, ReadLostError(f"{given_up.reason}; retry the read"))
+            self._fail(operation, ReadLostError(f"{lost.reason}; retry the read"))
 
-    def _on_inquired(self, peer: ProcessId, message: Inquired) -> None:
+    def _on_inquired(self, peer: ProcessId, message: InquiryReply) -> None:
         self._inquiries.on_inquired(peer, message)
         self._on_written(message.written)
         for failed in message.failed:
             self._on_failed(failed)
 
-    def _ask_config(self) -> None:
+    def _send_config_request(self) -> None:
         if self.multicast.lead is not None:
-            request = ConfigRequest(wants_config=bool(self._configurations.asked))
+            request = ConfigRequest(wants_config=bool(self._configs.queries))
             self._out.send.append((self.multicast.lead, request))

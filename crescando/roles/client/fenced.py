@@ -12,7 +12,7 @@ from crescando.errors import CountUnknownError, NoQuorumError, RefusedError
 from crescando.protocol.requests import ReadInterruptedError, Request
 from crescando.roles.client.core import Client
 from crescando.routing.base import ExpelledEvent
-from crescando.routing.ecast.messages import Welcome
+from crescando.routing.ecast.messages import RouterWelcome
 from crescando.types import ProcessId
 
 Unsent = tuple[int, Request | None]
@@ -39,11 +39,11 @@ class FencedClient(Client):
     @property
     def is_idle(self) -> bool:
         """Whether no operation or configuration message awaits its outcome."""
-        return not (self.n_in_flight or self._configurations)
+        return not (self.n_in_flight or self._configs)
 
     def quorum_error(self, *, if_unreachable: bool) -> NoQuorumError | None:
         """Return the error for a lost quorum; with no router connected, only if `if_unreachable`."""
-        return self._watch.hopeless if if_unreachable or self._watch.is_connected else None
+        return self._quorum.quorum_error if if_unreachable or self._quorum.is_connected else None
 
     def confirm_join(self, seen: int) -> None:
         """Record that the join is in the log; no read will see a state before position `seen`."""
@@ -56,7 +56,7 @@ class FencedClient(Client):
         return unsent
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        if type(message) is Welcome and message.is_leader:
+        if type(message) is RouterWelcome and message.is_leader:
             self.is_disowned = not message.learned and (self.is_joined or self.multicast.acknowledged > 0)
             if self.is_disowned:
                 # A new leader may only be catching up; the next connection asks again.
@@ -65,7 +65,7 @@ class FencedClient(Client):
                 return
         super().on_message(peer, message, now_s)
 
-    def end(self, reason: str) -> None:
+    def close(self, reason: str) -> None:
         """Complete everything with what is known now."""
         self._closed = reason
         self._release(reason)
@@ -76,13 +76,13 @@ class FencedClient(Client):
                 self._fail(operation, CountUnknownError(reason))
         self._fail_unstable(reason, self.multicast.next_number)
         for peer in (*self.reachable, *self.supers):
-            self._completions += self._replicas.end(peer, "disconnected before responding")
+            self._events += self._replicas.fail_all(peer, "disconnected before responding")
 
     def _on_expelled(self, event: ExpelledEvent, now_s: float) -> None:
         # Unless the routers have forgotten this client, nothing above `learned` ever enters the log.
         if event.learned >= max(1, self.multicast.acknowledged):
             void: dict[int, Unsent] = {
-                number: (token, None) for number, token in self._configurations.take_above(event.learned)
+                number: (token, None) for number, token in self._configs.take_above(event.learned)
             }
             for number in [each for each in self._operations if each > event.learned]:
                 operation = self._operations[number]
@@ -95,13 +95,13 @@ class FencedClient(Client):
 
     def _release(self, reason: str) -> None:
         """Abandon every request that has no message number."""
-        load_steps = self._beside.take_all()
+        load_steps = self._uploader.take_all()
         for token, request in self._requests.take_all():
             if request.load is None:
                 self._unsent.append((token, request))
             else:
                 load_steps.append(token)
-        self._unsent += [(token, None) for token in self._configurations.take_asked()]
+        self._unsent += [(token, None) for token in self._configs.take_queries()]
         # Their bytes were uploaded under this client's name.
         self._end_unsent(load_steps, RefusedError(f"{reason}; repeat this step of the load"))
         self._end_unsent(self._direct.take_all(), ReadInterruptedError(f"{reason}; retry the read"))

@@ -11,23 +11,23 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from crescando.process import earliest
-from crescando.protocol.messages import Answered, Forget, Inquire, Inquired
-from crescando.roles.client.queue import Requests
+from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
+from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.in_flight_batches import Runs
+from crescando.roles.client.tracking.in_flight_batches import InFlightTable
 from crescando.roles.limits import ClientLimits
 from crescando.scopes import subtract
 from crescando.types import KeyRange, ProcessId
 
-ANSWERED_STEP = 256
+ACK_STEP = 256
 """Outcomes are acknowledged after this many, or when the client becomes idle."""
 
-ANSWERED_S = 0.05
+ACK_INTERVAL_S = 0.05
 """Minimum interval between an idle client's acknowledgements, which would otherwise follow every call."""
 
 
-class Receipts:
+class Acknowledger:
     """Report to the replicas what they may discard: outcomes that have arrived, and cancelled reads.
 
     Only reads can be cancelled; a write always proceeds. These reports affect no other result. All outcomes
@@ -35,7 +35,7 @@ class Receipts:
     """
 
     def __init__(self) -> None:
-        self.answered = 0
+        self.acknowledged = 0
         self.wake_at_s: float | None = None
         self._next_s = 0.0
         self._tokens: set[int] = set()
@@ -52,41 +52,41 @@ class Receipts:
 
     def take_cancelled(
         self,
-        requests: Requests,
-        operations: Runs,
+        requests: RequestQueue,
+        operations: InFlightTable,
         direct: DirectReads,
     ) -> tuple[list[int], list[InFlight]]:
         """Apply the cancellations; return the tokens of the unsent reads, and the reads in flight to fail."""
         tokens, self._tokens = self._tokens, set()
-        unsent = requests.call_off(tokens)
-        more, attempts = direct.take_some(tokens)
-        sent = [each for each in operations.called(tokens) if each.is_read] + attempts
+        unsent = requests.cancel(tokens)
+        more, attempts = direct.cancel(tokens)
+        sent = [each for each in operations.with_tokens(tokens) if each.is_read] + attempts
         self._numbers += [operation.number for operation in sent]
         return unsent + more, sent
 
-    def take(self, lowest: int, now_s: float, *, is_idle: bool) -> list[Any]:
+    def take_messages(self, lowest: int, now_s: float, *, is_idle: bool) -> list[Any]:
         """Return the messages to send to every replica now.
 
         `lowest` is the number of the first operation without an outcome; `is_idle` means that there is none.
         """
         messages: list[Any] = []
         if self._numbers:
-            messages.append(Forget(tuple(self._numbers)))
+            messages.append(CancelReads(tuple(self._numbers)))
             self._numbers = []
-        is_owed = is_idle and lowest - 1 > self.answered
+        is_owed = is_idle and lowest - 1 > self.acknowledged
         self.wake_at_s = self._next_s if is_owed else None
-        if lowest > self.answered + ANSWERED_STEP or (is_owed and now_s >= self._next_s):
-            self.answered, self._next_s, self.wake_at_s = lowest - 1, now_s + ANSWERED_S, None
-            messages.append(Answered(self.answered))
+        if lowest > self.acknowledged + ACK_STEP or (is_owed and now_s >= self._next_s):
+            self.acknowledged, self._next_s, self.wake_at_s = lowest - 1, now_s + ACK_INTERVAL_S, None
+            messages.append(OutcomesAck(self.acknowledged))
         return messages
 
 
-PROMISED = 7
+PROMISE_BACKOFF = 7
 """Additional multiples of `inquire_s` to wait before asking again about an outcome that a replica promised.
 """
 
 
-ASKED_MAX = 256
+INQUIRY_OPERATIONS_MAX = 256
 """Limit on the operations, oldest first, that are newly included in an inquiry while nothing indicates a
 loss. If these are merely slow, so are all later ones.
 """
@@ -100,28 +100,28 @@ class _Inquiry:
 
     waited_s: dict[int, float]
     """By operation: the time since it became stable or was last inquired about."""
-    asked_s: float
+    sent_s: float
     unanswered: set[ProcessId]
     asks_all: bool
     """Whether every replica was asked, and each has replied or still can."""
     is_confirmed: bool = False
     """Whether the leader has since listed the current replicas."""
-    is_heard: bool = False
+    has_reply: bool = False
     """Whether any replica has replied."""
     promised: dict[int, list[KeyRange]] = field(default_factory=dict)
-    asked: frozenset[ProcessId] = field(init=False)
+    recipients: frozenset[ProcessId] = field(init=False)
 
     def __post_init__(self) -> None:
-        self.asked = frozenset(self.unanswered)
+        self.recipients = frozenset(self.unanswered)
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether no further reply is expected."""
         return not self.unanswered and (self.is_confirmed or not self.asks_all)
 
 
 @dataclass(frozen=True, slots=True)
-class GivenUp:
+class LostOutcome:
     """An operation whose outcome no reachable replica will report, and the reason for that conclusion."""
 
     operation: InFlight
@@ -148,13 +148,13 @@ class Inquiries:
         self.wake_at_s: float | None = None
         self._open: dict[int, _Inquiry] = {}
         self._last = 0
-        self._is_suspicious = False
-        self._is_in_vain = False
+        self._is_urgent = False
+        self._was_unpromised = False
         """Whether the last operation that was checked had no promise, which suggests more losses."""
 
-    def suspect(self) -> None:
+    def expedite(self) -> None:
         """Inquire without delay, because results may have been lost with a connection."""
-        self._is_suspicious = True
+        self._is_urgent = True
 
     def expect(self, now_s: float) -> None:
         """Schedule an inquiry for operations that have just become stable."""
@@ -162,68 +162,68 @@ class Inquiries:
         if self.wake_at_s is None or due_s < self.wake_at_s:
             self.wake_at_s = due_s
 
-    def confirm(self, owners: Collection[ProcessId]) -> None:
+    def confirm(self, replicas: Collection[ProcessId]) -> None:
         """Record the leader's list of replicas, which shows whether an inquiry reached them all."""
         for inquiry in self._open.values():
-            inquiry.asks_all = inquiry.asks_all and inquiry.asked.issuperset(owners)
+            inquiry.asks_all = inquiry.asks_all and inquiry.recipients.issuperset(replicas)
             inquiry.is_confirmed = True
 
-    def end_session(self, owner: ProcessId) -> None:
+    def on_disconnected(self, replica: ProcessId) -> None:
         """Stop expecting replies from a replica."""
         for inquiry in self._open.values():
-            if owner in inquiry.unanswered:
-                inquiry.unanswered.discard(owner)
+            if replica in inquiry.unanswered:
+                inquiry.unanswered.discard(replica)
                 inquiry.asks_all = False
 
-    def on_inquired(self, owner: ProcessId, message: Inquired) -> None:
+    def on_inquired(self, replica: ProcessId, message: InquiryReply) -> None:
         """Record a reply and its promises."""
         inquiry = self._open.get(message.inquiry)
         if inquiry is not None:
-            inquiry.unanswered.discard(owner)
-            inquiry.is_heard = True
+            inquiry.unanswered.discard(replica)
+            inquiry.has_reply = True
             for queued in message.queued:
                 inquiry.promised.setdefault(queued.number, []).extend(queued.scope)
 
-    def look(
+    def poll(
         self,
-        operations: Runs,
-        owners: Collection[ProcessId],
+        operations: InFlightTable,
+        connected: Collection[ProcessId],
         now_s: float,
         *,
         known: Collection[ProcessId],
     ) -> Inquire | None:
         """Return the inquiry to send now, if any, to the `connected` replicas among the `known` ones."""
         if not operations:
-            self.wake_at_s, self._is_suspicious = None, False
+            self.wake_at_s, self._is_urgent = None, False
             self._open.clear()
             return None
-        if not self._is_suspicious and (self.wake_at_s is None or now_s < self.wake_at_s):
+        if not self._is_urgent and (self.wake_at_s is None or now_s < self.wake_at_s):
             return None
-        patience_s = 0.0 if self._is_suspicious else self.limits.inquire_s
-        n_max = None if self._is_suspicious or self._is_in_vain else ASKED_MAX
+        min_age_s = 0.0 if self._is_urgent else self.limits.inquire_s
+        n_max = None if self._is_urgent or self._was_unpromised else INQUIRY_OPERATIONS_MAX
         waiting = [
             operation
-            for operation in operations.stable_for(patience_s, now_s, n_max)
+            for operation in operations.stable_for(min_age_s, now_s, n_max)
             if operation.is_stable and operation.missing and operation.inquiry not in self._open
         ]
-        due = [o for o in waiting if self._is_suspicious or now_s >= o.stable_s + self.limits.inquire_s]
-        question = self._ask(due, owners, now_s, len({*owners, *known})) if due else None
-        self._is_suspicious = self._is_suspicious and not due
+        due = [o for o in waiting if self._is_urgent or now_s >= o.stable_s + self.limits.inquire_s]
+        message = self._start(due, connected, now_s, len({*connected, *known})) if due else None
+        self._is_urgent = self._is_urgent and not due
         later = (o.stable_s + self.limits.inquire_s for o in waiting if o.inquiry not in self._open)
-        over = (
-            now_s if inquiry.is_over else inquiry.asked_s + self.limits.answer_s
+        deadlines = (
+            now_s if inquiry.is_finished else inquiry.sent_s + self.limits.answer_s
             for inquiry in self._open.values()
         )
         others_s = operations.next_stable_s()
         self.wake_at_s = earliest(
             min(later, default=None),
-            min(over, default=None),
+            min(deadlines, default=None),
             None if others_s is None else others_s + self.limits.inquire_s,
         )
-        return question
+        return message
 
-    def _ask(
-        self, due: list[InFlight], owners: Collection[ProcessId], now_s: float, n_owners: int
+    def _start(
+        self, due: list[InFlight], connected: Collection[ProcessId], now_s: float, n_replicas: int
     ) -> Inquire:
         self._last += 1
         waited_s: dict[int, float] = {}
@@ -231,30 +231,32 @@ class Inquiries:
             waited_s[operation.number] = max(0.0, min(now_s - operation.stable_s, self.limits.answer_s))
             operation.inquiry = self._last
             operation.stable_s = now_s
-        self._open[self._last] = _Inquiry(waited_s, now_s, set(owners), asks_all=len(owners) == n_owners)
+        self._open[self._last] = _Inquiry(
+            waited_s, now_s, set(connected), asks_all=len(connected) == n_replicas
+        )
         return Inquire(self._last, tuple(waited_s))
 
-    def conclude(self, operations: Runs, now_s: float) -> Iterator[GivenUp]:
+    def conclude(self, operations: InFlightTable, now_s: float) -> Iterator[LostOutcome]:
         """Close finished inquiries, and yield the lost outcomes of each in descending order of number."""
         if not self._open:
             return
-        over = [
+        finished = [
             key
             for key, inquiry in self._open.items()
-            if inquiry.is_over or now_s >= inquiry.asked_s + self.limits.answer_s
+            if inquiry.is_finished or now_s >= inquiry.sent_s + self.limits.answer_s
         ]
-        for key in over:
+        for key in finished:
             inquiry = self._open.pop(key)
             # Make `poll` schedule the next inquiry.
             self.wake_at_s = now_s
             for number in sorted(inquiry.waited_s, reverse=True):
                 operation = operations.get(number)
                 if operation is not None and operation.missing:
-                    reason = self._judge(operation, inquiry)
+                    reason = self._loss_reason(operation, inquiry)
                     if reason:
-                        yield GivenUp(operation, reason)
+                        yield LostOutcome(operation, reason)
 
-    def _judge(self, operation: InFlight, inquiry: _Inquiry) -> str:
+    def _loss_reason(self, operation: InFlight, inquiry: _Inquiry) -> str:
         """Return the reason to give up an operation after an inquiry, or an empty string to keep waiting."""
         promised = inquiry.promised.get(operation.number)
         is_promised = promised is not None and (
@@ -263,15 +265,15 @@ class Inquiries:
         )
         if is_promised:
             operation.waited_s = operation.alone_s = 0.0
-            self._is_in_vain = False
+            self._was_unpromised = False
             # The replica is only slow, so back off rather than ask about thousands of operations. The result
             # arrives unless the connection ends, which triggers an inquiry.
-            operation.stable_s += PROMISED * self.limits.inquire_s
+            operation.stable_s += PROMISE_BACKOFF * self.limits.inquire_s
             return ""
-        self._is_in_vain = True
-        if inquiry.asks_all and inquiry.is_over:
+        self._was_unpromised = True
+        if inquiry.asks_all and inquiry.is_finished:
             return "no replica has a record of it"
-        if inquiry.is_heard:
+        if inquiry.has_reply:
             operation.alone_s = 0.0
             operation.waited_s += inquiry.waited_s[operation.number]
             if operation.is_read:

@@ -12,70 +12,70 @@ from collections.abc import Set
 
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
-from crescando.roles.client.tracking.in_flight_batches import WRITE, Run
-from crescando.roles.client.tracking.payload import Encodings, Packing
-from crescando.roles.client.tracking.records import Asked, Behind, Waiting
+from crescando.roles.client.tracking.in_flight_batches import WRITE, SentBatch
+from crescando.roles.client.tracking.payload import Encodings, SubmissionBuilder
+from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
 
 
-class Requests:
+class RequestQueue:
     """One client's unsubmitted operations. `last_write` is the number of the last submitted write."""
 
     def __init__(self, direct: DirectReads) -> None:
-        self._waiting: deque[Asked] = deque()
+        self._waiting: deque[TokenBatch] = deque()
         self.last_write = 0
         self._direct = direct
         self._encodings: Encodings = {}
-        self._n_waiting = self._n_asked = self._n_numbered = 0
-        self._unnumbered: dict[int, Behind] = {}
+        self._n_waiting = self._n_writes_queued = self._n_writes_sent = 0
+        self._unnumbered: dict[int, WriteBarrier] = {}
         """Barriers whose write is still queued, keyed by the count of writes queued up to that write."""
-        self._place: tuple[int, Behind] | None = None
+        self._last_barrier: tuple[int, WriteBarrier] | None = None
 
     def __len__(self) -> int:
         return self._n_waiting
 
-    def append(self, batch: Asked) -> None:
+    def append(self, batch: TokenBatch) -> None:
         """Queue operations that go through the log."""
         self._n_waiting += len(batch.tokens)
-        self._n_asked += len(batch.tokens) - batch.n_reads()
+        self._n_writes_queued += len(batch.tokens) - batch.n_reads()
         self._waiting.append(batch)
 
-    def append_direct(self, reads: Asked) -> None:
+    def append_direct(self, reads: TokenBatch) -> None:
         """Pass on snapshot or basic reads, which must see the writes queued so far."""
-        self._direct.request(reads.each(), self._behind())
+        self._direct.request(reads.pairs(), self._barrier())
 
-    def _behind(self) -> Behind:
+    def _barrier(self) -> WriteBarrier:
         """Return the barrier after the last queued write. Reads between the same two writes share one."""
-        if self._place is None or self._place[0] != self._n_asked:
-            is_numbered = self._n_numbered == self._n_asked
-            behind = Behind(self.last_write if is_numbered else None)
+        if self._last_barrier is None or self._last_barrier[0] != self._n_writes_queued:
+            is_numbered = self._n_writes_sent == self._n_writes_queued
+            barrier = WriteBarrier(self.last_write if is_numbered else None)
             if not is_numbered:
-                self._unnumbered[self._n_asked] = behind
-            self._place = self._n_asked, behind
-        return self._place[1]
+                self._unnumbered[self._n_writes_queued] = barrier
+            self._last_barrier = self._n_writes_queued, barrier
+        return self._last_barrier[1]
 
-    def prepend(self, reads: Asked) -> None:
+    def prepend(self, reads: TokenBatch) -> None:
         """Queue reads that are retried, ahead of all other operations."""
         self._n_waiting += len(reads)
         self._waiting.appendleft(reads)
 
-    def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[Packing, Run]:
+    def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[SubmissionBuilder, SentBatch]:
         """Remove the operations of the next submission; return its builder and its batch, numbered from
         `first`.
         """
-        packing = Packing(self._waiting, n_max, bytes_max, self._encodings)
-        run = packing.run(first)
-        self._n_waiting -= run.n_open
-        n_writes = run.states.count(WRITE)
+        builder = SubmissionBuilder(self._waiting, n_max, bytes_max, self._encodings)
+        batch = builder.sent_batch(first)
+        self._n_waiting -= batch.n_open
+        n_writes = batch.states.count(WRITE)
         if n_writes:
             if self._unnumbered:
-                numbers = (run.first + place for place, state in enumerate(run.states) if state == WRITE)
-                for nth, number in enumerate(numbers, self._n_numbered + 1):
-                    behind = self._unnumbered.pop(nth, None)
-                    if behind is not None:
-                        behind.written = number
-            self._n_numbered += n_writes
-            self.last_write = run.first + run.states.rfind(WRITE)
-        return packing, run
+                numbers = (batch.first + index for index, state in enumerate(batch.states) if state == WRITE)
+                for nth, number in enumerate(numbers, self._n_writes_sent + 1):
+                    barrier = self._unnumbered.pop(nth, None)
+                    if barrier is not None:
+                        barrier.written = number
+            self._n_writes_sent += n_writes
+            self.last_write = batch.first + batch.states.rfind(WRITE)
+        return builder, batch
 
     def clear(self) -> list[int]:
         """Remove all queued operations and return their tokens."""
@@ -84,33 +84,33 @@ class Requests:
         self._n_waiting = 0
         return tokens
 
-    def take_all(self) -> list[Waiting]:
+    def take_all(self) -> list[TokenRequest]:
         """Remove and return the waiting requests, in order."""
-        taken = [operation for batch in self._waiting for operation in batch.each()]
+        taken = [operation for batch in self._waiting for operation in batch.pairs()]
         self.clear()
         return taken
 
-    def call_off(self, tokens: Set[int]) -> list[int]:
+    def cancel(self, tokens: Set[int]) -> list[int]:
         """Remove the queued reads that have one of the tokens, and return their tokens."""
         unsent: list[int] = []
-        left: deque[Asked] = deque()
+        left: deque[TokenBatch] = deque()
         for batch in self._waiting:
             if tokens.isdisjoint(batch.tokens):
                 left.append(batch)
                 continue
-            for token, request in batch.each():
+            for token, request in batch.pairs():
                 if token in tokens and request.shape.kind is READ:
                     unsent.append(token)
                 else:
-                    left.append(Asked.of_one(token, request))
+                    left.append(TokenBatch.of_one(token, request))
         if unsent:
             self._waiting = left
             self._n_waiting -= len(unsent)
         return unsent
 
-    def forget_writes(self) -> None:
+    def release_barriers(self) -> None:
         """Release the reads that wait for queued writes which will never be submitted."""
-        for behind in self._unnumbered.values():
-            behind.written = self.last_write
+        for barrier in self._unnumbered.values():
+            barrier.written = self.last_write
         self._unnumbered.clear()
-        self._n_numbered = self._n_asked
+        self._n_writes_sent = self._n_writes_queued

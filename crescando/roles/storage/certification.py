@@ -16,11 +16,11 @@ from typing import Any
 from crescando.engine.base import Failed, Results
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.engine.write_results import Count, Written
-from crescando.protocol.commits import CONFLICT, Certificate
-from crescando.roles.membership import configure
+from crescando.protocol.commits import CONFLICT, CommitCertificate
+from crescando.roles.membership import submit_config
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
-from crescando.roles.storage.validation import Certified, Validation
+from crescando.roles.storage.validation import PendingCommit, Validation
 from crescando.routing.base import Multicast
 from crescando.routing.control import CommitVote, Votes
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
@@ -30,7 +30,7 @@ from crescando.types import FULL_RING, KeyRange, ProcessId, Scope
 
 UNCHECKED = "the transaction's reads could not be validated in time, or failed; run it again"
 
-_COSTS = Shape(Kind.UPDATE, -1, 0)
+_COMMIT_SHAPE = Shape(Kind.UPDATE, -1, 0)
 """The shape under which the scheduler learns the cost of commits."""
 
 _WHOLE = (FULL_RING,)
@@ -54,14 +54,14 @@ class Certifier:
         self._me, self.vote_s = me, vote_s
         self._waiting, self._reporter, self._multicast = waiting, reporter, multicast
         self._last_position = -1
-        self._tallies: dict[int, tuple[Certified, Scope, dict[KeyRange, int]]] = {}
-        self._head: Certified | None = None
+        self._vote_counts: dict[int, tuple[PendingCommit, Scope, dict[KeyRange, int]]] = {}
+        self._head: PendingCommit | None = None
         self._since_s = 0.0
         self._unstable: deque[tuple[int, int]] = deque()
         """The numbers and approximate sizes of this process's unstable votes."""
         self._unstable_bytes = 0
         self._abandoned = -1
-        self._is_lifted = False
+        self._is_credit_lifted = False
         self._layout: tuple[StoreConfig, dict[ProcessId, tuple[Scope, Scope]]] | None = None
 
     @property
@@ -77,7 +77,7 @@ class Certifier:
         return self._since_s + self.vote_s if is_due else None
 
     def take(
-        self, certificate: Certificate, steps: Sequence[Operation], config: StoreConfig, n_bytes: int
+        self, certificate: CommitCertificate, steps: Sequence[Operation], config: StoreConfig, n_bytes: int
     ) -> None:
         """Queue a delivered commit, whose steps `is_commit` has accepted."""
         first = steps[0]
@@ -86,7 +86,9 @@ class Certifier:
             self._reporter.refuse(first.sender, failed)
             return
         reads = [
-            (x, its) for x, its in zip(steps, certificate.ranges, strict=True) if x.shape.kind is Kind.READ
+            (x, spans)
+            for x, spans in zip(steps, certificate.ranges, strict=True)
+            if x.shape.kind is Kind.READ
         ]
         writes = list(zip(steps, certificate.ranges, strict=True))[len(reads) :]
         read = [(step.shape.table, each) for step, ranges in reads for each in ranges]
@@ -94,38 +96,44 @@ class Certifier:
         layout = self._layout_of(config)
         needed: Scope = ()
         owned, is_voted, is_writer = layout[self._me][0], False, True
-        if any(its != _WHOLE for its, _ in layout.values()):
-            needed, changed = (merged(each for _, each in some) for some in (read, written))
+        if any(spans != _WHOLE for spans, _ in layout.values()):
+            needed, changed = (merged(each for _, each in footprint) for footprint in (read, written))
             writers = {process for process, (_, wanted) in layout.items() if common(wanted, changed)}
             is_voted = not all(covers(layout[process][0], needed) for process in writers)
             is_writer = self._me in writers
         if not is_writer:
             # The client waits for every range of the message. Here, neither outcome changes a row.
-            nothing = Written.of(first.number, first.position, [Count(arc, 0, 0) for arc in owned])
+            nothing = Written.of(
+                first.number, first.position, [Count(key_range, 0, 0) for key_range in owned]
+            )
             self._reporter.report([Results(self._me, first.sender, first.position, written=(nothing,))])
             if not is_voted:
                 return
         checks = []
         for step, ranges in reads:
-            arcs = owned if owned == _WHOLE else tuple(arc for arc in owned if common((arc,), ranges))
-            scopes = [(arc,) for arc in arcs] if is_voted else [arcs]
+            local_ranges = (
+                owned
+                if owned == _WHOLE
+                else tuple(key_range for key_range in owned if common((key_range,), ranges))
+            )
+            scopes = [(key_range,) for key_range in local_ranges] if is_voted else [local_ranges]
             checks += [(step.shape, step.parameters, scope) for scope in scopes if scope]
-        own = list(steps[len(reads) :]) if is_writer else []
-        commit = Certified(
+        own_writes = list(steps[len(reads) :]) if is_writer else []
+        commit = PendingCommit(
             first.position,
             first.sender,
             first.number,
             certificate.expected,
             checks,
-            own,
+            own_writes,
             read,
             written,
             is_voted,
         )
         if commit.is_waiting:
-            self._tallies[commit.position] = commit, needed, {}
+            self._vote_counts[commit.position] = commit, needed, {}
         self._last_position = commit.position
-        self._waiting.put_step(commit, _COSTS, n_bytes)
+        self._waiting.put_step(commit, _COMMIT_SHAPE, n_bytes)
 
     def _layout_of(self, config: StoreConfig) -> dict[ProcessId, tuple[Scope, Scope]]:
         """Return the ranges that each storage process owns, and those that it owns or receives."""
@@ -140,38 +148,38 @@ class Certifier:
     def on_votes(self, message: Votes) -> None:
         """Count delivered votes."""
         for position, digests in message.votes:
-            if position not in self._tallies:
+            if position not in self._vote_counts:
                 continue
-            commit, needed, tally = self._tallies[position]
+            commit, needed, counted = self._vote_counts[position]
             if digests is None:
                 commit.refusal = UNCHECKED
             else:
-                tally.update(digests)
-                if not covers(sorted(tally), needed):
+                counted.update(digests)
+                if not covers(sorted(counted), needed):
                     continue
-                commit.decide(tally.values())
-            del self._tallies[position]
+                commit.decide(counted.values())
+            del self._vote_counts[position]
 
     def admit(self, executed: int, now_s: float) -> tuple[Admitted[Any], Validation | None]:
         """Return the next cycle's work, which ends before the first commit that lacks votes."""
         if self.is_paused:
-            return self._waiting.nothing(), None
+            return self._waiting.empty_cycle(), None
         admitted = self.held or self._waiting.take()
         self.held = self._head = None
         if self._last_position <= executed:
             return admitted, None
         for number, step in enumerate(admitted.steps):
-            for place, entry in enumerate(step if isinstance(step, list) else ()):
-                if isinstance(entry, Certified) and entry.is_waiting:
+            for index, entry in enumerate(step if isinstance(step, list) else ()):
+                if isinstance(entry, PendingCommit) and entry.is_waiting:
                     self._head, self._since_s = entry, now_s
-                    self.held = rest = self._waiting.nothing()
-                    rest.steps = [step[place:], *admitted.steps[number + 1 :]]
+                    self.held = rest = self._waiting.empty_cycle()
+                    rest.steps = [step[index:], *admitted.steps[number + 1 :]]
                     rest.written_bytes, rest.upto = admitted.written_bytes[number:], admitted.upto
                     rest.n_bytes, admitted.n_bytes = admitted.n_bytes, 0
-                    admitted.steps[number:] = [step[:place]]
+                    admitted.steps[number:] = [step[:index]]
                     admitted.written_bytes[number:] = [0]
                     admitted.upto = entry.position - 1
-                    return admitted, Validation(step[place:])
+                    return admitted, Validation(step[index:])
         return admitted, Validation()
 
     def on_executed(self, validation: Validation) -> None:
@@ -187,25 +195,25 @@ class Certifier:
             return
         while self._unstable and self._unstable[0][0] <= self._multicast.acknowledged:
             self._unstable_bytes -= self._unstable.popleft()[1]
-        if self.is_paused != self._is_lifted:
+        if self.is_paused != self._is_credit_lifted:
             # Withheld confirmations must not keep the votes from being delivered.
-            self._is_lifted = self.is_paused
-            self._multicast.lift_credit(self._is_lifted)
+            self._is_credit_lifted = self.is_paused
+            self._multicast.lift_credit(self._is_credit_lifted)
         due_s = self.wake_at_s
         if due_s is not None and (now_s >= due_s or 4 * self._unstable_bytes > CONFIG_CREDIT_BYTES):
             self._submit(
-                [CommitVote(position, None) for position in self._tallies if position > self._abandoned]
+                [CommitVote(position, None) for position in self._vote_counts if position > self._abandoned]
             )
-            self._abandoned = max(self._tallies)
+            self._abandoned = max(self._vote_counts)
 
     def _submit(self, votes: list[CommitVote]) -> None:
         if votes:
             n_bytes = 192 + sum(12 + 30 * len(digests or ()) for _, digests in votes)
-            self._unstable.append((configure(self._multicast, self._me, Votes(tuple(votes))), n_bytes))
+            self._unstable.append((submit_config(self._multicast, self._me, Votes(tuple(votes))), n_bytes))
             self._unstable_bytes += n_bytes
 
 
-def is_commit(certificate: Certificate, shapes: Sequence[Shape]) -> bool:
+def is_commit(certificate: CommitCertificate, shapes: Sequence[Shape]) -> bool:
     """Return whether steps are checks followed by at least one write, each with valid key ranges."""
     n_checks = sum(shape.kind is Kind.READ for shape in shapes)
     return (
@@ -229,6 +237,6 @@ def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
         # Keys reserved by a load would reject rows, which no read could foresee.
         if step.shape.columns and any(x.is_sealed and x.table == schema.id for x in config.loads.open):
-            text = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
-            return Failed(first.number, first.position, (), CONFLICT, (), text)
+            reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"
+            return Failed(first.number, first.position, (), CONFLICT, (), reason)
     return None

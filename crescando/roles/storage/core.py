@@ -24,44 +24,50 @@ from crescando.engine.base import Explained, Failed, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, earliest
 from crescando.protocol.feeds import Changed
-from crescando.protocol.loads import AskStaged, Bring, ChunkOrder, Lack, Unknown
+from crescando.protocol.loads import ChunkData, ChunkEntry, ChunkUnknown, FetchChunk, StagingRequest
 from crescando.protocol.messages import (
-    RANGES_WEIGHED,
-    Answered,
-    AskPinned,
+    SIZE_RANGES_MAX,
     Attach,
+    CancelReads,
     Explain,
-    Explains,
-    Forget,
+    ExplainReply,
     Inquire,
+    OutcomesAck,
+    PageCredit,
     Ping,
+    PinRequest,
     Pong,
     ReadBasic,
     ReadReplica,
     Retire,
-    Taken,
-    Weigh,
-    Weighs,
+    SizeReply,
+    SizeRequest,
 )
-from crescando.protocol.migration import AskCopies, CopyHead, CopyUnknown, FetchParcels, Parcel
+from crescando.protocol.migration import (
+    FetchParts,
+    ProgressRequest,
+    TransferHeader,
+    TransferPart,
+    TransferUnknown,
+)
 from crescando.protocol.requests import Explanation
 from crescando.roles.limits import StorageLimits
-from crescando.roles.membership import Following, Retirement, configure
-from crescando.roles.storage.bulk.migration import Copies
-from crescando.roles.storage.bulk.migration_worker import Areas, TableChange
-from crescando.roles.storage.bulk.pins import Pins
-from crescando.roles.storage.bulk.staging import Staging, work_of
+from crescando.roles.membership import ConfigFollower, Retirement, submit_config
+from crescando.roles.storage.bulk.migration import RangeTransfers
+from crescando.roles.storage.bulk.migration_worker import TableChange, TransferWorker
+from crescando.roles.storage.bulk.pins import PinManager
+from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier
-from crescando.roles.storage.cycles import CopyWork, Executed, Execution, Question, Weighing
-from crescando.roles.storage.deliveries import Arrivals
+from crescando.roles.storage.cycles import CycleResult, Execution, ExplainJob, SizeJob, TransferWork
+from crescando.roles.storage.deliveries import DeliveryDecoder
 from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
-from crescando.roles.storage.leased_reads import NO_LEASE, Serving
-from crescando.roles.storage.persistence import Configured, Journal, Persistence
+from crescando.roles.storage.leased_reads import NO_LEASE, LeasedReads
+from crescando.roles.storage.persistence import Journal, LogConfig, Persistence
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admitted
-from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
-from crescando.roles.storage.scheduler.budget import Load, Mean
-from crescando.roles.storage.scheduler.deferred import DeferredScans, Sliced
+from crescando.roles.storage.scheduler.backpressure import Backpressure, MemoryGauge
+from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
+from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResult
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Follow, Votes, decode_control
@@ -103,16 +109,16 @@ class Storage:
     ) -> None:
         self.me = me
         self._labels = tuple(sorted(dict(labels).items()))
-        self.following = Following(me, config, config_type)
+        self.follower = ConfigFollower(me, config, config_type)
         self.limits = limits or StorageLimits()
         self.multicast = multicast
         self.stopped = ""
-        self.memory = Memory(self.limits.memory_bytes, self.limits.memory_watermark)
-        self.reporter = Reporter(me, self.limits, self.following.is_member)
-        self.arrivals = Arrivals(
+        self.memory = MemoryGauge(self.limits.memory_bytes, self.limits.memory_watermark)
+        self.reporter = Reporter(me, self.limits, self.follower.is_member)
+        self.arrivals = DeliveryDecoder(
             self.limits,
-            ledger=self.reporter.ledger,
-            apply=self._apply,
+            outcome_cache=self.reporter.outcome_cache,
+            apply=self._apply_config,
             fail=self.reporter.fail,
             stage=self._stage,
             transaction_refusal=lambda tables: self.config.transaction_refusal(tables),
@@ -121,48 +127,48 @@ class Storage:
         self.waiting = self.arrivals.waiting
         self.certifier: Certifier = Certifier(me, self.limits.vote_s, self.waiting, self.reporter, multicast)
         self.feeds = Feeds(self.limits)
-        self.staging = Staging(me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse)
-        self.copies = Copies(
+        self.staging = LoadStaging(me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse)
+        self.transfers = RangeTransfers(
             me,
             self.limits,
             put=lambda step, at: self.waiting.put(step, at, 0),
             outcomes=self.reporter.outcomes,
-            keep=self.reporter.keep_moved,
+            keep=self.reporter.keep_transferred,
             late=self.staging.late,
         )
-        self._areas = Areas(self.feeds)
+        self._transfer_worker = TransferWorker(self.feeds)
         self._journal = journal
         self.is_restored = journal is not None
         """Whether the engine starts with the tables of the first configuration."""
         self.persistence: Persistence | None = None
-        submit = partial(configure, multicast, me)
+        submit = partial(submit_config, multicast, me)
         self._submit: Callable[[msgspec.Struct], object] = submit
         if journal is not None:
             self.persistence = Persistence(lambda step: self.waiting.put(step, -1, 0), submit)
             self._submit = self.persistence.submit
             multicast.limit_confirms(self.persistence.logged)
-        self.pins = Pins(
+        self.pins = PinManager(
             me,
             self.limits,
             put=lambda step, at: self.waiting.put(step, at, 0),
             shape_of=self.arrivals.shapes.of,
         )
-        self._load: Load | None = None
+        self._cycle_budget: CycleBudget | None = None
         self._cycle_bytes = 0
         self._headroom: int | None = None
         self._must_measure = False
         self._is_busy = False
         self._now_s = 0.0
         self._busy_since_s = 0.0
-        self._is_late = False
+        self._is_overdue = False
         self._replica_reads: list[tuple[ProcessId, ReadReplica]] = []
-        self._questions: list[Question] = []
-        self._weighings: list[Weighing] = []
-        self._mean = Mean()
-        self._retirement = Retirement(self.following, multicast)
-        self._restraint = Restraint(self.limits.backlog_s)
-        self._serving = Serving(me, self.limits)
-        self._called_off: dict[ProcessId, set[int]] = {}
+        self._explains: list[ExplainJob] = []
+        self._size_requests: list[SizeJob] = []
+        self._cycle_stats = CycleStats()
+        self._retirement = Retirement(self.follower, multicast)
+        self._backpressure = Backpressure(self.limits.backlog_s)
+        self._leased_reads = LeasedReads(me, self.limits)
+        self._to_cancel: dict[ProcessId, set[int]] = {}
         """The reads that clients have cancelled in this turn."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         """The reads that the running cycle may skip. The scan thread reads this attribute."""
@@ -172,12 +178,12 @@ class Storage:
     @property
     def config(self) -> StoreConfig:
         """The Config after the last delivered message."""
-        return self.following.config
+        return self.follower.config
 
     @property
     def tables(self) -> tuple[TableSchema, ...]:
         """The tables of the Config; none before this process has joined."""
-        return self.config.tables if self.following.is_joined else ()
+        return self.config.tables if self.follower.is_joined else ()
 
     @property
     def executed(self) -> int:
@@ -192,7 +198,7 @@ class Storage:
     @property
     def held(self) -> Scope:
         """The ranges in the engine; valid only while idle."""
-        return self._areas.held
+        return self._transfer_worker.held
 
     @property
     def n_queued(self) -> int:
@@ -211,11 +217,11 @@ class Storage:
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
-        self.following.join(self.multicast, self._labels)
+        self.follower.join(self.multicast, self._labels)
         self._must_measure = self.memory.is_limited
-        if self.following.is_joined:
-            self.copies.begin(self.config)
-            self.staging.follow(self.config)
+        if self.follower.is_joined:
+            self.transfers.begin(self.config)
+            self.staging.begin(self.config)
         self.feeds.schemas.update((schema.id, schema) for schema in self.tables)
         for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
@@ -223,25 +229,25 @@ class Storage:
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         self.staging.on_connected(peer)
         if peer.role == self.me.role:
-            self.copies.on_connected(peer)
-            self.staging.asked_in(peer)
+            self.transfers.on_connected(peer)
+            self.staging.resume_fetches(peer)
         else:
             self.multicast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self.staging.on_disconnected(peer)
         if peer.role == self.me.role:
-            self.copies.on_disconnected(peer, now_s)
+            self.transfers.on_disconnected(peer, now_s)
         else:
-            self.reporter.end_session(peer)
-            self._serving.end_session(peer)
-            self.pins.end_session(peer)
-            self._retirement.end_session(peer)
+            self.reporter.on_disconnected(peer)
+            self._leased_reads.on_disconnected(peer)
+            self.pins.on_disconnected(peer)
+            self._retirement.on_disconnected(peer)
             self.multicast.on_disconnected(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         if peer.role == self.me.role:
-            self.copies.on_refused(peer, now_s)
+            self.transfers.on_refused(peer, now_s)
         else:
             self.multicast.on_refused(peer, now_s)
 
@@ -250,32 +256,32 @@ class Storage:
         match message:
             case Deliver():  # The most frequent by far.
                 self.multicast.on_message(peer, message, now_s)
-            case Attach() | Taken() | Answered() | Inquire():
+            case Attach() | PageCredit() | OutcomesAck() | Inquire():
                 self.reporter.on_message(peer, message)
-            case Forget():
-                self._called_off.setdefault(peer, set()).update(message.numbers)
+            case CancelReads():
+                self._to_cancel.setdefault(peer, set()).update(message.numbers)
             case ReadReplica():
                 self._on_read_replica(peer, message)
             case ReadBasic():
-                if not self._serving.take(peer, message):
+                if not self._leased_reads.take(peer, message):
                     self._out.reset.append(peer)
-            case AskPinned():
+            case PinRequest():
                 self.pins.on_message(peer, message, now_s)
             case Lease():
-                self._serving.lease.on_lease(message)
+                self._leased_reads.lease.on_lease(message)
             case Retire():
-                self._out.send += self._retirement.take(peer, message)
+                self._out.send += self._retirement.on_request(peer, message)
             case Explain():
                 self._on_explain(peer, message)
-            case Weigh():
-                self._on_weigh(peer, message)
-            case Bring() | Lack() | Unknown() | AskStaged():
+            case SizeRequest():
+                self._on_size_request(peer, message)
+            case ChunkData() | FetchChunk() | ChunkUnknown() | StagingRequest():
                 if not self.staging.on_message(peer, message, now_s):
                     self._out.reset.append(peer)
-            case FetchParcels() | CopyHead() | Parcel() | CopyUnknown():
-                self.copies.on_message(peer, message, now_s)
-            case AskCopies():
-                self.copies.ask(peer, message)
+            case FetchParts() | TransferHeader() | TransferPart() | TransferUnknown():
+                self.transfers.on_message(peer, message, now_s)
+            case ProgressRequest():
+                self.transfers.on_progress_request(peer, message)
             case Ping():
                 # Pings keep the memory measurement of an idle process current.
                 is_due = self.memory.is_stale or self._headroom is not None
@@ -284,25 +290,25 @@ class Storage:
             case _:
                 self.multicast.on_message(peer, message, now_s)
 
-    def on_executed(self, result: Executed | Sliced, now_s: float) -> None:
+    def on_executed(self, result: CycleResult | SliceResult, now_s: float) -> None:
         """Process the result of a cycle, or of a slice of a deferred scan, and report to the clients."""
-        if isinstance(result, Sliced):
+        if isinstance(result, SliceResult):
             self.deferred.on_sliced(result)
             self.memory.is_stale = True
             self.reporter.report(result.results)
             return
         self._is_busy = False
-        if result.deferred and self._load is not None:
-            self.deferred.on_cycle(result.deferred, self._cycle_bytes // max(self._load.n, 1))
+        if result.deferred and self._cycle_budget is not None:
+            self.deferred.on_cycle(result.deferred, self._cycle_bytes // max(self._cycle_budget.n, 1))
         self._cycle_bytes = 0
-        if self._load is not None:
-            self._load.learn(result.worked_s)
-            if self._load.n:
+        if self._cycle_budget is not None:
+            self._cycle_budget.learn(result.cpu_s)
+            if self._cycle_budget.n:
                 took_s = result.took_s or now_s - self._busy_since_s
-                self._mean.add(took_s, self._load.n, result.worked_s or took_s)
-        for question, explained in result.told:
-            self._tell(question, explained)
-        self._out.send += result.weighed
+                self._cycle_stats.add(took_s, self._cycle_budget.n, result.cpu_s or took_s)
+        for request, explained in result.explanations:
+            self._send_explanation(request, explained)
+        self._out.send += result.sizes
         self.reporter.executed = max(self.executed, result.upto)
         self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
         if result.pinned_bytes is not None:
@@ -313,35 +319,35 @@ class Storage:
         while self.feeds.signals:
             reader, table = self.feeds.signals.pop()
             self.reporter.notify(reader, Changed(table))
-        self.reporter.keep_replayed(result.moved.replayed)
-        self.copies.on_executed(result.moved)
+        self.reporter.keep_replayed(result.transferred.replayed)
+        self.transfers.on_executed(result.transferred)
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
 
     def _on_measured(self, n_bytes: int) -> None:
-        is_exhausted = bool(self.memory.look(n_bytes))
+        is_exhausted = bool(self.memory.record(n_bytes))
         if self.memory.is_full:
-            self.pins.relieve(all_of_them=is_exhausted)
+            self.pins.evict(evict_all=is_exhausted)
 
     def _apply_backpressure(self, now_s: float) -> None:
         """Report a changed headroom, and withhold confirmations while too much work is queued."""
         queued_bytes = self.n_bytes_queued
         is_restoring = self.memory.is_full and self.staging.is_restoring
         headroom = self.memory.headroom(queued_bytes, is_restoring=is_restoring)
-        if headroom != self._headroom and self.following.is_joined:
+        if headroom != self._headroom and self.follower.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))
-        backlog_s = self.waiting.backlog_s and self.waiting.backlog_s * self._mean.stretch
+        backlog_s = self.waiting.backlog_s and self.waiting.backlog_s * self._cycle_stats.wall_ratio
         if self._is_busy and headroom != 0 and self.memory.may_fill(queued_bytes):
             # Senders must not get new credit before the next report.
             backlog_s = math.inf
-        is_behind = self._restraint.look(backlog_s, now_s)
+        is_behind = self._backpressure.should_withhold(backlog_s, now_s)
         self.multicast.hold_confirms(self._is_over_budget or is_behind)
 
     def flush(self, now_s: float) -> Output:
         """End an event loop turn: queue deliveries, start a cycle if none runs, and return the output."""
         self._now_s = now_s
-        self._is_late = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
+        self._is_overdue = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
         for event in self.multicast.take_events():
             if isinstance(event, Delivery):
                 self.arrivals.take(event)
@@ -349,15 +355,15 @@ class Storage:
                 self._take_reads(event)
             elif isinstance(event, ExpelledEvent):
                 # An expelled process no longer receives writes, so it must stop serving.
-                self._out.stop = self.following.expel(event)
+                self._out.stop = self.follower.on_expelled(event)
             elif isinstance(event, StableEvent):
-                self._out.stop = self._out.stop or self.following.settle(event)
-                self._out.send += self._retirement.settle(event)
-        if not self._serving.is_idle:
+                self._out.stop = self._out.stop or self.follower.on_stable(event)
+                self._out.send += self._retirement.on_stable(event)
+        if not self._leased_reads.is_idle:
             self._take_basic(now_s)
-        for client, numbers in self._called_off.items():
-            self._call_off(client, numbers)
-        self._called_off.clear()
+        for client, numbers in self._to_cancel.items():
+            self._cancel(client, numbers)
+        self._to_cancel.clear()
         if self.deferred and not self._out.stop:
             if not self._is_busy:
                 self.deferred.between_cycles(self._cancelled, has_queued=self._has_operations)
@@ -366,10 +372,10 @@ class Storage:
         if not self._is_busy and not self._out.stop and (self._has_operations or self._has_other_work):
             self._start_cycle(now_s)
         self.certifier.flush(now_s)
-        self.reporter.ledgers.flush(now_s)
+        self.reporter.caches.flush(now_s)
         self.staging.flush(now_s, delivered=self.multicast.delivered)
-        self.copies.flush(now_s, is_full=self.memory.is_full)
-        has_bulk = not (self.staging.is_idle and self.copies.is_idle and self.pins.is_idle)
+        self.transfers.flush(now_s, is_full=self.memory.is_full)
+        has_bulk = not (self.staging.is_idle and self.transfers.is_idle and self.pins.is_idle)
         if has_bulk:
             self._work_on_bulk(now_s)
         if self.persistence is not None:
@@ -380,21 +386,21 @@ class Storage:
         out.reset += protocol.reset
         out.connect += protocol.connect
         # Check the lease as late as possible: it may have expired since the rows were read.
-        out.send = self._serving.screen([*out.send, *self.reporter.take_to_send()], now_s)
+        out.send = self._leased_reads.check_lease([*out.send, *self.reporter.take_to_send()], now_s)
         if has_bulk:
-            out.send += self.copies.take_to_send()
+            out.send += self.transfers.take_to_send()
             out.send += self.staging.take_to_send()
             out.send += self.pins.take_to_send(now_s)
-            out.wake_at_s = earliest(self.copies.wake_at_s, self.pins.wake_at_s, self.staging.wake_at_s)
+            out.wake_at_s = earliest(self.transfers.wake_at_s, self.pins.wake_at_s, self.staging.wake_at_s)
         out.send += protocol.send
-        out.send += self._serving.lease.ask(now_s, self.multicast.lead)
-        ledgers_s, restraint_s = self.reporter.ledgers.wake_at_s, self._restraint.wake_at_s
+        out.send += self._leased_reads.lease.request(now_s, self.multicast.lead)
+        caches_s, backpressure_s = self.reporter.caches.wake_at_s, self._backpressure.wake_at_s
         out.wake_at_s = earliest(
             out.wake_at_s,
             protocol.wake_at_s,
-            ledgers_s,
-            restraint_s,
-            self._serving.wake_at_s,
+            caches_s,
+            backpressure_s,
+            self._leased_reads.wake_at_s,
             self.certifier.wake_at_s,
         )
         return out
@@ -407,9 +413,9 @@ class Storage:
     @property
     def _has_other_work(self) -> bool:
         """Whether anything but the queue needs a cycle."""
-        if self._replica_reads or self._questions or self._weighings or self._must_measure:
+        if self._replica_reads or self._explains or self._size_requests or self._must_measure:
             return True
-        return self.pins.has_work or (not self.copies.is_idle and self.copies.has_work)
+        return self.pins.has_work or (not self.transfers.is_idle and self.transfers.has_work)
 
     def _start_cycle(self, now_s: float) -> None:
         if self.deferred.is_saturated:
@@ -422,7 +428,7 @@ class Storage:
 
     def _persist(self, persistence: Persistence, now_s: float) -> None:
         """Advance checkpoints and confirm what is logged."""
-        if not self.following.is_joined or self._out.stop:
+        if not self.follower.is_joined or self._out.stop:
             return
         persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=len(self.config.storages) == 1)
         if not self._is_busy:
@@ -434,18 +440,18 @@ class Storage:
 
     def _work_on_bulk(self, now_s: float) -> None:
         """Submit the progress of loads and transfers to the log, and manage their connections."""
-        self.copies.need(self.staging.needed())
-        for body in (*self.staging.take_to_say(), *self.copies.take_to_say()):
+        self.transfers.set_extra_peers(self.staging.needed_peers())
+        for body in (*self.staging.take_to_submit(), *self.transfers.take_to_submit()):
             self._submit(body)
-        self._out.reset += self.copies.take_to_reset()
-        self._out.connect += self.copies.take_to_connect(now_s)
+        self._out.reset += self.transfers.take_to_reset()
+        self._out.connect += self.transfers.take_to_connect(now_s)
 
-    def _call_off(self, client: ProcessId, numbers: set[int]) -> None:
+    def _cancel(self, client: ProcessId, numbers: set[int]) -> None:
         """Cancel reads, whether queued, running or waiting to be sent. Writes cannot be cancelled."""
-        left = self.arrivals.call_off(client, numbers)
-        self.reporter.call_off(client, numbers)
+        not_queued = self.arrivals.cancel(client, numbers)
+        self.reporter.cancel(client, numbers)
         if self._is_busy or self.deferred:
-            names = {(client, number) for number in left}
+            names = {(client, number) for number in not_queued}
             self.deferred.cancel(names)
             self._cancelled |= names
 
@@ -454,13 +460,15 @@ class Storage:
     @property
     def _is_over_budget(self) -> bool:
         """Whether the queue is too large or the running cycle has taken too long."""
-        return self._is_late or self.n_bytes_queued > self.limits.queue_bytes
+        return self._is_overdue or self.n_bytes_queued > self.limits.queue_bytes
 
     def _take_reads(self, event: ReadsEvent) -> None:
         """Queue snapshot reads after everything delivered, or refuse them."""
-        lacks = "" if self._serving.lease.holds(self._now_s) else NO_LEASE
+        no_lease = "" if self._leased_reads.lease.is_valid(self._now_s) else NO_LEASE
         for part in event.parts:
-            refusal = event.refusal or lacks or ("its queue is over budget" if self._is_over_budget else "")
+            refusal = (
+                event.refusal or no_lease or ("its queue is over budget" if self._is_over_budget else "")
+            )
             if refusal:
                 refused = ReadRefused(tuple(part.number.tolist()), f"{self.me}: {refusal}")
                 self._out.send.append((part.sender, refused))
@@ -470,162 +478,173 @@ class Storage:
     def _take_basic(self, now_s: float) -> None:
         """Queue the basic reads that can run now, and send the refusals."""
         reached = self.multicast.delivered
-        config = self.config if self.following.is_joined else None
-        ready, refusals = self._serving.look(
+        config = self.config if self.follower.is_joined else None
+        ready, refusals = self._leased_reads.admit(
             now_s, delivered=reached, config=config, is_over_budget=self._is_over_budget
         )
         self._out.send += refusals
         for part in ready:
             self.arrivals.take_reads(part, reached)
 
-    def _apply(self, part: Delivery, index: int) -> None:
+    def _apply_config(self, part: Delivery, index: int) -> None:
         """Apply a configuration message, which may be this process's own join, and queue its effects."""
         body = decode_control(part.payload_of(index))
         if isinstance(body, Votes):
             self.certifier.on_votes(body)
             return
         before = {table.id: table for table in self.tables}
-        message, known = self.following.take(part, index)
-        at = self.following.position
-        orders = [] if known is None else self._load_orders(message, known)
+        message, previous = self.follower.apply(part, index)
+        at = self.follower.position
+        orders = [] if previous is None else self._load_orders(message, previous)
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
-            self.waiting.put(Configured(at, self.config, loads), at, 0)
-        if known is not None:
-            self._follow_loads(message, orders)
+            self.waiting.put(LogConfig(at, self.config, loads), at, 0)
+        if previous is not None:
+            self._apply_loads(message, orders)
         else:
-            self.staging.follow(self.config)
+            self.staging.begin(self.config)
         if isinstance(body, Follow):
             self.waiting.put(StartFollowing(at, body), at, 0)
         for order in orders:
             if order.kind in ("commit", "publish"):
                 self.waiting.put(Gap(at, order.load.table), at, 0)
-        ledgers = self.reporter.ledgers
-        for client in ledgers.present:
+        caches = self.reporter.caches
+        for client in caches.present:
             if not self.config.is_member(client):
                 # A client that left voluntarily will not ask for its outcomes.
-                ledgers.depart(client, self._now_s, may_return=client != message.sender)
+                caches.depart(client, self._now_s, may_return=client != message.sender)
         after = {table.id: table for table in self.tables}
         for table in sorted(before.keys() | after.keys()):
             if before.get(table) != after.get(table):
                 self.waiting.put(TableChange(before.get(table), after.get(table)), at, 0)
-            if known is not None and table not in before and isinstance(self.config, TableConfig):
-                configure(self.multicast, self.me, self.config.confirmation(table))
-        self.copies.follow(self.config, at, self._now_s)
-        self.pins.follow(message, self.config, at, self._now_s)
+            if previous is not None and table not in before and isinstance(self.config, TableConfig):
+                submit_config(self.multicast, self.me, self.config.confirmation(table))
+        self.transfers.on_config(self.config, at, self._now_s)
+        self.pins.on_config(message, self.config, at, self._now_s)
 
     def _load_orders(self, message: Message, before: StoreConfig) -> list[LoadOrder]:
         # A process that does not store the table would report a commit of no rows.
         orders = before.load_orders(message, self.config)
         return [order for order in orders if before.stores(self.me, order.load.table)]
 
-    def _follow_loads(self, message: Message, orders: list[LoadOrder]) -> None:
+    def _apply_loads(self, message: Message, orders: list[LoadOrder]) -> None:
         """Queue the load steps of a configuration message."""
-        if self.staging.follow_orders(
-            orders, message.sender, message.number, self.following.position, self.config
+        if self.staging.on_config(
+            orders, message.sender, message.number, self.follower.position, self.config
         ):
             # The message has no scope, so every replica reports for all ranges that it owns.
-            self.reporter.ledger(message.sender).scopes[message.number] = (FULL_RING,), True
+            self.reporter.outcome_cache(message.sender).scopes[message.number] = (FULL_RING,), True
 
-    def _stage(self, chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope) -> None:
+    def _stage(self, chunk: ChunkEntry, sender: ProcessId, number: int, at: int, scope: Scope) -> None:
         """Pass the log entry of a load chunk to staging."""
-        failed = self.staging.order(chunk, sender, number, at, scope)
+        failed = self.staging.on_ordered(chunk, sender, number, at, scope)
         if failed is not None:
             self.reporter.refuse(sender, failed)
 
     def _next_cycle(self) -> Execution:
         admitted, validation = self.certifier.admit(self.executed, self._now_s)
         is_light = validation is None and not self.feeds.followed and self._is_light(admitted)
-        self._load = admitted.load
+        self._cycle_budget = admitted.budget
         self._cycle_bytes += admitted.n_bytes
         upto = max(self.executed, admitted.upto)
         reads, self._replica_reads = self._replica_reads, []
         if reads:
             admitted.add([self._replica_operation(peer, read, upto) for peer, read in reads])
         self._cancelled = frozenset()
-        questions, self._questions = tuple(self._questions), []
-        weighings, self._weighings = tuple(self._weighings), []
-        is_forced, self._must_measure = self._must_measure or len(self._areas) > 0, False
+        explains, self._explains = tuple(self._explains), []
+        size_requests, self._size_requests = tuple(self._size_requests), []
+        is_forced, self._must_measure = self._must_measure or len(self._transfer_worker) > 0, False
         measures = self.memory.begin_cycle(sum(admitted.written_bytes), self._now_s, is_forced=is_forced)
         return Execution(
             tuple(admitted.steps),
             upto,
             lambda: self._cancelled,
-            questions,
+            explains,
             measures,
-            weighings,
+            size_requests,
             tuple(admitted.written_bytes),
-            self._copy_work(),
+            self._transfer_work(),
             self.pins.take_work(),
             self._journal,
-            self.memory.short_bytes,
+            self.memory.reclaim_bytes,
             is_light and not measures,
             validation,
             self._now_s,
         )
 
     def _is_light(self, admitted: Admitted[Any]) -> bool:
-        load, steps = admitted.load, admitted.steps
-        if not 0 < load.n <= LIGHT_OPERATIONS or admitted.n_bytes > LIGHT_BYTES or load.expected_s > LIGHT_S:
+        budget, steps = admitted.budget, admitted.steps
+        if (
+            not 0 < budget.n <= LIGHT_OPERATIONS
+            or admitted.n_bytes > LIGHT_BYTES
+            or budget.expected_s > LIGHT_S
+        ):
             return False
-        if len(steps) > 1 or set(map(type, steps[0])) != {Operation} or self._has_other_work or self._areas:
+        if (
+            len(steps) > 1
+            or set(map(type, steps[0])) != {Operation}
+            or self._has_other_work
+            or self._transfer_worker
+        ):
             return False
         return self.persistence is None or not (
             admitted.written_bytes[0] or self.persistence.status.is_writing
         )
 
-    def _copy_work(self) -> CopyWork:
-        makes, hands = ((), ()) if self.copies.is_idle else self.copies.take_work()
-        return CopyWork(self._areas, makes, hands, self.limits.copy_s, self.limits.cycle_operations)
+    def _transfer_work(self) -> TransferWork:
+        exports, imports = ((), ()) if self.transfers.is_idle else self.transfers.take_work()
+        return TransferWork(
+            self._transfer_worker, exports, imports, self.limits.copy_s, self.limits.cycle_operations
+        )
 
     # Diagnostic requests, which bypass the log.
 
     def _on_explain(self, peer: ProcessId, message: Explain) -> None:
         """Queue an explain request for the next cycle, or refuse it."""
         fault = "too many explain requests are queued; retry later"
-        if len(self._questions) < self.limits.replica_reads:
+        if len(self._explains) < self.limits.replica_reads:
             fault = "the operation is malformed"
-            known = self.arrivals.shapes.of(message.shape)
+            decoded = self.arrivals.shapes.of(message.shape)
             try:
-                if known is not None:
-                    parameters = decode_parameters(known.shape, message.parameters)
-                    self._questions.append(Question(peer, message.request, known.shape, parameters))
+                if decoded is not None:
+                    parameters = decode_parameters(decoded.shape, message.parameters)
+                    self._explains.append(ExplainJob(peer, message.request, decoded.shape, parameters))
                     return
             except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
                 pass
-        told = Explanation(self.me, Explained(fault=fault), 0.0, 0.0, 0, 0.0, 0.0, 0.0)
-        self._out.send.append((peer, Explains(message.request, told)))
+        explanation = Explanation(self.me, Explained(fault=fault), 0.0, 0.0, 0, 0.0, 0.0, 0.0)
+        self._out.send.append((peer, ExplainReply(message.request, explanation)))
 
-    def _tell(self, question: Question, explained: Explained) -> None:
+    def _send_explanation(self, request: ExplainJob, explained: Explained) -> None:
         """Send the engine's explanation, with the scheduler's statistics and estimates."""
-        waiting, mean, cost = self.waiting, self._mean, self.waiting.costs.of(question.shape)
-        told = Explanation(
+        waiting, stats, cost = self.waiting, self._cycle_stats, self.waiting.costs.of(request.shape)
+        explanation = Explanation(
             self.me,
             explained,
-            mean.cycle_s,
-            mean.operations,
+            stats.cycle_s,
+            stats.operations,
             len(waiting),
-            waiting.backlog_s * mean.stretch,
-            cost.scan_s * mean.stretch,
-            cost.each_s * mean.stretch,
+            waiting.backlog_s * stats.wall_ratio,
+            cost.scan_s * stats.wall_ratio,
+            cost.each_s * stats.wall_ratio,
         )
-        self._out.send.append((question.asker, Explains(question.request, told)))
+        self._out.send.append((request.client, ExplainReply(request.request, explanation)))
 
-    def _on_weigh(self, peer: ProcessId, message: Weigh) -> None:
+    def _on_size_request(self, peer: ProcessId, message: SizeRequest) -> None:
         """Queue a request for the sizes of key ranges, or refuse it with an empty reply."""
-        n_ranges = len(message.ranges) + sum(len(each.ranges) for each in self._weighings)
-        if n_ranges <= RANGES_WEIGHED and all(low <= high for low, high in message.ranges):
-            self._weighings.append(Weighing(peer, message.request, message.ranges))
+        n_ranges = len(message.ranges) + sum(len(each.ranges) for each in self._size_requests)
+        if n_ranges <= SIZE_RANGES_MAX and all(low <= high for low, high in message.ranges):
+            self._size_requests.append(SizeJob(peer, message.request, message.ranges))
         else:
-            self._out.send.append((peer, Weighs(message.request, ())))
+            self._out.send.append((peer, SizeReply(message.request, ())))
 
     def _on_read_replica(self, peer: ProcessId, read: ReadReplica) -> None:
-        self._serving.spare(peer, -read.request)
+        self._leased_reads.exempt(peer, -read.request)
         if len(self._replica_reads) < self.limits.replica_reads:
             self._replica_reads.append((peer, read))
             return
-        text = f"{self.me} has {len(self._replica_reads)} replica reads queued; retry later"
-        failed = Failed(-read.request, self.executed, (read.key_range,), "read", (), text)
+        reason = f"{self.me} has {len(self._replica_reads)} replica reads queued; retry later"
+        failed = Failed(-read.request, self.executed, (read.key_range,), "read", (), reason)
         self._out.send.append((peer, Results(self.me, peer, self.executed, failed=(failed,))))
 
     def _replica_operation(self, peer: ProcessId, read: ReadReplica, at: int) -> Operation:

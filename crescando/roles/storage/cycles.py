@@ -11,13 +11,27 @@ from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any, cast
 
-from crescando.engine.base import Cancelled, DeferredScan, Deferring, Engine, Explained, Reclaiming, Results
+from crescando.engine.base import (
+    Cancelled,
+    DeferredScan,
+    DeferringEngine,
+    Engine,
+    Explained,
+    ReclaimingEngine,
+    Results,
+)
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
-from crescando.protocol.messages import Weighs
+from crescando.protocol.messages import SizeReply
 from crescando.roles.limits import UNLIMITED
-from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Hand, Make, Moved
-from crescando.roles.storage.bulk.pin_worker import PinsDone, PinWork, TakePin
+from crescando.roles.storage.bulk.migration_worker import (
+    Barrier,
+    ExportChunks,
+    ImportChunks,
+    TransferResult,
+    TransferWorker,
+)
+from crescando.roles.storage.bulk.pin_worker import PinResult, PinWork, TakePin
 from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
 from crescando.roles.storage.validation import Validation
@@ -25,54 +39,54 @@ from crescando.types import ProcessId, Scope
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class ExplainJob:
     """A client's request to explain an operation."""
 
-    asker: ProcessId
+    client: ProcessId
     request: int
     shape: Shape
     parameters: tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Weighing:
+class SizeJob:
     """A client's request for the estimated sizes of key ranges."""
 
-    asker: ProcessId
+    client: ProcessId
     request: int
     ranges: Scope
 
-    def answer(self, engine: Engine) -> Weighs:
-        return Weighs(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
+    def answer(self, engine: Engine) -> SizeReply:
+        return SizeReply(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
 
 
-_NOT_MOVED, _NOT_PINNED = Moved(), PinsDone()
+_NO_TRANSFERS, _NO_PINS = TransferResult(), PinResult()
 
-COPY_SHARE = 0.5
+BULK_SHARE = 0.5
 """The time allowed for transfers, and separately for reads of pins, relative to that of the cycle's
 operations.
 """
 
 
 @dataclass(slots=True)
-class CopyWork:
+class TransferWork:
     """A cycle's work on range transfers, done after its operations for at most `target_s`."""
 
-    areas: Areas = field(default_factory=Areas)
-    makes: tuple[Make, ...] = ()
-    hands: tuple[Hand, ...] = ()
+    worker: TransferWorker = field(default_factory=TransferWorker)
+    exports: tuple[ExportChunks, ...] = ()
+    imports: tuple[ImportChunks, ...] = ()
     target_s: float = 0.0
     operations_max: int = 1
 
     def run(
-        self, engine: Engine, clock: Callable[[], float] | None, operations_s: float | None, *, weighs: bool
-    ) -> Moved:
+        self, engine: Engine, clock: Callable[[], float] | None, operations_s: float | None, *, measures: bool
+    ) -> TransferResult:
         """Do the work. `operations_s` is the time that the cycle's operations took; None if it had none."""
-        if not len(self.areas):
-            return _NOT_MOVED
-        allowed_s = self.target_s if operations_s is None else min(self.target_s, COPY_SHARE * operations_s)
-        budget = self.areas.budget(clock, allowed_s, is_shared=operations_s is not None)
-        return self.areas.advance(engine, self.makes, self.hands, budget, self.operations_max, weighs)
+        if not len(self.worker):
+            return _NO_TRANSFERS
+        allowed_s = self.target_s if operations_s is None else min(self.target_s, BULK_SHARE * operations_s)
+        budget = self.worker.budget(clock, allowed_s, is_shared=operations_s is not None)
+        return self.worker.advance(engine, self.exports, self.imports, budget, self.operations_max, measures)
 
 
 @dataclass(slots=True)
@@ -82,13 +96,13 @@ class Execution:
     steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep, ...]
     upto: int
     cancelled: Cancelled | None = None
-    questions: tuple[Question, ...] = ()
-    weighs: bool = False
+    explains: tuple[ExplainJob, ...] = ()
+    measures: bool = False
     """Whether to measure the memory use afterwards."""
-    weighings: tuple[Weighing, ...] = ()
+    size_requests: tuple[SizeJob, ...] = ()
     written_bytes: tuple[int, ...] = ()
     """The size of each step's writes; empty if unknown."""
-    copies: CopyWork = field(default_factory=CopyWork)
+    transfers: TransferWork = field(default_factory=TransferWork)
     pins: PinWork = field(default_factory=PinWork)
     journal: Journal | None = None
     reclaim_bytes: int = UNLIMITED
@@ -105,8 +119,8 @@ class Execution:
         self,
         engine: Engine,
         clock: Callable[[], float] | None = None,
-        processor: Callable[[], float] | None = None,
-    ) -> Executed:
+        cpu_clock: Callable[[], float] | None = None,
+    ) -> CycleResult:
         """Run the cycle; called by the driver.
 
         `clock` returns wall time and `cpu_clock` the calling thread's CPU time, both in seconds. `cpu_clock`
@@ -114,9 +128,9 @@ class Execution:
         """
         # Looked up on the class, since the adapter of a plug-in forwards any attribute.
         if not (self.defers and hasattr(type(engine), "execute_or_defer")):
-            return self._run(engine, engine.execute, clock, processor)
-        deferring = cast("Deferring", engine)
-        done = self._run(engine, deferring.execute_or_defer, clock, processor)
+            return self._run(engine, engine.execute, clock, cpu_clock)
+        deferring = cast("DeferringEngine", engine)
+        done = self._run(engine, deferring.execute_or_defer, clock, cpu_clock)
         done.deferred = deferring.deferred()
         return done
 
@@ -125,28 +139,28 @@ class Execution:
         engine: Engine,
         execute: Callable[[Sequence[Entry], Cancelled | None], list[Results]],
         clock: Callable[[], float] | None,
-        processor: Callable[[], float] | None,
-    ) -> Executed:
-        processor = processor or clock
+        cpu_clock: Callable[[], float] | None,
+    ) -> CycleResult:
+        cpu_clock = cpu_clock or clock
         begin_s = 0.0 if clock is None else clock()
-        busy_from_s = 0.0 if processor is None else processor()
-        if self.is_light and self.journal is None and self.pins.images.is_idle:
+        begin_cpu_s = 0.0 if cpu_clock is None else cpu_clock()
+        if self.is_light and self.journal is None and self.pins.worker.is_idle:
             only = tuple(execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
             took_s = 0.0 if clock is None else clock() - begin_s
-            worked_s = 0.0 if processor is None else processor() - busy_from_s
-            return Executed(only, self.upto, took_s, worked_s, moved=_NOT_MOVED, pinned=_NOT_PINNED)
+            cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_cpu_s
+            return CycleResult(only, self.upto, took_s, cpu_s, transferred=_NO_TRANSFERS, pinned=_NO_PINS)
         results: list[Results] = []
-        areas, has_operations = self.copies.areas, False
-        feeds, validation = areas.feeds, self.validation
+        worker, has_operations = self.transfers.worker, False
+        feeds, validation = worker.feeds, self.validation
         feeds.begin_cycle(engine, self.now_s, self.upto)
         for step, written_bytes in zip(self.steps, self._written_bytes(), strict=True):
             if isinstance(step, TakePin):
-                self.pins.images.take(step, engine)
+                self.pins.worker.take(step, engine)
             elif isinstance(step, Barrier):
-                areas.carry_out(step, engine)
+                worker.apply(step, engine)
             elif isinstance(step, JournalStep):
                 assert self.journal is not None
-                self.journal.take(step, engine, areas.held)
+                self.journal.take(step, engine, worker.held)
             elif isinstance(step, FeedStep):
                 results += feeds.take(step, engine)
             else:
@@ -158,35 +172,42 @@ class Execution:
                         self.journal.record(entries, executed)
                     if feeds.followed:
                         feeds.collect(engine)
-                    areas.note(entries, written_bytes)
+                    worker.record(entries, written_bytes)
                     written_bytes = 0
         if validation is not None:
             validation.vote_ahead(engine)
-        told = tuple([(each, engine.explain(each.shape, each.parameters)) for each in self.questions])
+        explanations = tuple([(each, engine.explain(each.shape, each.parameters)) for each in self.explains])
         took_s = 0.0 if clock is None else clock() - begin_s
-        worked_s = 0.0 if processor is None else processor() - busy_from_s
+        cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_cpu_s
         logged = None if self.journal is None else self.journal.commit(took_s)
-        weighed = tuple([(each.asker, each.answer(engine)) for each in self.weighings])
-        moved = self.copies.run(engine, clock, took_s if has_operations else None, weighs=self.weighs)
-        beside_s = COPY_SHARE * took_s if has_operations else None
-        pinned = self.pins.run(clock, beside_s)
+        sizes = tuple([(each.client, each.answer(engine)) for each in self.size_requests])
+        transferred = self.transfers.run(
+            engine, clock, took_s if has_operations else None, measures=self.measures
+        )
+        allowed_s = BULK_SHARE * took_s if has_operations else None
+        pinned = self.pins.run(clock, allowed_s)
         n_bytes, pinned_bytes = 0, None
-        if self.weighs:
-            counted = engine.statistics()
-            if counted["bytes"] + moved.n_bytes > self.reclaim_bytes and isinstance(engine, Reclaiming):
+        if self.measures:
+            statistics = engine.statistics()
+            if statistics["bytes"] + transferred.n_bytes > self.reclaim_bytes and isinstance(
+                engine, ReclaimingEngine
+            ):
                 engine.reclaim()
-                counted = engine.statistics()
-            n_bytes, pinned_bytes = counted["bytes"] + moved.n_bytes + feeds.n_bytes, counted["pinned_bytes"]
-        return Executed(
+                statistics = engine.statistics()
+            n_bytes, pinned_bytes = (
+                statistics["bytes"] + transferred.n_bytes + feeds.n_bytes,
+                statistics["pinned_bytes"],
+            )
+        return CycleResult(
             tuple(results),
             self.upto,
             took_s,
-            worked_s,
+            cpu_s,
             n_bytes,
             pinned_bytes,
-            told,
-            weighed,
-            moved,
+            explanations,
+            sizes,
+            transferred,
             pinned,
             logged,
             validation,
@@ -197,7 +218,7 @@ class Execution:
 
 
 @dataclass(slots=True)
-class Executed:
+class CycleResult:
     """The result of a cycle.
 
     Attributes
@@ -217,13 +238,13 @@ class Executed:
     results: tuple[Results, ...]
     upto: int
     took_s: float = 0.0
-    worked_s: float = 0.0
+    cpu_s: float = 0.0
     n_bytes: int = 0
     pinned_bytes: int | None = None
-    told: tuple[tuple[Question, Explained], ...] = ()
-    weighed: tuple[tuple[ProcessId, Weighs], ...] = ()
-    moved: Moved = field(default_factory=Moved)
-    pinned: PinsDone = field(default_factory=PinsDone)
+    explanations: tuple[tuple[ExplainJob, Explained], ...] = ()
+    sizes: tuple[tuple[ProcessId, SizeReply], ...] = ()
+    transferred: TransferResult = field(default_factory=TransferResult)
+    pinned: PinResult = field(default_factory=PinResult)
     journal: JournalStatus | None = None
     validation: Validation | None = None
     deferred: Sequence[DeferredScan] = ()

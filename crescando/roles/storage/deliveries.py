@@ -17,7 +17,7 @@ import msgspec
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.shape import (
-    Call,
+    CallPayload,
     Kind,
     Operation,
     decode_call,
@@ -25,19 +25,19 @@ from crescando.engine.statement.shape import (
     decode_row,
     decode_shapes,
 )
-from crescando.protocol.commits import CERTIFIED, Certificate, decode_certificate
+from crescando.protocol.commits import CERTIFIED, CommitCertificate, decode_certificate
 from crescando.protocol.feeds import CUT, decode_cut
-from crescando.protocol.loads import ORDERED_CHUNK, ChunkOrder, decode_chunk
+from crescando.protocol.loads import ORDERED_CHUNK, ChunkEntry, decode_chunk
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import Barrier
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.certification import is_commit
 from crescando.roles.storage.feeds import FeedStep, ReadCut
-from crescando.roles.storage.outcome_cache import Ledger
+from crescando.roles.storage.outcome_cache import OutcomeCache
 from crescando.roles.storage.persistence import JournalStep
 from crescando.roles.storage.scheduler.admission import Admission
-from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, KnownShape, Shapes, decode_runs
+from crescando.roles.storage.scheduler.batches import OperationBatch
+from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, DecodedShape, ShapeCache, decode_runs
 from crescando.routing.batch import Delivery
 from crescando.types import MessageKind, ProcessId, Scope
 
@@ -48,13 +48,13 @@ _UNDECODABLE = msgspec.MsgspecError, ValueError, IndexError, TypeError, Recursio
 LARGE_BYTES = 4096
 """A larger operation is queued separately, because a batch knows only the mean size of its operations."""
 
-Stage = Callable[[ChunkOrder, ProcessId, int, int, Scope], None]
+StageChunk = Callable[[ChunkEntry, ProcessId, int, int, Scope], None]
 
 MALFORMED = "the operation's payload is malformed"
 """The error for an operation that cannot be decoded or contradicts its header."""
 
 
-class Arrivals:
+class DeliveryDecoder:
     """Decodes deliveries into the queue `waiting`.
 
     Parameters
@@ -77,68 +77,69 @@ class Arrivals:
         self,
         limits: StorageLimits,
         *,
-        ledger: Callable[[ProcessId], Ledger],
+        outcome_cache: Callable[[ProcessId], OutcomeCache],
         apply: Callable[[Delivery, int], None],
         fail: Callable[[ProcessId, Failed], None],
-        stage: Stage,
+        stage: StageChunk,
         transaction_refusal: Callable[[list[int]], str] = lambda _: "",
-        certify: Callable[[Certificate, list[Operation], int], None] | None = None,
+        certify: Callable[[CommitCertificate, list[Operation], int], None] | None = None,
     ) -> None:
         self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep] = Admission(
             limits.cycle_operations, limits.cycle_s
         )
-        self.shapes = Shapes(limits.shapes, limits.shapes_bytes)
-        self._last_shapes = _Shared(b"", self.shapes)
+        self.shapes = ShapeCache(limits.shapes, limits.shapes_bytes)
+        self._last_shapes = _DeliveryShapes(b"", self.shapes)
         self._records_max = limits.records
-        self._ledger = ledger
+        self._outcome_cache = outcome_cache
         self._apply = apply
         self._fail = fail
         self._stage = stage
         self._certify = certify
         self._transaction_refusal = transaction_refusal
 
-    def take(self, part: Delivery) -> None:
+    def take(self, delivery: Delivery) -> None:
         """Queue messages from the log."""
-        self._take(part, None)
+        self._take(delivery, None)
 
-    def take_reads(self, part: Delivery, at: int) -> None:
+    def take_reads(self, delivery: Delivery, at: int) -> None:
         """Queue one client's reads that bypass the log; `at` is the last delivered position."""
-        self._take(msgspec.structs.replace(part, number=-part.number), at)
+        self._take(msgspec.structs.replace(delivery, number=-delivery.number), at)
 
-    def call_off(self, client: ProcessId, numbers: set[int]) -> set[int]:
+    def cancel(self, client: ProcessId, numbers: set[int]) -> set[int]:
         """Remove cancelled reads from the queue, and return the numbers that were not in it."""
-        ledger = self._ledger(client)
-        left = numbers - self.waiting.drop(client, numbers)
+        cache = self._outcome_cache(client)
+        not_queued = numbers - self.waiting.drop(client, numbers)
         for number in numbers:
-            _, is_write = ledger.scopes.get(number, ((), False))
+            _, is_write = cache.scopes.get(number, ((), False))
             if not is_write:
-                ledger.scopes.pop(number, None)
-        for number in left:
-            ledger.call_off(number)
-        return left
+                cache.scopes.pop(number, None)
+        for number in not_queued:
+            cache.cancel(number)
+        return not_queued
 
-    def _take(self, part: Delivery, reads_at: int | None) -> None:
+    def _take(self, delivery: Delivery, reads_at: int | None) -> None:
         shapes, done = self._last_shapes, 0
-        if part.shared != shapes.encoded:
-            shapes = _Shared(part.shared, self.shapes)
-            if len(part.shared) <= LARGE_BYTES:
+        if delivery.shared != shapes.encoded:
+            shapes = _DeliveryShapes(delivery.shared, self.shapes)
+            if len(delivery.shared) <= LARGE_BYTES:
                 self._last_shapes = shapes
-        for start, run in decode_runs(part, shapes.__getitem__):
+        for start, run in decode_runs(delivery, shapes.__getitem__):
             if reads_at is None or run.is_read:
-                self._take_each(part, done, start, shapes, reads_at)
+                self._take_each(delivery, done, start, shapes, reads_at)
                 self._queue(run, reads_at)
                 done = start + len(run)
-        self._take_each(part, done, len(part.number), shapes, reads_at)
+        self._take_each(delivery, done, len(delivery.number), shapes, reads_at)
 
     def _take_each(
-        self, part: Delivery, start: int, stop: int, shapes: _Shared, reads_at: int | None
+        self, delivery: Delivery, start: int, stop: int, shapes: _DeliveryShapes, reads_at: int | None
     ) -> None:
         """Decode messages individually; consecutive plain operations become one batch."""
-        sender, payload, scopes = part.sender, part.payload, part.scopes
+        sender, payload, scopes = delivery.sender, delivery.payload, delivery.scopes
         headers = [
-            x[start:stop].tolist() for x in (part.kind, part.table, part.position, part.number, part.scope)
+            x[start:stop].tolist()
+            for x in (delivery.kind, delivery.table, delivery.position, delivery.number, delivery.scope)
         ]
-        spans = pairwise(part.payload_offsets[start : stop + 1].tolist())
+        spans = pairwise(delivery.payload_offsets[start : stop + 1].tolist())
         plain: list[Operation] = []
         n_bytes, is_read = 0, True
         for index, (low, high), kind, table, at, number, scope in zip(
@@ -159,41 +160,47 @@ class Arrivals:
                 is_read = is_read and kind == _READ
                 continue
             if plain:
-                self._queue(Bunch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
+                self._queue(OperationBatch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
                 plain, n_bytes, is_read = [], 0, True
             if operation is not None:
-                self._queue(Bunch((operation,), high - low + OPERATION_BYTES, kind == _READ), reads_at)
+                self._queue(
+                    OperationBatch((operation,), high - low + OPERATION_BYTES, kind == _READ), reads_at
+                )
             elif reads_at is not None:
                 self._fail(sender, Failed(number, reads_at, scopes[scope], "invalid", (), MALFORMED))
             elif kind == _CONFIG:
-                self._apply(part, index)
-            elif refusal := self._take_compound(part, index, call, shapes, high - low):
+                self._apply(delivery, index)
+            elif refusal := self._take_compound(delivery, index, call, shapes, high - low):
                 failed = Failed(number, at, scopes[scope], "invalid", (), refusal)
-                self._ledger(sender).keep_failed(failed, self._records_max)
+                self._outcome_cache(sender).keep_failed(failed, self._records_max)
                 self._fail(sender, failed)
         if plain:
-            self._queue(Bunch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
+            self._queue(OperationBatch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
 
-    def _queue(self, bunch: Bunch, reads_at: int | None) -> None:
-        ledger = self._ledger(bunch.sender)
-        if ledger.forgotten:
-            bunch, cancelled = bunch.without_reads(ledger.forgotten)
+    def _queue(self, batch: OperationBatch, reads_at: int | None) -> None:
+        cache = self._outcome_cache(batch.sender)
+        if cache.cancelled:
+            batch, cancelled = batch.without_reads(cache.cancelled)
             for number in cancelled:
-                del ledger.forgotten[number]
-            if not len(bunch):
+                del cache.cancelled[number]
+            if not len(batch):
                 return
         if reads_at is None:
-            ledger.enter(bunch)
-        self.waiting.put_bunch(bunch)
+            cache.add_pending(batch)
+        self.waiting.put_batch(batch)
 
     def _take_compound(
-        self, part: Delivery, index: int, call: Call | None, shapes: _Shared, n_bytes: int
+        self, delivery: Delivery, index: int, call: CallPayload | None, shapes: _DeliveryShapes, n_bytes: int
     ) -> str:
         """Queue a write batch, commit, load chunk or feed cut. Return the reason for a refusal, or ""."""
-        if call is None or part.kind.item(index) != (_READ if call.shape == CUT else _WRITE):
+        if call is None or delivery.kind.item(index) != (_READ if call.shape == CUT else _WRITE):
             return MALFORMED
-        at, number, scope = part.position.item(index), part.number.item(index), part.scope_of(index)
-        table, steps = part.table.item(index), list[Operation]()
+        at, number, scope = (
+            delivery.position.item(index),
+            delivery.number.item(index),
+            delivery.scope_of(index),
+        )
+        table, steps = delivery.table.item(index), list[Operation]()
         try:
             cut = decode_cut(call.parameters) if call.shape == CUT else None
             chunk = decode_chunk(call.parameters) if call.shape == ORDERED_CHUNK else None
@@ -206,19 +213,19 @@ class Arrivals:
                 is_check = certificate is not None and known.shape.kind is _READ_KIND
                 parameters = _parameters(known, each, _READ if is_check else _WRITE)
                 step = -1 if is_check else 1 + (steps[-1].step if steps else -1)
-                steps.append(Operation(at, part.sender, number, known.shape, parameters, scope, step))
+                steps.append(Operation(at, delivery.sender, number, known.shape, parameters, scope, step))
         except _UNDECODABLE:
             return MALFORMED
         if certificate and not (self._certify and is_commit(certificate, [each.shape for each in steps])):
             return MALFORMED
         if steps and (refusal := self._transaction_refusal([each.shape.table for each in steps])):
             return refusal
-        self._ledger(part.sender).scopes[number] = scope, cut is None
+        self._outcome_cache(delivery.sender).scopes[number] = scope, cut is None
         n_bytes += OPERATION_BYTES * len(steps)
         if cut:
-            self.waiting.put(ReadCut(at, part.sender, number, table, scope, cut), at, 0)
+            self.waiting.put(ReadCut(at, delivery.sender, number, table, scope, cut), at, 0)
         elif chunk:
-            self._stage(chunk, part.sender, number, at, scope)
+            self._stage(chunk, delivery.sender, number, at, scope)
         elif certificate and self._certify:
             self._certify(certificate, steps, n_bytes)
         else:
@@ -226,10 +233,10 @@ class Arrivals:
         return ""
 
 
-class _Shared(dict[int, KnownShape | None]):
+class _DeliveryShapes(dict[int, DecodedShape | None]):
     """The shapes of one delivery by number, decoded on first use; None if malformed."""
 
-    def __init__(self, shared: bytes, shapes: Shapes) -> None:
+    def __init__(self, shared: bytes, shapes: ShapeCache) -> None:
         self.encoded = shared
         self._shapes = shapes
         try:
@@ -237,14 +244,14 @@ class _Shared(dict[int, KnownShape | None]):
         except _UNDECODABLE:
             self._bodies = ()
 
-    def __missing__(self, code: int) -> KnownShape | None:
+    def __missing__(self, code: int) -> DecodedShape | None:
         if not 0 <= code < len(self._bodies):
             return None
         known = self[code] = self._shapes.of(self._bodies[code])
         return known
 
 
-def _parameters(known: KnownShape, call: Call, kind: int) -> Any:
+def _parameters(known: DecodedShape, call: CallPayload, kind: int) -> Any:
     shape = known.shape
     if (shape.kind is _READ_KIND) != (kind == _READ):
         # A write routed as a read would reach only one replica.

@@ -15,10 +15,10 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
-from crescando.engine.base import CapabilityError, Engine, Failed, Piece, Results, Rows
+from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
 from crescando.engine.statement.shape import Column
-from crescando.protocol.feeds import Cut
+from crescando.protocol.feeds import FeedCut
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.change_log import ChangeLog, Floors
 from crescando.routing.control import Follow
@@ -35,7 +35,7 @@ READER_S = 30.0
 
 GAP = "the changes after that position are no longer available"
 
-_NOBODY = ProcessId("", "")
+_NO_PROCESS = ProcessId("", "")
 _NO_EVENTS = (Column(DataType.INT64, np.zeros(0, np.int64)),)
 
 
@@ -56,7 +56,7 @@ class ReadCut:
     number: int
     table: int
     scope: Scope
-    cut: Cut
+    cut: FeedCut
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ class _Followed:
     keeps_all_until_s: float = 0.0
     readers: dict[ProcessId, tuple[int, float]] = field(default_factory=dict)
     """The position and time of each session's last cut."""
-    unaware: dict[ProcessId, None] = field(default_factory=dict)
+    to_signal: dict[ProcessId, None] = field(default_factory=dict)
     """The readers to signal at the next change."""
 
     def add_lease(self, lease: bytes, until_s: float, now_s: float) -> None:
@@ -132,15 +132,15 @@ class Feeds:
         self._measure_at_s, self.n_readers, self.lag = now_s + 0.5, 0, 0
         for table, each in list(self.followed.items()):
             each.readers = {x: last for x, last in each.readers.items() if now_s < last[1] + READER_S}
-            each.unaware = {x: None for x in each.unaware if x in each.readers}
+            each.to_signal = {x: None for x in each.to_signal if x in each.readers}
             if each.until_s < now_s:
                 del self.followed[table]
-                self.watch(engine)
+                self.capture(engine)
             elif each.readers:
                 self.n_readers += len(each.readers)
                 self.lag = max(self.lag, each.log.count_after(min(each.readers.values())[0]))
 
-    def watch(self, engine: Engine) -> None:
+    def capture(self, engine: Engine) -> None:
         """Make the main engine, or a shadow engine, capture the followed tables."""
         try:
             cast("ChangeCapture", engine).capture(tuple(self.followed))
@@ -168,8 +168,8 @@ class Feeds:
             max((x.log for x in self.followed.values()), key=lambda log: log.n_bytes).drop_oldest()
 
     def _signal(self, each: _Followed) -> None:
-        self.signals += [(reader, each.log.schema.id) for reader in each.unaware]
-        each.unaware.clear()
+        self.signals += [(reader, each.log.schema.id) for reader in each.to_signal]
+        each.to_signal.clear()
 
     def take(self, step: FeedStep, engine: Engine) -> Iterator[Results]:
         """Perform a step between two operations."""
@@ -180,7 +180,7 @@ class Feeds:
             each.add_lease(step.follow.lease, until_s, self._now_s)
             if step.follow.keeps_all:
                 each.keeps_all_until_s = max(each.keeps_all_until_s, until_s)
-            self.watch(engine)
+            self.capture(engine)
         elif step.table in self.followed:
             each = self.followed[step.table]
             each.log.clear(step.position)
@@ -212,11 +212,11 @@ class Feeds:
             or each.log.schema.version != cut.version
             or not max((at for _, at in each.log.floors(step.scope)), default=-1) <= cut.after < step.position
         ):
-            kind, text = ("unsupported", self._refusal) if self._refusal else ("schema", GAP)
-            failed = Failed(step.number, step.position, step.scope, kind, (), text)
-            yield Results(_NOBODY, step.sender, step.position, failed=(failed,))
+            kind, reason = ("unsupported", self._refusal) if self._refusal else ("schema", GAP)
+            failed = Failed(step.number, step.position, step.scope, kind, (), reason)
+            yield Results(_NO_PROCESS, step.sender, step.position, failed=(failed,))
             return
-        each.readers[step.sender], each.unaware[step.sender] = (step.position, self._now_s), None
+        each.readers[step.sender], each.to_signal[step.sender] = (step.position, self._now_s), None
         pages = _pages(each.log.after(cut.after, step.scope)) or [_NO_EVENTS]
         number, position, scope = np.array([[step.number], [step.position], [0]], np.int64)
         for part, columns in enumerate(pages):
@@ -224,7 +224,7 @@ class Feeds:
             rows = Rows(
                 number, position, scope, (step.scope,), offsets, names, columns, part, part + 1 < len(pages)
             )
-            yield Results(_NOBODY, step.sender, step.position, rows=(rows,))
+            yield Results(_NO_PROCESS, step.sender, step.position, rows=(rows,))
 
     # Range transfers.
 
@@ -233,32 +233,32 @@ class Feeds:
         for each in self.followed.values():
             each.log.forget(scope, position)
 
-    def export(self, scope: Scope) -> list[Piece]:
+    def export(self, scope: Scope) -> list[TransferChunk]:
         """Return the events and leases that accompany transferred ranges."""
-        pieces = []
+        chunks = []
         for table, each in self.followed.items():
             leases = {lease: until_s - self._now_s for lease, until_s in each.leases.items()}
             history = _History(each.log.floors(scope), leases, each.keeps_all_until_s - self._now_s)
             encoded, version = msgspec.msgpack.encode(history), each.log.schema.version
-            pieces += [
-                Piece(table, version, np.zeros(0, np.uint64), columns, history=encoded)
+            chunks += [
+                TransferChunk(table, version, np.zeros(0, np.uint64), columns, history=encoded)
                 for columns in _pages(each.log.after(-1, scope)) or [()]
             ]
-        return pieces
+        return chunks
 
-    def take_in(self, piece: Piece, engine: Engine) -> None:
+    def import_chunk(self, chunk: TransferChunk, engine: Engine) -> None:
         """Import a chunk that `export` produced."""
-        history = msgspec.msgpack.decode(piece.history, type=_History)
-        if piece.table not in self.schemas:
+        history = msgspec.msgpack.decode(chunk.history, type=_History)
+        if chunk.table not in self.schemas:
             return
-        each = self._follow(piece.table, self._position)
+        each = self._follow(chunk.table, self._position)
         for lease, left_s in history.leases.items():
             each.add_lease(lease, self._now_s + left_s, self._now_s)
         each.keeps_all_until_s = max(each.keeps_all_until_s, self._now_s + history.keeps_all_s)
         each.log.set_floors(history.floors)
-        if piece.columns and piece.version == each.log.schema.version:
-            self._append(each, Events(piece.columns))
-        self.watch(engine)
+        if chunk.columns and chunk.version == each.log.schema.version:
+            self._append(each, Events(chunk.columns))
+        self.capture(engine)
 
 
 def _pages(parts: list[Events]) -> list[tuple[Any, ...]]:

@@ -39,7 +39,7 @@ from crescando.types import NO_POSITION, KeyRange, MessageKind, ProcessId, Scope
 RENEWALS = 5
 """Requests per lease period, so that the lease survives a lost request or a change of leader."""
 
-HURRIES = 300
+URGENT_RENEWALS = 300
 """Maximum requests per lease period while a read waits for a log position."""
 
 
@@ -56,48 +56,48 @@ class ServingLease:
         self.length_s = length_s
         self.floor: int = NO_POSITION
         self._until_s = -math.inf
-        self._asked_s = -math.inf
-        self._asked: ProcessId | None = None
+        self._requested_s = -math.inf
+        self._leader: ProcessId | None = None
         self._is_urgent = False
 
-    def holds(self, now_s: float) -> bool:
+    def is_valid(self, now_s: float) -> bool:
         """Return whether the lease is valid."""
         return now_s < self._until_s
 
-    def on_lease(self, answer: Lease) -> None:
+    def on_lease(self, reply: Lease) -> None:
         """Extend the lease, unless the reply claims a send time later than the last request."""
-        if answer.sent_s <= self._asked_s:
-            self._until_s = max(self._until_s, answer.sent_s + self.length_s)
-            self.floor = max(self.floor, answer.position)
+        if reply.sent_s <= self._requested_s:
+            self._until_s = max(self._until_s, reply.sent_s + self.length_s)
+            self.floor = max(self.floor, reply.position)
 
-    def hurry(self) -> None:
+    def renew_early(self) -> None:
         """Renew early: a read is waiting, and the reply reports how far the log has advanced."""
         self._is_urgent = True
 
-    def ask(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, LeaseRequest]]:
+    def request(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, LeaseRequest]]:
         """Return the request to send to the leader, if one is due or the leader has changed."""
-        if lead is None or (lead == self._asked and now_s < self._due_s):
-            self._asked = self._asked if lead is not None else None
+        if lead is None or (lead == self._leader and now_s < self._due_s):
+            self._leader = self._leader if lead is not None else None
             return []
-        self._asked, self._asked_s, self._is_urgent = lead, now_s, False
+        self._leader, self._requested_s, self._is_urgent = lead, now_s, False
         return [(lead, LeaseRequest(now_s))]
 
     @property
     def _due_s(self) -> float:
-        return self._asked_s + self.length_s / (HURRIES if self._is_urgent else RENEWALS)
+        return self._requested_s + self.length_s / (URGENT_RENEWALS if self._is_urgent else RENEWALS)
 
     @property
     def wake_at_s(self) -> float | None:
         """When to renew."""
-        return None if self._asked is None else self._due_s
+        return None if self._leader is None else self._due_s
 
 
 _READ = MessageKind.READ
 
-SCOPES_KEPT_MAX = 4096
+SCOPE_CACHE_MAX = 4096
 """Size of the cache of ownership checks."""
 
-SPARED_MAX = 4096
+EXEMPT_MAX = 4096
 """Number of exempt replica reads that are remembered; far more than can be in progress."""
 
 NO_LEASE = "it holds no lease: no leader backed by a majority has responded recently"
@@ -105,48 +105,48 @@ NO_LEASE = "it holds no lease: no leader backed by a majority has responded rece
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _WaitingReads:
     """Basic reads that wait, until `deadline_s`, for the log to reach position `floor`."""
 
     client: ProcessId
-    ask: ReadBasic
+    request: ReadBasic
     floor: int
-    by_s: float
+    deadline_s: float
 
 
-class Serving:
+class LeasedReads:
     """The lease of one storage process and the basic reads that wait to be admitted."""
 
     def __init__(self, me: ProcessId, limits: StorageLimits) -> None:
         self.me = me
         self.lease = ServingLease(limits.lease_s)
         self._wait_s = limits.basic_wait_s
-        self._held_bytes = limits.queue_bytes
-        self._come: list[tuple[ProcessId, ReadBasic]] = []
-        self._held: deque[_Held] = deque()
-        self._spared: dict[tuple[ProcessId, int], None] = {}
+        self._waiting_bytes_max = limits.queue_bytes
+        self._arrived: list[tuple[ProcessId, ReadBasic]] = []
+        self._waiting: deque[_WaitingReads] = deque()
+        self._exempt: dict[tuple[ProcessId, int], None] = {}
         self._owned: tuple[tuple[KeyRange, ...], dict[Scope, bool]] = (), {}
 
     # Basic reads.
 
-    def take(self, client: ProcessId, ask: ReadBasic) -> bool:
+    def take(self, client: ProcessId, request: ReadBasic) -> bool:
         """Accept basic reads; return False if they are malformed and the connection must be closed."""
-        if ask.reads.sender != client or not _is_well_formed(ask.reads):
+        if request.reads.sender != client or not _is_well_formed(request.reads):
             return False
-        self._come.append((client, ask))
+        self._arrived.append((client, request))
         return True
 
-    def end_session(self, client: ProcessId) -> None:
+    def on_disconnected(self, client: ProcessId) -> None:
         """Drop a disconnected client's reads; it will repeat them."""
-        self._come = [each for each in self._come if each[0] != client]
-        self._held = deque(each for each in self._held if each.client != client)
+        self._arrived = [each for each in self._arrived if each[0] != client]
+        self._waiting = deque(each for each in self._waiting if each.client != client)
 
     @property
     def is_idle(self) -> bool:
         """Whether no basic read is waiting."""
-        return not (self._come or self._held)
+        return not (self._arrived or self._waiting)
 
-    def look(
+    def admit(
         self, now_s: float, *, delivered: int, config: StoreConfig | None, is_over_budget: bool
     ) -> tuple[list[Delivery], list[tuple[ProcessId, BasicRefused]]]:
         """Return the reads that can run now and the refusals; the other reads keep waiting.
@@ -155,44 +155,49 @@ class Serving:
         """
         ready: list[Delivery] = []
         refusals: list[tuple[ProcessId, BasicRefused]] = []
-        come, self._come = self._come, []
-        n_bytes = sum(each.ask.reads.n_bytes for each in self._held)
-        for client, ask in come:
-            n_bytes += ask.reads.n_bytes
-            if is_over_budget or n_bytes > self._held_bytes:
-                refusals.append((client, self._busy(ask, "its queue is over budget")))
+        arrived, self._arrived = self._arrived, []
+        n_bytes = sum(each.request.reads.n_bytes for each in self._waiting)
+        for client, request in arrived:
+            n_bytes += request.reads.n_bytes
+            if is_over_budget or n_bytes > self._waiting_bytes_max:
+                refusals.append((client, self._busy(request, "its queue is over budget")))
             else:
-                floor = max(ask.seen, self.lease.floor)
-                self._held.append(_Held(client, ask, floor, now_s + self._wait_s))
-        held, self._held = self._held, deque()
-        for each in held:
-            if config is None or not self.lease.holds(now_s):
-                refusals.append((each.client, self._busy(each.ask, NO_LEASE)))
+                floor = max(request.seen, self.lease.floor)
+                self._waiting.append(_WaitingReads(client, request, floor, now_s + self._wait_s))
+        waiting, self._waiting = self._waiting, deque()
+        for each in waiting:
+            if config is None or not self.lease.is_valid(now_s):
+                refusals.append((each.client, self._busy(each.request, NO_LEASE)))
                 continue
-            lack, is_owned = self._lack(each, delivered, config)
-            if not lack:
-                self._run(each, is_owned, delivered, config, ready, refusals)
-            elif now_s < each.by_s:
-                self._held.append(each)
-                self.lease.hurry()
+            blocker, is_owned = self._blocker(each, delivered, config)
+            if not blocker:
+                self._admit_owned(each, is_owned, delivered, config, ready, refusals)
+            elif now_s < each.deadline_s:
+                self._waiting.append(each)
+                self.lease.renew_early()
             else:
-                refusals.append((each.client, self._busy(each.ask, lack)))
+                refusals.append((each.client, self._busy(each.request, blocker)))
         return ready, refusals
 
-    def _lack(self, held: _Held, delivered: int, config: StoreConfig) -> tuple[str, Sequence[bool]]:
+    def _blocker(
+        self, waiting: _WaitingReads, delivered: int, config: StoreConfig
+    ) -> tuple[str, Sequence[bool]]:
         """Return why the reads must wait ("" if they need not), and whether each scope is owned here."""
-        is_owned = [self._owns(scope, config) for scope in held.ask.reads.scopes]
-        if delivered < held.floor:
+        is_owned = [self._owns(scope, config) for scope in waiting.request.reads.scopes]
+        if delivered < waiting.floor:
             return f"it has not received the log beyond position {delivered} yet", is_owned
-        if not config.is_member(held.client):
-            return f"it does not know {held.client} yet", is_owned
-        if delivered < held.ask.laid and not all(is_owned):
-            return f"it has not received the configuration at position {held.ask.laid} yet", is_owned
+        if not config.is_member(waiting.client):
+            return f"it does not know {waiting.client} yet", is_owned
+        if delivered < waiting.request.config_position and not all(is_owned):
+            return (
+                f"it has not received the configuration at position {waiting.request.config_position} yet",
+                is_owned,
+            )
         return "", is_owned
 
-    def _run(
+    def _admit_owned(
         self,
-        held: _Held,
+        waiting: _WaitingReads,
         is_owned: Sequence[bool],
         delivered: int,
         config: StoreConfig,
@@ -200,13 +205,13 @@ class Serving:
         refusals: list[tuple[ProcessId, BasicRefused]],
     ) -> None:
         """Admit the reads whose scopes are owned here, and refuse the others with the current Config."""
-        reads = held.ask.reads
+        reads = waiting.request.reads
         is_here = np.array(is_owned, np.bool_)[reads.scope]
         if not is_here.all():
             numbers = tuple(reads.number[~is_here].tolist())
             reason = f"{self.me} does not own the requested range at position {delivered}"
-            refused = BasicRefused(numbers, reason, position=delivered, layout=config.encode())
-            refusals.append((held.client, refused))
+            refused = BasicRefused(numbers, reason, position=delivered, config=config.encode())
+            refusals.append((waiting.client, refused))
             reads = reads.keep(is_here)
         if len(reads):
             at = np.full(len(reads), max(delivered, 0), np.int64)
@@ -219,50 +224,50 @@ class Serving:
             self._owned = owned, {}
         known = self._owned[1]
         if scope not in known:
-            if len(known) >= SCOPES_KEPT_MAX:
+            if len(known) >= SCOPE_CACHE_MAX:
                 known.clear()
-            known[scope] = covers(owned, scope)
+            known[scope] = _is_whole_ranges(owned, scope)
         return known[scope]
 
-    def _busy(self, ask: ReadBasic, reason: str) -> BasicRefused:
-        return BasicRefused(tuple(ask.reads.number.tolist()), f"{self.me}: {reason}", is_busy=True)
+    def _busy(self, request: ReadBasic, reason: str) -> BasicRefused:
+        return BasicRefused(tuple(request.reads.number.tolist()), f"{self.me}: {reason}", is_busy=True)
 
     @property
     def wake_at_s(self) -> float | None:
         """When to renew the lease or to refuse waiting reads."""
-        if not self._held:
+        if not self._waiting:
             return self.lease.wake_at_s
-        return earliest(self.lease.wake_at_s, *(each.by_s for each in self._held))
+        return earliest(self.lease.wake_at_s, *(each.deadline_s for each in self._waiting))
 
     # Results.
 
-    def spare(self, client: ProcessId, number: int) -> None:
+    def exempt(self, client: ProcessId, number: int) -> None:
         """Exempt a diagnostic read of this particular replica from the lease check."""
-        self._spared[client, number] = None
-        if len(self._spared) > SPARED_MAX:
-            del self._spared[next(iter(self._spared))]
+        self._exempt[client, number] = None
+        if len(self._exempt) > EXEMPT_MAX:
+            del self._exempt[next(iter(self._exempt))]
 
-    def screen(self, send: list[tuple[ProcessId, Any]], now_s: float) -> list[tuple[ProcessId, Any]]:
+    def check_lease(self, send: list[tuple[ProcessId, Any]], now_s: float) -> list[tuple[ProcessId, Any]]:
         """Return the messages to send. Without a lease, refusals replace results that bypassed the log."""
-        if self.lease.holds(now_s):
+        if self.lease.is_valid(now_s):
             return send
-        screened: list[tuple[ProcessId, Any]] = []
+        allowed: list[tuple[ProcessId, Any]] = []
         for peer, message in send:
             if not isinstance(message, Results):
-                screened.append((peer, message))
+                allowed.append((peer, message))
                 continue
-            spared = {number for client, number in self._spared if client == peer}
-            left, withheld = without_direct(message, spared)
+            exempt = {number for client, number in self._exempt if client == peer}
+            left, withheld = without_unlogged(message, exempt)
             if left.rows or left.partials or left.written or left.failed:
-                screened.append((peer, left))
+                allowed.append((peer, left))
             if withheld:
-                screened.append((peer, ReadRefused(tuple(withheld), f"{self.me}: {NO_LEASE}")))
-        return screened
+                allowed.append((peer, ReadRefused(tuple(withheld), f"{self.me}: {NO_LEASE}")))
+        return allowed
 
 
-def covers(owned: Sequence[KeyRange], scope: Scope) -> bool:
+def _is_whole_ranges(owned: Sequence[KeyRange], scope: Scope) -> bool:
     """Return whether a scope is a non-empty union of whole ranges of `owned`, which must be disjoint."""
-    stop_of = {arc.low: arc.high for arc in owned}
+    stop_of = {key_range.low: key_range.high for key_range in owned}
     for low, high in scope:
         while low in stop_of and stop_of[low] < high:
             low = stop_of[low] + 1
@@ -271,28 +276,28 @@ def covers(owned: Sequence[KeyRange], scope: Scope) -> bool:
     return bool(scope)
 
 
-def without_direct(results: Results, spared: Container[int]) -> tuple[Results, list[int]]:
+def without_unlogged(results: Results, exempt: Container[int]) -> tuple[Results, list[int]]:
     """Remove the results of reads that bypassed the log, except the `exempt` numbers.
 
     Return the remaining results and the client's (positive) numbers of the removed reads.
     """
-    gone: dict[int, None] = {}
+    removed: dict[int, None] = {}
 
     def stays(number: int) -> bool:
-        if number > 0 or number in spared:
+        if number > 0 or number in exempt:
             return True
-        gone[-number] = None
+        removed[-number] = None
         return False
 
-    rows = tuple(part for each in results.rows for part in _rows_that(each, stays))
-    partials = tuple(part for each in results.partials for part in _partials_that(each, stays))
+    rows = tuple(part for each in results.rows for part in _filter_rows(each, stays))
+    partials = tuple(part for each in results.partials for part in _filter_partials(each, stays))
     failed = tuple(each for each in results.failed if stays(each.number))
-    if not gone:
+    if not removed:
         return results, []
-    return msgspec.structs.replace(results, rows=rows, partials=partials, failed=failed), list(gone)
+    return msgspec.structs.replace(results, rows=rows, partials=partials, failed=failed), list(removed)
 
 
-def _rows_that(rows: Rows, stays: Any) -> list[Rows]:
+def _filter_rows(rows: Rows, stays: Any) -> list[Rows]:
     numbers = rows.number.tolist()
     kept = [index for index, number in enumerate(numbers) if stays(number)]
     if len(kept) == len(numbers):
@@ -316,7 +321,7 @@ def _rows_that(rows: Rows, stays: Any) -> list[Rows]:
     return found
 
 
-def _partials_that(partials: Partials, stays: Any) -> list[Partials]:
+def _filter_partials(partials: Partials, stays: Any) -> list[Partials]:
     numbers = partials.number.tolist()
     kept = [index for index, number in enumerate(numbers) if stays(number)]
     if len(kept) == len(numbers):

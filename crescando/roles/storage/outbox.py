@@ -18,18 +18,18 @@ import msgspec
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.protocol.messages import is_long
 
-PIECES_OPEN_MAX = 4
+PAGES_IN_FLIGHT_MAX = 4
 """Limit on unacknowledged pages per client. It processes one while the others are in transit."""
 
 
-class Outbox:
+class ResultOutbox:
     """The result pages queued for one client: at most `bytes_max`, or a single larger page."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._waiting: deque[Results] = deque()
         self._bytes = 0
-        self._n_open = 0
+        self._n_in_flight = 0
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -42,7 +42,7 @@ class Outbox:
     @property
     def is_saturated(self) -> bool:
         """Whether another long result would have to wait."""
-        return self._n_open >= PIECES_OPEN_MAX
+        return self._n_in_flight >= PAGES_IN_FLIGHT_MAX
 
     def offer(self, results: Results, room: int) -> tuple[list[Results], list[int]]:
         """Send, queue or refuse results; `room` is the queue space left for all clients together.
@@ -53,55 +53,55 @@ class Outbox:
             return [results], _ended(results)
         # Write outcomes and failures do not queue behind rows.
         head = msgspec.structs.replace(results, rows=(), partials=())
-        piece = msgspec.structs.replace(results, written=(), failed=())
+        page = msgspec.structs.replace(results, written=(), failed=())
         to_send = [head] if head.written or head.failed else []
         ended = _ended(head)
-        if self._bytes and self._bytes + piece.n_bytes > self._bytes_max:
+        if self._bytes and self._bytes + page.n_bytes > self._bytes_max:
             to_send.append(
-                _refused(piece, f"of more than {self._bytes_max >> 20} MiB are queued for this client")
+                _refused(page, f"of more than {self._bytes_max >> 20} MiB are queued for this client")
             )
             return to_send, ended + _ended(to_send[-1])
         if not self.is_saturated:
-            self._n_open += 1
-            return [*to_send, piece], ended + _ended(piece)
-        if piece.n_bytes > room:
-            to_send.append(_refused(piece, "are queued for too many clients, including this one"))
+            self._n_in_flight += 1
+            return [*to_send, page], ended + _ended(page)
+        if page.n_bytes > room:
+            to_send.append(_refused(page, "are queued for too many clients, including this one"))
             return to_send, ended + _ended(to_send[-1])
-        self._waiting.append(piece)
-        self._bytes += piece.n_bytes
+        self._waiting.append(page)
+        self._bytes += page.n_bytes
         return to_send, ended
 
-    def drop(self) -> list[int]:
+    def queued_numbers(self) -> list[int]:
         """Return the numbers of the reads that have queued pages."""
-        return [number for piece in self._waiting for number in numbers_of(piece)]
+        return [number for page in self._waiting for number in numbers_of(page)]
 
-    def forget(self, numbers: Container[int]) -> None:
+    def cancel(self, numbers: Container[int]) -> None:
         """Drop the pages that contain only cancelled reads."""
-        kept = [piece for piece in self._waiting if any(each not in numbers for each in numbers_of(piece))]
+        kept = [page for page in self._waiting if any(each not in numbers for each in numbers_of(page))]
         self._waiting = deque(kept)
-        self._bytes = sum(piece.n_bytes for piece in kept)
+        self._bytes = sum(page.n_bytes for page in kept)
 
-    def take(self, n_taken: int) -> tuple[list[Results], list[int]]:
+    def acknowledge(self, n_pages: int) -> tuple[list[Results], list[int]]:
         """Process the client's acknowledgement of pages; the return value is that of `offer`."""
-        self._n_open = max(0, self._n_open - n_taken)
+        self._n_in_flight = max(0, self._n_in_flight - n_pages)
         to_send: list[Results] = []
-        while self._waiting and self._n_open < PIECES_OPEN_MAX:
-            piece = self._waiting.popleft()
-            self._bytes -= piece.n_bytes
-            self._n_open += 1
-            to_send.append(piece)
-        return to_send, [number for piece in to_send for number in _ended(piece)]
+        while self._waiting and self._n_in_flight < PAGES_IN_FLIGHT_MAX:
+            page = self._waiting.popleft()
+            self._bytes -= page.n_bytes
+            self._n_in_flight += 1
+            to_send.append(page)
+        return to_send, [number for page in to_send for number in _ended(page)]
 
 
 def _refused(results: Results, why: str) -> Results:
     """Replace a page that does not fit with failures of its reads."""
-    text = (
+    reason = (
         f"results {why} and are consumed too slowly; fetch pending results before sending more reads, or "
         "request less data"
     )
     answers: list[Rows | Partials] = [*results.rows, *results.partials]
     failed = [
-        Failed(number, at, answer.scopes[scope], "read", (), text)
+        Failed(number, at, answer.scopes[scope], "read", (), reason)
         for answer in answers
         for number, at, scope in zip(
             answer.number.tolist(), answer.position.tolist(), answer.scope.tolist(), strict=True

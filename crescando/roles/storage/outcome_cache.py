@@ -25,9 +25,9 @@ import numpy as np
 from crescando.engine.base import Failed
 from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Kind
-from crescando.engine.write_results import Written, cut_written
-from crescando.protocol.messages import Inquire, Inquired, Queued
-from crescando.roles.storage.scheduler.batches import Bunch
+from crescando.engine.write_results import Written, split_written
+from crescando.protocol.messages import Inquire, InquiryReply, Queued
+from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.types import FULL_RING, ProcessId, Scope
 
 _READ = Kind.READ
@@ -40,11 +40,11 @@ RETURNED_BYTES_MAX = 64 << 20
 The first report is never truncated. A client misses rows only if the reporter fails, and is notified of it.
 """
 
-FORGOTTEN_MAX = 4096
+CANCELLED_MAX = 4096
 """Limit on the cancellations per client that wait for their read's delivery. Losing one only wastes work."""
 
 
-class WrittenRecord:
+class WriteOutcomes:
     """The unacknowledged outcomes of one client's successful writes, in blocks.
 
     Local writes arrive in ascending number order. *Late* outcomes, from transferred ranges or delayed load
@@ -52,7 +52,7 @@ class WrittenRecord:
     """
 
     def __init__(self) -> None:
-        self._pieces: deque[Written] = deque()
+        self._blocks: deque[Written] = deque()
         self._late: list[Written] = []
         """Sorted by first number."""
         self._n = 0
@@ -63,29 +63,29 @@ class WrittenRecord:
 
     def keep(self, written: Written, limit: int) -> None:
         """Add outcomes, evicting the oldest above `limit`. RETURNING rows are kept only if they fit."""
-        if self._pieces and _first_number(written) <= self._pieces[-1].number.item(-1):
+        if self._blocks and _first_number(written) <= self._blocks[-1].number.item(-1):
             # A load chunk whose data arrived late.
             self.keep_late(written, limit)
             return
-        self._pieces.append(self._counted(written))
-        self._cut_down(limit)
+        self._blocks.append(self._account(written))
+        self._evict(limit)
 
     def keep_late(self, written: Written, limit: int) -> None:
         """Add outcomes that may be out of order."""
-        insort(self._late, self._counted(written), key=_first_number)
-        self._cut_down(limit)
+        insort(self._late, self._account(written), key=_first_number)
+        self._evict(limit)
 
     def forget(self, upto: int) -> None:
         """Drop the outcomes up to and including a number."""
-        while self._pieces and self._pieces[0].number.item(-1) <= upto:
-            self._count(self._pieces.popleft(), -1)
-        if self._pieces and _first_number(self._pieces[0]) <= upto:
-            self._replace_first(self._pieces[0].after(upto))
+        while self._blocks and self._blocks[0].number.item(-1) <= upto:
+            self._count(self._blocks.popleft(), -1)
+        if self._blocks and _first_number(self._blocks[0]) <= upto:
+            self._replace_first(self._blocks[0].after(upto))
         if self._late and _first_number(self._late[0]) <= upto:
             late, self._late = self._late, []
-            for piece in late:
-                self._count(piece, -1)
-                left = piece.after(upto)
+            for block in late:
+                self._count(block, -1)
+                left = block.after(upto)
                 if len(left):
                     self._count(left, 1)
                     insort(self._late, left, key=_first_number)
@@ -93,52 +93,52 @@ class WrittenRecord:
     def find(self, numbers: Sequence[int]) -> tuple[Written, ...]:
         """Return the cached outcomes of the given writes."""
         ordered = sorted(numbers)
-        asked = np.array(ordered, np.int64)
+        wanted = np.array(ordered, np.int64)
         found = []
-        for piece in self:
+        for block in self:
             # There may be hundreds of blocks, and few contain a requested number.
-            at = bisect_left(ordered, _first_number(piece))
-            if at < len(ordered) and ordered[at] <= piece.number.item(-1):
-                found.append(piece.keep(np.isin(piece.number, asked)))
-        return tuple(piece for piece in found if len(piece))
+            at = bisect_left(ordered, _first_number(block))
+            if at < len(ordered) and ordered[at] <= block.number.item(-1):
+                found.append(block.keep(np.isin(block.number, wanted)))
+        return tuple(block for block in found if len(block))
 
     def __iter__(self) -> Iterator[Written]:
-        yield from self._pieces
+        yield from self._blocks
         yield from self._late
 
-    def _counted(self, written: Written) -> Written:
+    def _account(self, written: Written) -> Written:
         if written.remarks:
-            written = written.without_returned(self._too_many(written))
+            written = written.without_returned(self._oversized(written))
         self._count(written, 1)
         return written
 
-    def _cut_down(self, limit: int) -> None:
+    def _evict(self, limit: int) -> None:
         while self._n > limit:
             if self._late and (
-                not self._pieces or _first_number(self._late[0]) < _first_number(self._pieces[0])
+                not self._blocks or _first_number(self._late[0]) < _first_number(self._blocks[0])
             ):
                 self._count(self._late.pop(0), -1)
                 continue
-            first = self._pieces[0]
+            first = self._blocks[0]
             excess = min(self._n - limit, len(first))
             self._replace_first(first.after(int(first.number[excess - 1])))
 
-    def _too_many(self, written: Written) -> set[int]:
+    def _oversized(self, written: Written) -> set[int]:
         """Return the writes whose RETURNING rows do not fit."""
         room = RETURNED_BYTES_MAX - self._returned_bytes
-        none = set[int]()
+        oversized = set[int]()
         for write, remarks in groupby(written.remarks, attrgetter("write")):
             n_bytes = sum(remark.returned_bytes for remark in remarks)
             if n_bytes > room:
-                none.add(write)
+                oversized.add(write)
             else:
                 room -= n_bytes
-        return none
+        return oversized
 
     def _replace_first(self, left: Written) -> None:
-        self._count(self._pieces.popleft(), -1)
+        self._count(self._blocks.popleft(), -1)
         if len(left):
-            self._pieces.appendleft(left)
+            self._blocks.appendleft(left)
             self._count(left, 1)
 
     def _count(self, written: Written, sign: int) -> None:
@@ -152,7 +152,7 @@ def _first_number(written: Written) -> int:
 
 
 @dataclass(slots=True)
-class Ledger:
+class OutcomeCache:
     """The pending operations and unacknowledged write outcomes of one client.
 
     Attributes
@@ -168,11 +168,11 @@ class Ledger:
     """
 
     scopes: dict[int, tuple[Scope, bool]] = field(default_factory=dict)
-    written: WrittenRecord = field(default_factory=WrittenRecord)
+    written: WriteOutcomes = field(default_factory=WriteOutcomes)
     failed: dict[int, Failed] = field(default_factory=dict)
     report_all: set[int] = field(default_factory=set)
-    answered: int = 0
-    forgotten: dict[int, None] = field(default_factory=dict)
+    acknowledged: int = 0
+    cancelled: dict[int, None] = field(default_factory=dict)
     """Cancelled reads that may still be delivered, oldest first."""
 
     def __len__(self) -> int:
@@ -180,38 +180,44 @@ class Ledger:
 
     def keep_failed(self, failed: Failed, limit: int) -> None:
         """Cache a write's failure, evicting the oldest above `limit`."""
-        if failed.number > self.answered:
+        if failed.number > self.acknowledged:
             self.failed[failed.number] = failed
             if len(self.failed) > limit:
                 del self.failed[next(iter(self.failed))]
 
-    def enter(self, bunch: Bunch) -> None:
+    def add_pending(self, batch: OperationBatch) -> None:
         """Record queued operations as pending."""
-        work, is_write = bunch.work, not bunch.is_read
+        work, is_write = batch.work, not batch.is_read
         if not isinstance(work, Operations):
             for each in work:
                 self.scopes[each.number] = each.scope, each.shape.kind is not _READ
             return
         # Share one tuple per scope instead of allocating one per operation.
-        told = [(scope, is_write) for scope in work.scopes]
-        self.scopes.update(zip(work.number.tolist(), map(told.__getitem__, work.scope.tolist()), strict=True))
+        entries = [(scope, is_write) for scope in work.scopes]
+        self.scopes.update(
+            zip(work.number.tolist(), map(entries.__getitem__, work.scope.tolist()), strict=True)
+        )
 
-    def leave(self, numbers: Sequence[int]) -> None:
+    def remove_pending(self, numbers: Sequence[int]) -> None:
         """Remove completed operations from the pending ones."""
         deque(map(self.scopes.pop, numbers, repeat(None)), maxlen=0)
 
     def keep_written(self, written: Written, limit: int) -> list[Written]:
         """Cache the outcomes of executed writes, and return the parts that this replica must report."""
-        every = written.number.tolist()
-        unknown = written.after(self.answered) if every and every[0] <= self.answered else written
+        all_numbers = written.number.tolist()
+        unacked = (
+            written.after(self.acknowledged)
+            if all_numbers and all_numbers[0] <= self.acknowledged
+            else written
+        )
         # A write that touches only ranges still being received has no outcome here yet.
-        if len(unknown) and unknown.arcs:
-            self.written.keep(unknown, limit)
-        if len(every) == 1 and not self.report_all:
-            scope = self.scopes.pop(every[0], _NOTHING)[0]
+        if len(unacked) and unacked.arcs:
+            self.written.keep(unacked, limit)
+        if len(all_numbers) == 1 and not self.report_all:
+            scope = self.scopes.pop(all_numbers[0], _NOTHING)[0]
             part = written if scope in (written.arcs, _WHOLE) else written.within(scope)
             return [part] if part.arcs else []
-        numbers = dict.fromkeys(every)  # The writes of a write batch or transaction share a number.
+        numbers = dict.fromkeys(all_numbers)  # The writes of a write batch or transaction share a number.
         scopes = [self.scopes.pop(number, _NOTHING)[0] for number in numbers]
         if self.report_all:
             scopes = [
@@ -222,51 +228,51 @@ class Ledger:
         if len(set(map(id, scopes))) == 1:
             parts = [written.within(scopes[0])]
         else:
-            places: dict[Scope, list[int]] = {}
+            indices: dict[Scope, list[int]] = {}
             scope_of = dict(zip(numbers, scopes, strict=True))
-            for place, number in enumerate(every):
-                places.setdefault(scope_of[number], []).append(place)
-            parts = [written.keep(np.array(some)).within(scope) for scope, some in places.items() if scope]
+            for index, number in enumerate(all_numbers):
+                indices.setdefault(scope_of[number], []).append(index)
+            parts = [written.keep(np.array(group)).within(scope) for scope, group in indices.items() if scope]
         return [part for part in parts if part.arcs]
 
     def keep_late(self, written: Written, limit: int) -> None:
         """Cache the unacknowledged outcomes of writes to a transferred range."""
-        unknown = written.after(self.answered)
-        if len(unknown) and unknown.arcs:
-            self.written.keep_late(unknown, limit)
+        unacked = written.after(self.acknowledged)
+        if len(unacked) and unacked.arcs:
+            self.written.keep_late(unacked, limit)
 
-    def told(self, scope: Scope, below: int) -> tuple[list[Written], list[Failed]]:
+    def export(self, scope: Scope, below: int) -> tuple[list[Written], list[Failed]]:
         """Return the outcomes before log position `below`: the writes to a scope, and all failures."""
         written = []
-        for piece in self.written:
-            some = piece.touching(scope)
-            some = some.keep(slice(0, int(np.searchsorted(some.position, below))))
-            if len(some) and some.arcs:
-                written += _sliced(some)
+        for block in self.written:
+            part = block.touching(scope)
+            part = part.keep(slice(0, int(np.searchsorted(part.position, below))))
+            if len(part) and part.arcs:
+                written += _sliced(part)
         return written, [failed for failed in self.failed.values() if failed.position < below]
 
-    def forget(self, upto: int) -> None:
+    def acknowledge(self, upto: int) -> None:
         """Drop the outcomes that the client has acknowledged."""
-        if upto <= self.answered:
+        if upto <= self.acknowledged:
             return
-        self.answered = upto
+        self.acknowledged = upto
         self.written.forget(upto)
         for number in [known for known in self.failed if known <= upto]:
             del self.failed[number]
-        for number in [known for known in self.forgotten if 0 < known <= upto]:
-            del self.forgotten[number]
+        for number in [known for known in self.cancelled if 0 < known <= upto]:
+            del self.cancelled[number]
 
-    def call_off(self, number: int) -> None:
+    def cancel(self, number: int) -> None:
         """Remember the cancellation of a read that is not in the queue, in case it is delivered later."""
-        if number > self.answered or number < 0:
-            self.forgotten[number] = None
-            if len(self.forgotten) > FORGOTTEN_MAX:
-                del self.forgotten[next(iter(self.forgotten))]
+        if number > self.acknowledged or number < 0:
+            self.cancelled[number] = None
+            if len(self.cancelled) > CANCELLED_MAX:
+                del self.cancelled[next(iter(self.cancelled))]
 
-    def answer(self, question: Inquire) -> Inquired:
+    def answer(self, inquiry: Inquire) -> InquiryReply:
         """Answer an inquiry. Its pending writes will be reported for every range owned here."""
         queued, others, failed = [], [], []
-        for number in question.numbers:
+        for number in inquiry.numbers:
             if number in self.scopes:
                 scope, is_write = self.scopes[number]
                 if is_write:
@@ -276,7 +282,7 @@ class Ledger:
                 failed.append(self.failed[number])
             else:
                 others.append(number)
-        return Inquired(question.inquiry, tuple(queued), self.written.find(others), tuple(failed))
+        return InquiryReply(inquiry.inquiry, tuple(queued), self.written.find(others), tuple(failed))
 
 
 SLICE = 16_384
@@ -289,12 +295,12 @@ SLICE_BYTES = 1 << 20
 def _sliced(written: Written) -> list[Written]:
     """Split outcomes into transferable slices without splitting a write batch."""
     begins = written.begins.nonzero()[0]
-    cuts = [0, *(int(begins[place]) for place in range(SLICE, len(begins), SLICE)), len(written)]
+    cuts = [0, *(int(begins[index]) for index in range(SLICE, len(begins), SLICE)), len(written)]
     slices = [written.keep(slice(start, stop)) for start, stop in pairwise(cuts)]
-    return [piece for each in slices for piece in cut_written(each, SLICE_BYTES)]
+    return [block for each in slices for block in split_written(each, SLICE_BYTES)]
 
 
-class Ledgers:
+class OutcomeCaches:
     """The outcome caches of all clients.
 
     Those of expelled clients are kept for `gone_s`, with at most `gone_records` outcomes in total.
@@ -303,64 +309,64 @@ class Ledgers:
     def __init__(self, gone_s: float, gone_records: int) -> None:
         self._gone_s = gone_s
         self._gone_records = gone_records
-        self._of: dict[ProcessId, Ledger] = {}
-        self._gone: dict[ProcessId, float] = {}
+        self._caches: dict[ProcessId, OutcomeCache] = {}
+        self._expelled: dict[ProcessId, float] = {}
         """The expiry time of each expelled client's cache, earliest first."""
 
     def __len__(self) -> int:
-        return len(self._of)
+        return len(self._caches)
 
-    def __iter__(self) -> Iterator[Ledger]:
-        return iter(self._of.values())
+    def __iter__(self) -> Iterator[OutcomeCache]:
+        return iter(self._caches.values())
 
-    def get(self, client: ProcessId) -> Ledger | None:
-        return self._of.get(client)
+    def get(self, client: ProcessId) -> OutcomeCache | None:
+        return self._caches.get(client)
 
-    def of(self, client: ProcessId, *, is_member: bool) -> Ledger:
+    def of(self, client: ProcessId, *, is_member: bool) -> OutcomeCache:
         """Return a client's cache, creating it if necessary. A new cache for a non-member is not retained."""
-        found = self._of.get(client)
+        found = self._caches.get(client)
         if found is None:
-            found = Ledger()
+            found = OutcomeCache()
             if is_member:
-                self._of[client] = found
+                self._caches[client] = found
         return found
 
-    def items(self) -> Iterator[tuple[ProcessId, Ledger]]:
-        yield from self._of.items()
+    def items(self) -> Iterator[tuple[ProcessId, OutcomeCache]]:
+        yield from self._caches.items()
 
-    def of_moved(self, client: ProcessId, now_s: float, *, is_member: bool) -> Ledger:
+    def of_transferred(self, client: ProcessId, now_s: float, *, is_member: bool) -> OutcomeCache:
         """Return the cache for transferred outcomes. A non-member is treated as newly expelled."""
-        if client not in self._of and not is_member:
-            self._of[client] = Ledger()
-            self._gone[client] = now_s + self._gone_s
+        if client not in self._caches and not is_member:
+            self._caches[client] = OutcomeCache()
+            self._expelled[client] = now_s + self._gone_s
         return self.of(client, is_member=is_member)
 
     @property
     def present(self) -> list[ProcessId]:
         """The clients that have a cache and are not known to have left."""
-        return [client for client in self._of if client not in self._gone]
+        return [client for client in self._caches if client not in self._expelled]
 
     def depart(self, client: ProcessId, now_s: float, *, may_return: bool) -> None:
         """Drop a former member's cache, or start its expiry timer if the client may reconnect."""
-        ledger = self._of[client]
-        if may_return and (ledger.scopes or len(ledger)):
-            self._gone[client] = now_s + self._gone_s
+        cache = self._caches[client]
+        if may_return and (cache.scopes or len(cache)):
+            self._expelled[client] = now_s + self._gone_s
         else:
-            del self._of[client]
+            del self._caches[client]
 
     def flush(self, now_s: float) -> None:
         """Drop the caches of expelled clients that have expired or exceed the total limit."""
-        if not self._gone:
+        if not self._expelled:
             return
-        n_records = sum(len(self._of[client]) for client in self._gone)
-        for client, until_s in list(self._gone.items()):
-            ledger = self._of[client]
+        n_records = sum(len(self._caches[client]) for client in self._expelled)
+        for client, until_s in list(self._expelled.items()):
+            cache = self._caches[client]
             if now_s < until_s and n_records <= self._gone_records:
                 break
-            n_records -= len(ledger)
-            del self._gone[client], self._of[client]
+            n_records -= len(cache)
+            del self._expelled[client], self._caches[client]
 
     @property
     def wake_at_s(self) -> float | None:
         """When the next cache expires."""
-        return next(iter(self._gone.values()), None)
+        return next(iter(self._expelled.values()), None)

@@ -33,7 +33,7 @@ A round can become stable because a member failed; a second one makes that failu
 
 
 @dataclass(frozen=True, slots=True)
-class Configured:
+class LogConfig:
     """Log all effects of a configuration message at once; queued before the steps that apply them."""
 
     position: int
@@ -58,7 +58,7 @@ class Deferred:
     message: msgspec.Struct
 
 
-JournalStep = Configured | Checkpoint | Trim | Deferred
+JournalStep = LogConfig | Checkpoint | Trim | Deferred
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +112,8 @@ class Persistence:
         self._steps: list[JournalStep] = []
         self._covered: int = NO_POSITION
         self._is_requested = False
-        self._after_next: list[Ready] = []
-        self._after_this: list[Ready] = []
+        self._ready_after_next: list[Ready] = []
+        self._ready_after_this: list[Ready] = []
         self._rounds = self._round_number = 0
 
     def request_checkpoint(self) -> None:
@@ -129,7 +129,7 @@ class Persistence:
     def submit(self, message: msgspec.Struct) -> None:
         """Submit a message of this process as soon as what it reports is durable."""
         if isinstance(message, Ready):
-            self._after_next.append(message)
+            self._ready_after_next.append(message)
         elif isinstance(message, HaveLoad):
             self._put(Deferred(message))
         else:
@@ -151,7 +151,7 @@ class Persistence:
             elif isinstance(step, Trim):
                 self._phase = "idle"
         if self._phase == "writing" and not status.is_writing:
-            for message in self._after_this:
+            for message in self._ready_after_this:
                 self._submit(message)
             self._phase, self._rounds, self._round_number = "syncing", 0, 0
 
@@ -163,7 +163,7 @@ class Persistence:
                 self._put(Trim())
             else:
                 self._rounds, self._round_number = self._rounds + 1, self._submit(Sync())
-        if self._phase == "idle" and (self._is_requested or self._after_next or self.status.is_due):
+        if self._phase == "idle" and (self._is_requested or self._ready_after_next or self.status.is_due):
             self._phase, self._is_requested = "queued", False
-            self._after_this, self._after_next = self._after_next, []
+            self._ready_after_this, self._ready_after_next = self._ready_after_next, []
             self._put(Checkpoint())

@@ -13,11 +13,11 @@ import msgspec
 
 from crescando.engine.base import Failed, Results
 from crescando.engine.write_results import Written
-from crescando.protocol.messages import Answered, Attach, Inquire, Taken
-from crescando.protocol.migration import Outcomes
+from crescando.protocol.messages import Attach, Inquire, OutcomesAck, PageCredit
+from crescando.protocol.migration import RetainedOutcomes
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.outbox import Outbox, n_outcomes, numbers_of
-from crescando.roles.storage.outcome_cache import SLICE, SLICE_BYTES, Ledger, Ledgers
+from crescando.roles.storage.outbox import ResultOutbox, n_outcomes, numbers_of
+from crescando.roles.storage.outcome_cache import SLICE, SLICE_BYTES, OutcomeCache, OutcomeCaches
 from crescando.types import ProcessId, Scope
 
 FAILED_MAX = 1024
@@ -33,41 +33,41 @@ class Reporter:
     def __init__(self, me: ProcessId, limits: StorageLimits, is_member: Callable[[ProcessId], bool]) -> None:
         self.me = me
         self.executed = -1
-        self.ledgers = Ledgers(limits.gone_s, limits.gone_records)
+        self.caches = OutcomeCaches(limits.gone_s, limits.gone_records)
         self._limits = limits
         self._is_member = is_member
-        self._clients: dict[ProcessId, Outbox] = {}
+        self._clients: dict[ProcessId, ResultOutbox] = {}
         self._to_send: list[tuple[ProcessId, Any]] = []
 
-    def ledger(self, client: ProcessId) -> Ledger:
+    def outcome_cache(self, client: ProcessId) -> OutcomeCache:
         """Return a client's outcome cache."""
-        found = self.ledgers.get(client)
-        return self.ledgers.of(client, is_member=self._is_member(client)) if found is None else found
+        found = self.caches.get(client)
+        return self.caches.of(client, is_member=self._is_member(client)) if found is None else found
 
-    def on_message(self, peer: ProcessId, message: Attach | Taken | Answered | Inquire) -> None:
+    def on_message(self, peer: ProcessId, message: Attach | PageCredit | OutcomesAck | Inquire) -> None:
         """Handle a client's attachment, acknowledgement or inquiry."""
         match message:
             case Attach():
-                self.end_session(peer)
-                self._clients[peer] = Outbox(self._limits.answers_bytes)
-            case Taken():
+                self.on_disconnected(peer)
+                self._clients[peer] = ResultOutbox(self._limits.answers_bytes)
+            case PageCredit():
                 if peer in self._clients:
-                    self._send_all(peer, *self._clients[peer].take(message.pieces))
-            case Answered():
-                self.ledger(peer).forget(message.upto)
+                    self._send_all(peer, *self._clients[peer].acknowledge(message.pages))
+            case OutcomesAck():
+                self.outcome_cache(peer).acknowledge(message.upto)
             case Inquire():
-                self._to_send.append((peer, self.ledger(peer).answer(message)))
+                self._to_send.append((peer, self.outcome_cache(peer).answer(message)))
 
-    def end_session(self, client: ProcessId) -> None:
+    def on_disconnected(self, client: ProcessId) -> None:
         """Drop a client's outbox and the results queued in it."""
         outbox = self._clients.pop(client, None)
         if outbox is not None:
-            self._send_all(client, [], outbox.drop())
+            self._send_all(client, [], outbox.queued_numbers())
 
-    def call_off(self, client: ProcessId, numbers: set[int]) -> None:
+    def cancel(self, client: ProcessId, numbers: set[int]) -> None:
         """Drop the queued pages of cancelled reads."""
         if client in self._clients:
-            self._clients[client].forget(numbers)
+            self._clients[client].cancel(numbers)
 
     def report(self, results: Sequence[Results]) -> None:
         """Cache write outcomes and send each client its results.
@@ -76,41 +76,41 @@ class Reporter:
         thousands of others.
         """
         if len(results) > 1:
-            told: dict[ProcessId, int] = {}
+            counts: dict[ProcessId, int] = {}
             for each in results:
-                told[each.to] = told.get(each.to, 0) + n_outcomes(each)
-            results = sorted(results, key=lambda each: told[each.to])
+                counts[each.to] = counts.get(each.to, 0) + n_outcomes(each)
+            results = sorted(results, key=lambda each: counts[each.to])
         for each in results:
             self._report(each)
 
     def keep_replayed(self, results: Sequence[Results]) -> None:
         """Cache the outcomes of writes replayed on a shadow engine. The current owners report them."""
         for each in results:
-            ledger = self.ledger(each.to)
+            cache = self.outcome_cache(each.to)
             for written in each.written:
-                ledger.keep_late(written, self._limits.records)
+                cache.keep_late(written, self._limits.records)
 
-    def outcomes(self, scope: Scope, below: int) -> list[Outcomes]:
+    def outcomes(self, scope: Scope, below: int) -> list[RetainedOutcomes]:
         """Return the outcomes of the writes to a scope before a log position, packed for a range transfer."""
         found = []
-        for client, ledger in self.ledgers.items():
-            written, failed = ledger.told(scope, below)
-            found += [Outcomes(client, tuple(some), ()) for some in _grouped(written)]
+        for client, cache in self.caches.items():
+            written, failed = cache.export(scope, below)
+            found += [RetainedOutcomes(client, tuple(group), ()) for group in _grouped(written)]
             found += [
-                Outcomes(client, (), tuple(failed[start : start + FAILED_MAX]))
+                RetainedOutcomes(client, (), tuple(failed[start : start + FAILED_MAX]))
                 for start in range(0, len(failed), FAILED_MAX)
             ]
         return found
 
-    def keep_moved(self, outcomes: Outcomes, now_s: float) -> None:
+    def keep_transferred(self, outcomes: RetainedOutcomes, now_s: float) -> None:
         """Cache outcomes received in a range transfer."""
         client, limit = outcomes.client, self._limits.records
-        ledger = self.ledgers.of_moved(client, now_s, is_member=self._is_member(client))
+        cache = self.caches.of_transferred(client, now_s, is_member=self._is_member(client))
         for written in outcomes.written:
-            ledger.keep_late(written, limit)
+            cache.keep_late(written, limit)
         for failed in outcomes.failed:
-            if failed.number not in ledger.failed:
-                ledger.keep_failed(failed, limit)
+            if failed.number not in cache.failed:
+                cache.keep_failed(failed, limit)
 
     def fail(self, client: ProcessId, failed: Failed) -> None:
         """Report a failure without caching it."""
@@ -118,9 +118,9 @@ class Reporter:
 
     def refuse(self, client: ProcessId, failed: Failed) -> None:
         """Cache and report the failure of a write."""
-        ledger = self.ledger(client)
-        ledger.scopes.pop(failed.number, None)
-        ledger.keep_failed(failed, self._limits.records)
+        cache = self.outcome_cache(client)
+        cache.scopes.pop(failed.number, None)
+        cache.keep_failed(failed, self._limits.records)
         self.fail(client, failed)
 
     def notify(self, client: ProcessId, message: Any) -> None:
@@ -138,14 +138,14 @@ class Reporter:
         return sum(outbox.n_bytes for outbox in self._clients.values())
 
     def _report(self, results: Results) -> None:
-        ledger = self.ledger(results.to)
+        cache = self.outcome_cache(results.to)
         limit = self._limits.records
-        reported = [part for written in results.written for part in ledger.keep_written(written, limit)]
+        reported = [part for written in results.written for part in cache.keep_written(written, limit)]
         for failed in results.failed:
-            _, is_write = ledger.scopes.get(failed.number, ((), False))
-            ledger.report_all.discard(failed.number)
+            _, is_write = cache.scopes.get(failed.number, ((), False))
+            cache.report_all.discard(failed.number)
             if is_write:
-                ledger.keep_failed(failed, limit)
+                cache.keep_failed(failed, limit)
         self._send(
             msgspec.structs.replace(results, process=self.me, executed=self.executed, written=tuple(reported))
         )
@@ -164,21 +164,21 @@ class Reporter:
     def _send_all(self, client: ProcessId, to_send: list[Results], ended: list[int]) -> None:
         """Send results, and mark the operations in `ended` as complete."""
         if ended:
-            self.ledger(client).leave(ended)
+            self.outcome_cache(client).remove_pending(ended)
         if client in self._clients:
             self._to_send += [(client, results) for results in to_send]
 
 
-def _grouped(pieces: Sequence[Written]) -> Iterator[list[Written]]:
+def _grouped(blocks: Sequence[Written]) -> Iterator[list[Written]]:
     """Group blocks of outcomes into messages of about `SLICE` writes and `SLICE_BYTES`."""
-    some: list[Written] = []
+    group: list[Written] = []
     n = n_bytes = 0
-    for piece in pieces:
-        if some and (n + len(piece) > SLICE or n_bytes + piece.n_bytes > SLICE_BYTES):
-            yield some
-            some, n, n_bytes = [], 0, 0
-        some.append(piece)
-        n += len(piece)
-        n_bytes += piece.n_bytes
-    if some:
-        yield some
+    for block in blocks:
+        if group and (n + len(block) > SLICE or n_bytes + block.n_bytes > SLICE_BYTES):
+            yield group
+            group, n, n_bytes = [], 0, 0
+        group.append(block)
+        n += len(block)
+        n_bytes += block.n_bytes
+    if group:
+        yield group

@@ -17,14 +17,14 @@ from crescando.engine.base import Engine, Failed, Results
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.operations import Entry, Operations
 from crescando.engine.statement.shape import Kind, Operation, Shape
-from crescando.protocol.commits import CHANGED, CONFLICT, digests_of
+from crescando.protocol.commits import CONFLICT, CONFLICT_MESSAGE, digests_of
 from crescando.routing.control import CommitVote
 from crescando.types import KeyRange, ProcessId, Scope
 
 AHEAD_MAX = 512
 """Limit on the entries whose checks share one scan."""
 
-_NOBODY = ProcessId("", "")
+_NO_PROCESS = ProcessId("", "")
 
 Footprint = list[tuple[int, KeyRange]]
 """Key ranges, each with its table."""
@@ -34,7 +34,7 @@ Digests = dict[Scope, int] | None
 
 
 @dataclass(slots=True, eq=False)
-class Certified:
+class PendingCommit:
     """A delivered commit.
 
     Attributes
@@ -68,10 +68,10 @@ class Certified:
 
     def decide(self, digests: Iterable[int]) -> None:
         """Compare the digests of all reads with those that the client saw."""
-        self.refusal = "" if sum(digests) & WORD == self.expected else CHANGED
+        self.refusal = "" if sum(digests) & WORD == self.expected else CONFLICT_MESSAGE
 
 
-class _Writes:
+class _WrittenRanges:
     """The key ranges written since a scan."""
 
     def __init__(self) -> None:
@@ -90,7 +90,7 @@ class _Writes:
             points = self._points.get(table, ())
             if low in points if low == high else any(low <= each <= high for each in points):
                 return True
-            if any(table == other and low <= its.high and its.low <= high for other, its in self._ranges):
+            if any(table == other and low <= span.high and span.low <= high for other, span in self._ranges):
                 return True
         return False
 
@@ -99,10 +99,10 @@ def _is_read(entry: Entry) -> bool:
     return isinstance(entry, (Operation, Operations)) and entry.shape.kind is Kind.READ
 
 
-def _upcoming(entries: Iterable[Entry | Certified]) -> Iterator[Certified]:
+def _upcoming(entries: Iterable[Entry | PendingCommit]) -> Iterator[PendingCommit]:
     """Yield the commits before the next ordinary write, whose key ranges are not known here."""
     for entry in islice(entries, AHEAD_MAX):
-        if isinstance(entry, Certified):
+        if isinstance(entry, PendingCommit):
             yield entry
         elif not _is_read(entry):
             return
@@ -118,77 +118,80 @@ class Validation:
         The entries from the commit at which the cycle pauses.
     """
 
-    ahead: Sequence[Entry | Certified] = ()
+    ahead: Sequence[Entry | PendingCommit] = ()
     votes: list[CommitVote] = field(default_factory=list)
     aborted: list[Results] = field(default_factory=list)
     n_commits: int = 0
 
-    def resolve(self, entries: Sequence[Entry | Certified], engine: Engine) -> Iterator[list[Entry]]:
+    def resolve(self, entries: Sequence[Entry | PendingCommit], engine: Engine) -> Iterator[list[Entry]]:
         """Yield the entries with each commit replaced by its writes, or dropped.
 
         The caller must execute each list before it asks for the next.
         """
         ready: list[Entry] = []
-        found: dict[Certified, Digests] = {}
-        since = _Writes()
-        for place, entry in enumerate(entries):
-            if not isinstance(entry, Certified):
+        found: dict[PendingCommit, Digests] = {}
+        written_since = _WrittenRanges()
+        for index, entry in enumerate(entries):
+            if not isinstance(entry, PendingCommit):
                 ready.append(entry)
                 continue
             if entry.refusal is None and not entry.has_voted:
-                if entry not in found or since.overlap(entry.read):
+                if entry not in found or written_since.overlap(entry.read):
                     if not all(map(_is_read, ready)):
                         yield ready
                         ready = []
-                    upcoming = _upcoming(entries[place : place + AHEAD_MAX])
+                    upcoming = _upcoming(entries[index : index + AHEAD_MAX])
                     found = _evaluate([x for x in upcoming if x.refusal is None and not x.is_waiting], engine)
-                    since = _Writes()
+                    written_since = _WrittenRanges()
                 digests = found[entry]
                 if entry.is_voted:
                     self._vote(entry, digests)
                 elif digests is None:
-                    entry.refusal = CHANGED
+                    entry.refusal = CONFLICT_MESSAGE
                 else:
                     entry.decide(digests.values())
             if entry.writes and entry.refusal:
                 failed = Failed(entry.number, entry.position, (), CONFLICT, (), entry.refusal)
-                self.aborted.append(Results(_NOBODY, entry.sender, entry.position, failed=(failed,)))
+                self.aborted.append(Results(_NO_PROCESS, entry.sender, entry.position, failed=(failed,)))
             elif entry.writes:
                 self.n_commits += 1
                 ready += entry.writes
-                since.add(entry.written)
+                written_since.add(entry.written)
         if ready:
             yield ready
 
     def vote_ahead(self, engine: Engine) -> None:
         """Vote on the commit at which the cycle pauses, and on later ones that do not depend on it."""
-        independent, since = [], _Writes()
+        independent, written_since = [], _WrittenRanges()
         for each in _upcoming(self.ahead):
-            if each.is_voted and not (each.has_voted or since.overlap(each.read)):
+            if each.is_voted and not (each.has_voted or written_since.overlap(each.read)):
                 independent.append(each)
             if each.writes and not each.refusal:
-                since.add(each.written)
+                written_since.add(each.written)
         for commit, digests in _evaluate(independent, engine).items():
             self._vote(commit, digests)
 
-    def _vote(self, commit: Certified, digests: Digests) -> None:
+    def _vote(self, commit: PendingCommit, digests: Digests) -> None:
         commit.has_voted = True
         if digests is None:
             self.votes.append(CommitVote(commit.position, None))
         elif digests:
-            self.votes.append(CommitVote(commit.position, tuple((arc, x) for (arc,), x in digests.items())))
+            self.votes.append(
+                CommitVote(commit.position, tuple((key_range, x) for (key_range,), x in digests.items()))
+            )
 
 
-def _evaluate(commits: Sequence[Certified], engine: Engine) -> dict[Certified, Digests]:
+def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingCommit, Digests]:
     checks = [(commit, check) for commit in commits for check in commit.checks]
     reads = [
-        Operation(commits[0].position, _NOBODY, number, *check) for number, (_, check) in enumerate(checks)
+        Operation(commits[0].position, _NO_PROCESS, number, *check)
+        for number, (_, check) in enumerate(checks)
     ]
     answers: dict[int, int] = {}
     for results in engine.execute(reads) if reads else ():
         for page in results.partials:
             answers.update(zip(page.number.tolist(), digests_of(page), strict=True))
-    found: dict[Certified, Digests] = {commit: {} for commit in commits}
+    found: dict[PendingCommit, Digests] = {commit: {} for commit in commits}
     for number, (commit, (_, _, scope)) in enumerate(checks):
         if number not in answers:
             found[commit] = None

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
 from crescando.errors import SpecError
-from crescando.protocol.messages import Weigh, Weighs
+from crescando.protocol.messages import SizeReply, SizeRequest
 from crescando.routing.base import Config
 from crescando.routing.control import Reconfigure
 from crescando.types import KeyRange, ProcessId
@@ -74,7 +74,7 @@ class Balancer(Protocol[D]):
         ...
 
     def move(
-        self, config: D, weights: Mapping[KeyRange, tuple[int, int]], /, *, gain: float, rows_min: int
+        self, config: D, sizes: Mapping[KeyRange, tuple[int, int]], /, *, gain: float, rows_min: int
     ) -> Reconfigure | None:
         """Return a worthwhile move, if there is one, given the (rows, bytes) of each key range."""
         ...
@@ -91,10 +91,12 @@ class Balancing(Generic[C]):
         self._next_s: float | None = None
         self._request = 0
         self._layout: Any = None
-        self._asked: dict[ProcessId, tuple[KeyRange, ...]] = {}
-        self._weights: dict[KeyRange, tuple[int, int]] = {}
+        self._pending: dict[ProcessId, tuple[KeyRange, ...]] = {}
+        self._sizes: dict[KeyRange, tuple[int, int]] = {}
 
-    def look(self, config: C, supers: Collection[ProcessId], now_s: float) -> list[tuple[ProcessId, Weigh]]:
+    def poll(
+        self, config: C, supers: Collection[ProcessId], now_s: float
+    ) -> list[tuple[ProcessId, SizeRequest]]:
         """Begin a round if one is due, and return its size requests. Called periodically."""
         if self._balancer is None or not self.policy.is_on or not supers or min(supers) != self.me:
             self._next_s = None
@@ -105,21 +107,23 @@ class Balancing(Generic[C]):
             return []
         self._next_s = now_s + self.policy.every_s
         self._request += 1
-        self._asked = dict(self._balancer.ranges(config))
-        self._weights = {}
+        self._pending = dict(self._balancer.ranges(config))
+        self._sizes = {}
         self._layout = self._balancer.layout(config)
-        return [(process, Weigh(self._request, ranges)) for process, ranges in sorted(self._asked.items())]
+        return [
+            (process, SizeRequest(self._request, ranges)) for process, ranges in sorted(self._pending.items())
+        ]
 
-    def take(self, config: C, peer: ProcessId, answer: Weighs) -> Reconfigure | None:
+    def on_reply(self, config: C, peer: ProcessId, reply: SizeReply) -> Reconfigure | None:
         """Record a reply. After the last one of a round, return the move to propose, if any."""
-        ranges = self._asked.get(peer, ())
-        if answer.request != self._request or len(answer.weights) != len(ranges) or not ranges:
+        ranges = self._pending.get(peer, ())
+        if reply.request != self._request or len(reply.sizes) != len(ranges) or not ranges:
             return None
-        self._weights.update(zip(ranges, answer.weights, strict=True))
-        del self._asked[peer]
-        if self._asked or self._balancer is None or self._balancer.layout(config) != self._layout:
+        self._sizes.update(zip(ranges, reply.sizes, strict=True))
+        del self._pending[peer]
+        if self._pending or self._balancer is None or self._balancer.layout(config) != self._layout:
             return None
         policy = self.policy
-        move = self._balancer.move(config, self._weights, gain=policy.gain, rows_min=policy.rows_min)
+        move = self._balancer.move(config, self._sizes, gain=policy.gain, rows_min=policy.rows_min)
         self.proposed += move is not None
         return move

@@ -23,17 +23,17 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from crescando.process import Output, earliest
-from crescando.protocol.messages import Ping, Pong, Retire, Watch, Weighs
-from crescando.roles.membership import Following, Retirement, configure
+from crescando.protocol.messages import Ping, Pong, Retire, SizeReply, Watch
+from crescando.roles.membership import ConfigFollower, Retirement, submit_config
 from crescando.roles.supervisor.balancing import Balancer, Balancing, BalancingPolicy
-from crescando.roles.supervisor.history import History
-from crescando.roles.supervisor.load_expiry import Orphans
-from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
+from crescando.roles.supervisor.history import EventHistory
+from crescando.roles.supervisor.load_expiry import LoadExpiry
+from crescando.roles.supervisor.repair import Healer, HealingPolicy, RepairScheduler
 from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
 from crescando.routing.control import Expel, Suspect, Trust
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
-from crescando.routing.happenings import Began, Happening
+from crescando.routing.happenings import Began, EventBody
 from crescando.routing.history import events_of
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
@@ -64,25 +64,25 @@ class SuperTiming:
 
 
 @dataclass(slots=True)
-class _Watched:
+class _Peer:
     """The failure detector's state for one process."""
 
-    heard_s: float
+    last_pong_s: float
     refusals: int = 0
     is_connected: bool = False
-    was_heard: bool = False
-    is_accused: bool = False
+    has_responded: bool = False
+    is_suspected: bool = False
     is_lagging: bool = False
     is_full: bool = False
 
 
 C = TypeVar("C", bound=StoreConfig)
 
-Observe = Callable[[C, Message, C], tuple[Happening, ...]]
+Observe = Callable[[C, Message, C], tuple[EventBody, ...]]
 """Returns the events that a message caused, given the Config before and after it."""
 
 
-class Super(Generic[C]):
+class Supervisor(Generic[C]):
     """The core of one supervisor process.
 
     `config` is the initial Config, or None for a supervisor that joins later. `healer` and `balancer` are
@@ -107,16 +107,16 @@ class Super(Generic[C]):
         self.timing = timing or SuperTiming()
         self.multicast = multicast
         self.suspicions = 0
-        self.following = Following(me, config, config_type)
-        self.history = History()
-        self.healing: Healing[C] = Healing(me, healer, healing or HealingPolicy())
+        self.follower = ConfigFollower(me, config, config_type)
+        self.history = EventHistory()
+        self.healing: RepairScheduler[C] = RepairScheduler(me, healer, healing or HealingPolicy())
         self.balancing: Balancing[C] = Balancing(me, balancer, balancing or BalancingPolicy())
-        self.orphans = Orphans(me, self.healing.policy.delay_s)
-        self._retirement = Retirement(self.following, multicast)
+        self.load_expiry = LoadExpiry(me, self.healing.policy.delay_s)
+        self._retirement = Retirement(self.follower, multicast)
         self._observe = observe
-        self._has_news = False
-        self._watched: dict[ProcessId, _Watched] = {}
-        self._sessions: set[ProcessId] = set()
+        self._config_changed = False
+        self._watched: dict[ProcessId, _Peer] = {}
+        self._connected: set[ProcessId] = set()
         self._supers: tuple[ProcessId, ...] = ()
         self._storages: tuple[ProcessId, ...] = ()
         self._expelled: tuple[ProcessId, ...] = ()
@@ -136,22 +136,22 @@ class Super(Generic[C]):
     @property
     def n_silent(self) -> int:
         """The number of monitored processes without a connection."""
-        return len(self._watched.keys() - self._sessions)
+        return len(self._watched.keys() - self._connected)
 
-    def has_heard(self, process: ProcessId) -> bool:
+    def has_responded(self, process: ProcessId) -> bool:
         """Return whether a process has answered a ping since it became a member."""
-        return process in self._watched and self._watched[process].was_heard
+        return process in self._watched and self._watched[process].has_responded
 
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
-        self.following.join(self.multicast)
-        if self.following.is_joined:
-            self._look_at_members(now_s)
+        self.follower.join(self.multicast)
+        if self.follower.is_joined:
+            self._update_members(now_s)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        self._sessions.add(peer)
+        self._connected.add(peer)
         if peer in self._watched:
             watched = self._watched[peer]
             watched.is_connected, watched.refusals = True, 0
@@ -161,9 +161,9 @@ class Super(Generic[C]):
             self.multicast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        self._sessions.discard(peer)
-        self.history.end_session(peer)
-        self._retirement.end_session(peer)
+        self._connected.discard(peer)
+        self.history.on_disconnected(peer)
+        self._retirement.on_disconnected(peer)
         if peer in self._watched:
             self._watched[peer].is_connected = False
             self._connect(peer)
@@ -174,7 +174,7 @@ class Super(Generic[C]):
         if peer in self._watched:
             watched = self._watched[peer]
             watched.refusals += 1
-            if not watched.is_accused:
+            if not watched.is_suspected:
                 # Probe again soon, in case the refusal was transient.
                 self._ping_at_s = min(self._ping_at_s, now_s + self.timing.probe_s)
         else:
@@ -191,17 +191,17 @@ class Super(Generic[C]):
             case Pong():
                 if peer in self._watched:
                     self._watched[peer].is_full = message.is_full
-                    self._hear(peer, now_s)
+                    self._on_pong(peer, now_s)
             case ConfigState():
                 if peer == self.multicast.lead:
                     self._on_lagging(message.lagging)
                     self._expel(message.lost)
-            case Weighs():
-                move = self.balancing.take(self.following.config, peer, message)
+            case SizeReply():
+                move = self.balancing.on_reply(self.follower.config, peer, message)
                 if move is not None and self.healing.is_idle:
-                    self.healing.submitted(configure(self.multicast, self.me, move))
+                    self.healing.on_submitted(submit_config(self.multicast, self.me, move))
             case Retire():
-                self._out.send += self._retirement.take(peer, message)
+                self._out.send += self._retirement.on_request(peer, message)
             case Watch():
                 self.history.watch(peer, message)
             case _:
@@ -211,35 +211,35 @@ class Super(Generic[C]):
         """Apply delivered messages, run the checks that are due and return the output."""
         for event in self.multicast.take_events():
             if isinstance(event, ExpelledEvent):
-                self._out.stop = self.following.expel(event)
+                self._out.stop = self.follower.on_expelled(event)
             elif isinstance(event, Delivery):
-                self._follow(event, now_s)
+                self._on_delivery(event, now_s)
             elif isinstance(event, StableEvent):
                 refused = [exception.number for exception in event.exceptions]
-                self.healing.settle(event.upto, refused, now_s)
-                self._out.stop = self._out.stop or self.following.settle(event)
-                self._out.send += self._retirement.settle(event)
+                self.healing.on_stable(event.upto, refused, now_s)
+                self._out.stop = self._out.stop or self.follower.on_stable(event)
+                self._out.send += self._retirement.on_stable(event)
         is_due = self.healing.wake_at_s is not None and now_s >= self.healing.wake_at_s
         if now_s >= self._ping_at_s:
-            self._forgive_own_pause(now_s)
-            self._look_after(now_s)
+            self._discount_own_pause(now_s)
+            self._check_peers(now_s)
             self._ping_at_s = now_s + self.timing.ping_s
             is_due = True
-            if self.following.is_joined:
-                self._out.send += self.balancing.look(self.following.config, self._supers, now_s)
-        if (is_due or self._has_news) and self.following.is_joined and not self._out.stop:
-            self._heal(now_s)
-        if self.following.is_joined and not self._out.stop:
-            for over in self.orphans.look(self.following.config, self._supers, now_s):
-                configure(self.multicast, self.me, over)
-        self._out.send.extend(self.history.answers())
+            if self.follower.is_joined:
+                self._out.send += self.balancing.poll(self.follower.config, self._supers, now_s)
+        if (is_due or self._config_changed) and self.follower.is_joined and not self._out.stop:
+            self._repair(now_s)
+        if self.follower.is_joined and not self._out.stop:
+            for expiry in self.load_expiry.poll(self.follower.config, self._supers, now_s):
+                submit_config(self.multicast, self.me, expiry)
+        self._out.send.extend(self.history.replies())
         protocol = self.multicast.flush(now_s)
         out, self._out = self._out, Output()
         out.reset += protocol.reset
         out.connect += protocol.connect
         out.send += protocol.send
         out.wake_at_s = earliest(
-            protocol.wake_at_s, self._ping_at_s, self.healing.wake_at_s, self.orphans.wake_at_s
+            protocol.wake_at_s, self._ping_at_s, self.healing.wake_at_s, self.load_expiry.wake_at_s
         )
         return out
 
@@ -249,7 +249,7 @@ class Super(Generic[C]):
         for process in processes:
             if process not in self._watched and process != self.me:
                 # A client may connect before its join is delivered here.
-                self._watched[process] = _Watched(now_s, is_connected=process in self._sessions)
+                self._watched[process] = _Peer(now_s, is_connected=process in self._connected)
                 self._connect(process)
 
     def _connect(self, process: ProcessId) -> None:
@@ -258,33 +258,33 @@ class Super(Generic[C]):
             self._out.connect.append(process)
 
     def _ping(self, process: ProcessId, now_s: float) -> None:
-        there = (self._supers, self._storages) if process.role == "client" else ()
-        self._out.send.append((process, Ping(now_s, *there)))
+        members = (self._supers, self._storages) if process.role == "client" else ()
+        self._out.send.append((process, Ping(now_s, *members)))
 
-    def _follow(self, part: Delivery, now_s: float) -> None:
+    def _on_delivery(self, delivery: Delivery, now_s: float) -> None:
         """Apply delivered configuration messages, the only kind that supervisors receive."""
-        for index in range(len(part)):
-            if part.kind.item(index) == CONFIG:
-                self._take(part, index)
-        self._look_at_members(now_s)
+        for index in range(len(delivery)):
+            if delivery.kind.item(index) == CONFIG:
+                self._apply(delivery, index)
+        self._update_members(now_s)
 
-    def _take(self, part: Delivery, index: int) -> None:
+    def _apply(self, delivery: Delivery, index: int) -> None:
         """Apply one configuration message and record its events."""
-        message, before = self.following.take(part, index)
-        at, self._has_news = self.following.position, True
+        message, before = self.follower.apply(delivery, index)
+        at, self._config_changed = self.follower.position, True
         if message.sender == self.me:
-            self.healing.delivered(message.number)
+            self.healing.on_delivered(message.number)
         if before is None:
             self.history.begin(at)
         else:
-            happenings = self._observe(before, message, self.following.config)
-            self.history.add(at, happenings)
-            for what in happenings:
-                if isinstance(what, Began):
-                    self.healing.began(what.transformation)
+            events = self._observe(before, message, self.follower.config)
+            self.history.add(at, events)
+            for event in events:
+                if isinstance(event, Began):
+                    self.healing.on_began(event.transformation)
 
-    def _look_at_members(self, now_s: float) -> None:
-        members = self.following.config.members()
+    def _update_members(self, now_s: float) -> None:
+        members = self.follower.config.members()
         for process in [known for known in self._watched if known not in members]:
             del self._watched[process]
         before = self._supers, self._storages
@@ -297,39 +297,39 @@ class Super(Generic[C]):
                 if process.role == "client" and watched.is_connected:
                     self._ping(process, now_s)
 
-    def _hear(self, peer: ProcessId, now_s: float) -> None:
+    def _on_pong(self, peer: ProcessId, now_s: float) -> None:
         watched = self._watched[peer]
-        watched.heard_s, watched.refusals, watched.was_heard = now_s, 0, True
-        if watched.is_accused and not watched.is_lagging:
-            watched.is_accused = False
-            configure(self.multicast, self.me, Trust(peer))
+        watched.last_pong_s, watched.refusals, watched.has_responded = now_s, 0, True
+        if watched.is_suspected and not watched.is_lagging:
+            watched.is_suspected = False
+            submit_config(self.multicast, self.me, Trust(peer))
 
     def _on_lagging(self, lagging: tuple[ProcessId, ...]) -> None:
         """Vote against the processes whose confirmations the leader reports as overdue."""
         for process, watched in self._watched.items():
             watched.is_lagging = process in lagging
             if watched.is_lagging:
-                self._accuse(process, watched)
+                self._suspect(process, watched)
 
     def _expel(self, lost: tuple[ProcessId, ...]) -> None:
         if lost and lost != self._expelled and self.me not in lost:
             self._expelled = lost
-            configure(self.multicast, self.me, Expel(lost))
+            submit_config(self.multicast, self.me, Expel(lost))
 
-    def _accuse(self, process: ProcessId, watched: _Watched) -> None:
-        if not watched.is_accused:
-            watched.is_accused = True
+    def _suspect(self, process: ProcessId, watched: _Peer) -> None:
+        if not watched.is_suspected:
+            watched.is_suspected = True
             self.suspicions += 1
-            configure(self.multicast, self.me, Suspect(process))
+            submit_config(self.multicast, self.me, Suspect(process))
 
-    def _forgive_own_pause(self, now_s: float) -> None:
+    def _discount_own_pause(self, now_s: float) -> None:
         """Extend all timeouts by the time for which this process was itself paused."""
         overdue_s = now_s - self._ping_at_s if self._ping_at_s else 0.0
         if overdue_s > self.timing.ping_s:
             for watched in self._watched.values():
-                watched.heard_s = min(now_s, watched.heard_s + overdue_s)
+                watched.last_pong_s = min(now_s, watched.last_pong_s + overdue_s)
 
-    def _look_after(self, now_s: float) -> None:
+    def _check_peers(self, now_s: float) -> None:
         if self.multicast.lead is not None:
             self._out.send.append((self.multicast.lead, ConfigRequest(wants_config=False)))
         for process, watched in self._watched.items():
@@ -337,21 +337,22 @@ class Super(Generic[C]):
                 self._ping(process, now_s)
             else:
                 self._connect(process)
-            is_silent = now_s - watched.heard_s > self.timing.suspicion_s
-            is_gone = watched.was_heard and watched.refusals >= self.timing.refusals
+            is_silent = now_s - watched.last_pong_s > self.timing.suspicion_s
+            is_gone = watched.has_responded and watched.refusals >= self.timing.refusals
             if is_silent or is_gone:
-                self._accuse(process, watched)
+                self._suspect(process, watched)
 
     # Repair.
 
-    def _heal(self, now_s: float) -> None:
+    def _repair(self, now_s: float) -> None:
         """Submit a repair if one is needed and it is this supervisor's turn."""
-        self._has_news = False
+        self._config_changed = False
         avoided = frozenset(
             process
             for process, watched in self._watched.items()
-            if process.role == "storage" and (watched.is_accused or watched.is_full or not watched.was_heard)
+            if process.role == "storage"
+            and (watched.is_suspected or watched.is_full or not watched.has_responded)
         )
-        cure = self.healing.look(self.following.config, self._supers, avoided, now_s)
-        if cure is not None and self.multicast.lead is not None:
-            self.healing.submitted(configure(self.multicast, self.me, cure))
+        repair = self.healing.poll(self.follower.config, self._supers, avoided, now_s)
+        if repair is not None and self.multicast.lead is not None:
+            self.healing.on_submitted(submit_config(self.multicast, self.me, repair))

@@ -14,21 +14,21 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from crescando.protocol.messages import Watch, Watched
-from crescando.routing.happenings import Event, Happening
+from crescando.protocol.messages import Watch, WatchReply
+from crescando.routing.happenings import Event, EventBody
 from crescando.types import NO_POSITION, ProcessId
 
 EVENTS_MAX = 4096
 """Maximum number of retained events."""
 
-TOLD_MAX = 256
+REPLY_EVENTS_MAX = 256
 """Maximum number of events per reply, exceeded only to complete a log position."""
 
 WATCHERS_MAX = 1024
 """Maximum number of waiting requests. Beyond it the oldest gets an empty reply and may be repeated."""
 
 
-class History:
+class EventHistory:
     """The events at log positions after `since` and up to `upto`, and the requests that wait for more."""
 
     def __init__(self) -> None:
@@ -43,11 +43,11 @@ class History:
         self.since = self.upto = position
         self._due.update(dict.fromkeys(self._watching))
 
-    def add(self, position: int, happenings: Iterable[Happening]) -> None:
+    def add(self, position: int, events: Iterable[EventBody]) -> None:
         """Record the events of a message. Called for every configuration message, in log order."""
         self.upto = position
         n = len(self._events)
-        self._events.extend(Event(position, what) for what in happenings)
+        self._events.extend(Event(position, body) for body in events)
         if len(self._events) > n:
             self._due.update(dict.fromkeys(self._watching))
         while len(self._events) > EVENTS_MAX:
@@ -55,31 +55,31 @@ class History:
         while self._events and self._events[0].position <= self.since:
             self._events.popleft()
 
-    def watch(self, peer: ProcessId, question: Watch) -> None:
+    def watch(self, peer: ProcessId, watch: Watch) -> None:
         """Register a request, replacing an earlier one from the same peer."""
         self._watching.pop(peer, None)
-        self._watching[peer] = question
+        self._watching[peer] = watch
         self._due[peer] = None
         if len(self._watching) > WATCHERS_MAX:
             self._due[next(iter(self._watching))] = None
 
-    def end_session(self, peer: ProcessId) -> None:
+    def on_disconnected(self, peer: ProcessId) -> None:
         """Forget the request of a peer that has disconnected."""
         self._watching.pop(peer, None)
         self._due.pop(peer, None)
 
-    def answers(self) -> Iterator[tuple[ProcessId, Watched]]:
+    def replies(self) -> Iterator[tuple[ProcessId, WatchReply]]:
         """Yield the replies that are due."""
         due, self._due = self._due, {}
         for peer in due:
-            question = self._watching[peer]
-            events = self._after(question.after)
-            if events or question.after < self.since or len(self._watching) > WATCHERS_MAX:
+            watch = self._watching[peer]
+            events = self._after(watch.after)
+            if events or watch.after < self.since or len(self._watching) > WATCHERS_MAX:
                 del self._watching[peer]
-                upto = max(self.upto, question.after)
+                upto = max(self.upto, watch.after)
                 if events and events[-1] is not self._events[-1]:
                     upto = events[-1].position
-                yield peer, Watched(question.request, self.since, upto, events)
+                yield peer, WatchReply(watch.request, self.since, upto, events)
 
     def _after(self, position: int) -> tuple[Event, ...]:
         """Return the first events after a position, without splitting those of one position."""
@@ -87,7 +87,7 @@ class History:
         for event in self._events:
             if event.position <= position:
                 continue
-            if len(found) >= TOLD_MAX and event.position != found[-1].position:
+            if len(found) >= REPLY_EVENTS_MAX and event.position != found[-1].position:
                 break
             found.append(event)
         return tuple(found)

@@ -17,11 +17,11 @@ from crescando.routing.loads import Loads
 from crescando.routing.store import StoreConfig
 from crescando.types import LoadId, ProcessId
 
-AGAIN_S = 5.0
+RETRY_S = 5.0
 """Delay before an expiry that had no effect is submitted again."""
 
 
-class Orphans:
+class LoadExpiry:
     """One supervisor's timers for the leases of open loads.
 
     `delay_s` is how much longer each supervisor waits than the previous one. `n_expired` counts the expiries
@@ -34,26 +34,26 @@ class Orphans:
         self.n_expired = 0
         self._delay_s = delay_s
         self._loads: Loads | None = None
-        self._over_s: dict[tuple[LoadId, int], float] = {}
+        self._expires_s: dict[tuple[LoadId, int], float] = {}
         """When each lease expires, by load and renewal count."""
 
-    def look(self, config: StoreConfig, supers: Sequence[ProcessId], now_s: float) -> list[ExpireLoad]:
+    def poll(self, config: StoreConfig, supers: Sequence[ProcessId], now_s: float) -> list[ExpireLoad]:
         """Return the expiries to submit now."""
         loads = config.loads
         if loads is not self._loads:
             self._loads = loads
-            known, self._over_s = self._over_s, {}
+            known, self._expires_s = self._expires_s, {}
             for load in loads.open:
                 key = load.id, load.renewals
-                self._over_s[key] = known.get(key, now_s + load.lease_ms / 1000)
-        if not self._over_s or self.me not in supers:
+                self._expires_s[key] = known.get(key, now_s + load.lease_ms / 1000)
+        if not self._expires_s or self.me not in supers:
             self.wake_at_s = None
             return []
-        late_s = sorted(supers).index(self.me) * self._delay_s
-        due = [key for key, over_s in self._over_s.items() if now_s >= over_s + late_s]
+        delay_s = sorted(supers).index(self.me) * self._delay_s
+        due = [key for key, expires_s in self._expires_s.items() if now_s >= expires_s + delay_s]
         for key in due:
-            self._over_s[key] = now_s + AGAIN_S
+            self._expires_s[key] = now_s + RETRY_S
         self.n_expired += len(due)
-        first_s = earliest(*self._over_s.values())
-        self.wake_at_s = None if first_s is None else first_s + late_s
+        first_s = earliest(*self._expires_s.values())
+        self.wake_at_s = None if first_s is None else first_s + delay_s
         return [ExpireLoad(load, renewals) for load, renewals in due]

@@ -75,11 +75,11 @@ D = TypeVar("D", bound=Config, contravariant=True)
 class Healer(Protocol[D]):
     """The routing-specific part of repair, as pure functions of the Config."""
 
-    def wounded(self, config: D, /) -> frozenset[ProcessId]:
+    def unrepaired(self, config: D, /) -> frozenset[ProcessId]:
         """Return the failed processes that hold a ring position and whose repair has not begun."""
         ...
 
-    def cure(
+    def plan_repair(
         self,
         config: D,
         /,
@@ -92,7 +92,7 @@ class Healer(Protocol[D]):
         ...
 
 
-class Healing(Generic[C]):
+class RepairScheduler(Generic[C]):
     """Schedules one supervisor's repairs.
 
     `proposed` counts the ring changes that it has submitted, and `refused` those that the Config refused.
@@ -105,22 +105,22 @@ class Healing(Generic[C]):
         self.proposed = 0
         self.refused = 0
         self._healer = healer
-        self._open: int | None = None
+        self._pending_number: int | None = None
         self._paused_until_s = 0.0
         self._config: C | None = None
-        self._wounded_s: dict[ProcessId, float] = {}
+        self._failed_since_s: dict[ProcessId, float] = {}
         self._avoided: frozenset[ProcessId] = frozenset()
         self._may_shrink: frozenset[ProcessId] = frozenset()
-        self._cure: Reconfigure | None = None
-        self._curable_s = 0.0
+        self._repair: Reconfigure | None = None
+        self._due_s = 0.0
         self._tried: dict[Hashable, int] = {}
 
     @property
     def is_idle(self) -> bool:
         """Whether no submitted change awaits a decision."""
-        return self._open is None
+        return self._pending_number is None
 
-    def look(
+    def poll(
         self, config: C, supers: Collection[ProcessId], avoided: frozenset[ProcessId], now_s: float
     ) -> Reconfigure | None:
         """Return the repair to submit now, if it is this supervisor's turn. The caller then calls
@@ -132,14 +132,14 @@ class Healing(Generic[C]):
         if self.policy.action == "wait" or self.me not in supers:
             return None
         self._plan(config, avoided, now_s)
-        if self._cure is None or self._open is not None:
+        if self._repair is None or self._pending_number is not None:
             return None
-        place = sorted(supers).index(self.me)
-        due_s = max(self._curable_s + place * self.policy.delay_s, self._paused_until_s)
+        rank = sorted(supers).index(self.me)
+        due_s = max(self._due_s + rank * self.policy.delay_s, self._paused_until_s)
         if now_s < due_s:
             self.wake_at_s = earliest(self.wake_at_s, due_s)
             return None
-        return self._cure
+        return self._repair
 
     def _plan(self, config: C, avoided: frozenset[ProcessId], now_s: float) -> None:
         """Plan the repair again if its inputs have changed, and note when a new one is due."""
@@ -147,12 +147,15 @@ class Healing(Generic[C]):
             return
         is_new = config is not self._config or avoided != self._avoided
         if config is not self._config:
-            wounded = self._healer.wounded(config)
-            self._wounded_s = {process: self._wounded_s.get(process, now_s) for process in wounded}
+            unrepaired = self._healer.unrepaired(config)
+            self._failed_since_s = {
+                process: self._failed_since_s.get(process, now_s) for process in unrepaired
+            }
         may_shrink: frozenset[ProcessId] = frozenset()
-        if self.policy.action == "shrink" and self._wounded_s:
+        if self.policy.action == "shrink" and self._failed_since_s:
             due_s = {
-                process: since_s + self.policy.shrink_after_s for process, since_s in self._wounded_s.items()
+                process: since_s + self.policy.shrink_after_s
+                for process, since_s in self._failed_since_s.items()
             }
             may_shrink = frozenset(process for process, at_s in due_s.items() if now_s >= at_s)
             self.wake_at_s = earliest(*(at_s for at_s in due_s.values() if now_s < at_s))
@@ -160,39 +163,43 @@ class Healing(Generic[C]):
         if not is_new and may_shrink == self._may_shrink:
             return
         self._may_shrink = may_shrink
-        known, self._cure = self._cure, None
-        if self._wounded_s:
-            self._cure = self._healer.cure(config, may_shrink=may_shrink, avoided=avoided, tried=self._tried)
-        if self._cure is not None and (known is None or known.transformation != self._cure.transformation):
-            n_tried = self._tried.get(self._cure.transformation, 0)
-            self._curable_s = now_s + (min(self.policy.delay_s * 2**n_tried, RETRY_S_MAX) if n_tried else 0.0)
+        previous, self._repair = self._repair, None
+        if self._failed_since_s:
+            self._repair = self._healer.plan_repair(
+                config, may_shrink=may_shrink, avoided=avoided, tried=self._tried
+            )
+        if self._repair is not None and (
+            previous is None or previous.transformation != self._repair.transformation
+        ):
+            n_tried = self._tried.get(self._repair.transformation, 0)
+            self._due_s = now_s + (min(self.policy.delay_s * 2**n_tried, RETRY_S_MAX) if n_tried else 0.0)
 
-    def submitted(self, number: int) -> None:
+    def on_submitted(self, number: int) -> None:
         """Record the message number of a submitted change."""
-        self._open = number
+        self._pending_number = number
         self.proposed += 1
 
-    def began(self, transformation: Hashable) -> None:
+    def on_began(self, transformation: Hashable) -> None:
         """Count an attempt at a ring change, whichever process requested it."""
         # Reinsert the key, so that the least recently begun change is evicted first.
         self._tried[transformation] = self._tried.pop(transformation, 0) + 1
         if len(self._tried) > TRIED_MAX:
             del self._tried[next(iter(self._tried))]
 
-    def delivered(self, number: int) -> None:
+    def on_delivered(self, number: int) -> None:
         """Note that one of this supervisor's messages has been delivered."""
-        if self._open is not None and number >= self._open:
-            self._open = None
+        if self._pending_number is not None and number >= self._pending_number:
+            self._pending_number = None
 
-    def settle(self, upto: int, refused: Collection[int], now_s: float) -> None:
+    def on_stable(self, upto: int, refused: Collection[int], now_s: float) -> None:
         """Note which messages are decided. A refusal means that another supervisor was faster or the ring
         changed.
         """
-        if self._open is None:
+        if self._pending_number is None:
             return
-        if self._open in refused:
+        if self._pending_number in refused:
             self.refused += 1
             self._paused_until_s = now_s + self.policy.delay_s
-            self._open = None
-        elif self._open <= upto:
-            self._open = None
+            self._pending_number = None
+        elif self._pending_number <= upto:
+            self._pending_number = None

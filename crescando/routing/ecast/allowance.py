@@ -17,52 +17,52 @@ from crescando.types import ProcessId
 
 
 @dataclass(slots=True)
-class _Share:
+class _Usage:
     """The reads queued for one client."""
 
     n_reads: int = 0
     n_bytes: int = 0
 
 
-class Allowance:
+class ReadQuota:
     """Counts the queued snapshot reads. `n_reads` and `n_bytes` are the totals of all clients."""
 
     def __init__(self, limits: RouterLimits) -> None:
         self.limits = limits
         self.n_reads = 0
         self.n_bytes = 0
-        self._shares: dict[ProcessId, _Share] = {}
+        self._usage: dict[ProcessId, _Usage] = {}
 
     def __len__(self) -> int:
-        return len(self._shares)
+        return len(self._usage)
 
     def admits(self, client: ProcessId, n_reads: int, n_bytes: int) -> bool:
         """Return whether a client may queue this many more reads and bytes."""
-        limits, share = self.limits, self._shares.get(client)
+        limits, usage = self.limits, self._usage.get(client)
         free_reads, free_bytes = limits.reads - self.n_reads, limits.read_bytes - self.n_bytes
-        if share is None:
-            return not self._shares or (n_reads <= free_reads and n_bytes <= free_bytes)
-        return share.n_reads + n_reads <= min(limits.client_reads, free_reads) and (
-            share.n_bytes + n_bytes <= min(limits.client_read_bytes, free_bytes)
+        if usage is None:
+            return not self._usage or (n_reads <= free_reads and n_bytes <= free_bytes)
+        return usage.n_reads + n_reads <= min(limits.client_reads, free_reads) and (
+            usage.n_bytes + n_bytes <= min(limits.client_read_bytes, free_bytes)
         )
 
     @property
-    def is_used_up(self) -> bool:
+    def is_exceeded(self) -> bool:
         """Whether the totals are above their limits."""
         return self.n_reads > self.limits.reads or self.n_bytes > self.limits.read_bytes
 
     def add(self, client: ProcessId, n_reads: int, n_bytes: int) -> None:
-        share = self._shares.setdefault(client, _Share())
-        share.n_reads += n_reads
-        share.n_bytes += n_bytes
+        usage = self._usage.setdefault(client, _Usage())
+        usage.n_reads += n_reads
+        usage.n_bytes += n_bytes
         self.n_reads += n_reads
         self.n_bytes += n_bytes
 
     def remove(self, client: ProcessId, n_reads: int, n_bytes: int) -> None:
-        share = self._shares[client]
-        share.n_reads -= n_reads
-        share.n_bytes -= n_bytes
+        usage = self._usage[client]
+        usage.n_reads -= n_reads
+        usage.n_bytes -= n_bytes
         self.n_reads -= n_reads
         self.n_bytes -= n_bytes
-        if not share.n_reads:
-            del self._shares[client]
+        if not usage.n_reads:
+            del self._usage[client]

@@ -29,16 +29,16 @@ from crescando.routing.ecast.messages import (
     DeliverRead,
     Expelled,
     Fenced,
-    Hello,
     Outdated,
     Pulse,
     Resume,
-    Route,
+    RouteRequest,
+    RouterHello,
     Routers,
+    RouterWelcome,
     Stable,
-    Welcome,
 )
-from crescando.routing.ecast.outgoing import Outgoing
+from crescando.routing.ecast.outgoing import SendQueue
 from crescando.types import NO_POSITION, ProcessId
 
 ROUTER = "router"
@@ -72,9 +72,9 @@ class Application:
         self.is_expelled = False
         self.fenced = 0
         self.confirmed: int = NO_POSITION
-        self._outgoing = Outgoing()
-        self._reconnect: dict[ProcessId, float] = {}
-        self._pause_s: dict[ProcessId, float] = {}
+        self._outgoing = SendQueue()
+        self._reconnect_at_s: dict[ProcessId, float] = {}
+        self._backoff_s: dict[ProcessId, float] = {}
         self._confirm_to: ProcessId | None = None
         self._events: list[MulticastEvent] = []
         self._out = Output()
@@ -115,9 +115,9 @@ class Application:
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         """Send `RouterHello`, to which the router replies with `RouterWelcome`."""
         if peer.role == ROUTER:
-            self._reconnect.pop(peer, None)
-            self._pause_s.pop(peer, None)
-            self._out.send.append((peer, Hello(self._membership[0])))
+            self._reconnect_at_s.pop(peer, None)
+            self._backoff_s.pop(peer, None)
+            self._out.send.append((peer, RouterHello(self._membership[0])))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Schedule a reconnection. The next leader's welcome says where to resume."""
@@ -128,14 +128,14 @@ class Application:
         if self._confirm_to == peer:
             self._confirm_to = None
         if peer in self.routers:
-            self._reconnect[peer] = now_s + RECONNECT_S
+            self._reconnect_at_s[peer] = now_s + RECONNECT_S
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         """Retry with exponential backoff."""
         if peer in self.routers:
-            pause_s = self._pause_s.get(peer, RECONNECT_S)
-            self._pause_s[peer] = min(2 * pause_s, RECONNECT_S_MAX)
-            self._reconnect[peer] = now_s + pause_s
+            backoff_s = self._backoff_s.get(peer, RECONNECT_S)
+            self._backoff_s[peer] = min(2 * backoff_s, RECONNECT_S_MAX)
+            self._reconnect_at_s[peer] = now_s + backoff_s
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         if peer.role != ROUTER:
@@ -149,7 +149,7 @@ class Application:
                 self._on_deliver_read(peer, message)
             case Pulse():
                 self._on_pulse(peer, message)
-            case Welcome():
+            case RouterWelcome():
                 self._on_welcome(peer, message)
             case Routers():
                 self._on_routers(message)
@@ -158,7 +158,7 @@ class Application:
             case Outdated():
                 self._on_outdated(message)
 
-    def _on_welcome(self, peer: ProcessId, message: Welcome) -> None:
+    def _on_welcome(self, peer: ProcessId, message: RouterWelcome) -> None:
         if message.is_leader and message.ballot >= self.ballot:
             self.ballot = message.ballot
             self.lead = peer
@@ -179,8 +179,8 @@ class Application:
             return
         self._membership = membership
         self._out.connect.extend(router for router in message.routers if router not in self.routers)
-        for router in [known for known in self._reconnect if known not in message.routers]:
-            del self._reconnect[router]
+        for router in [known for known in self._reconnect_at_s if known not in message.routers]:
+            del self._reconnect_at_s[router]
         self.routers = message.routers
 
     def _on_deliver(self, peer: ProcessId, message: Deliver) -> None:
@@ -199,9 +199,9 @@ class Application:
             if part.position.item(0) > self.delivered:
                 self._events.append(part)
                 continue
-            known = int((part.position <= self.delivered).sum())
-            if known < len(part):
-                self._events.append(part.after(known))
+            n_seen = int((part.position <= self.delivered).sum())
+            if n_seen < len(part):
+                self._events.append(part.after(n_seen))
         if message.last > self.delivered:
             self.delivered = message.last
         self._confirm_to = peer
@@ -246,7 +246,7 @@ class Application:
         if message.upto <= self.acknowledged and not exceptions:
             return
         self.acknowledged = max(self.acknowledged, message.upto)
-        self._outgoing.settle(self.acknowledged)
+        self._outgoing.drop_stable(self.acknowledged)
         self._events.append(StableEvent(self.acknowledged, exceptions))
 
     def _on_expelled(self, message: Expelled) -> None:
@@ -267,13 +267,13 @@ class Application:
 
     def flush(self, now_s: float) -> Output:
         """Return the submissions, confirmations and connection attempts that are due."""
-        if self._reconnect:
-            self._ask_again(now_s)
+        if self._reconnect_at_s:
+            self._reconnect_due(now_s)
         if self._outgoing.waiting and self.lead is not None and not self.is_expelled:
             for submission in self._outgoing.take():
                 if submission.acknowledged != self.acknowledged:
                     submission = msgspec.structs.replace(submission, acknowledged=self.acknowledged)
-                self._out.send.append((self.lead, Route(submission)))
+                self._out.send.append((self.lead, RouteRequest(submission)))
         if self._confirm_to is not None and not self._holds_confirms:
             upto = min(self.delivered, self._confirm_limit)
             if upto > self.confirmed or upto == self.delivered:
@@ -286,11 +286,11 @@ class Application:
             self._out.send.append((self.lead, Confirm(self.confirmed, is_starved)))
             self._reported_starved = is_starved
         out, self._out = self._out, Output()
-        if self._reconnect:
-            out.wake_at_s = min(self._reconnect.values())
+        if self._reconnect_at_s:
+            out.wake_at_s = min(self._reconnect_at_s.values())
         return out
 
-    def _ask_again(self, now_s: float) -> None:
-        for peer in [known for known, due_s in self._reconnect.items() if now_s >= due_s]:
-            del self._reconnect[peer]
+    def _reconnect_due(self, now_s: float) -> None:
+        for peer in [known for known, due_s in self._reconnect_at_s.items() if now_s >= due_s]:
+            del self._reconnect_at_s[peer]
             self._out.connect.append(peer)

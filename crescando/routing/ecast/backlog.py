@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 from crescando.routing.base import Config
 from crescando.routing.ecast.messages import StableUpTo
-from crescando.routing.ecast.mseq import Learned, Run
+from crescando.routing.ecast.mseq import LearnedBatch, MessageRun
 
 C = TypeVar("C", bound=Config)
 
@@ -24,7 +24,7 @@ REFUSING_MAX = 256
 """Maximum number of instances that a leader lists. Followers route all that are older than the list."""
 
 
-class Refusing:
+class RefusedInstances:
     """The most recent instances that contain a refused message. The list is complete from `since` on."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class Refusing:
         """Mark the list as complete only from `since` on, after installing a snapshot."""
         self.since = max(self.since, since)
 
-    def note(self, instance: int) -> None:
+    def add(self, instance: int) -> None:
         """Add an instance. Followers may add them out of order."""
         if instance >= self.since and instance not in self._instances:
             insort(self._instances, instance)
@@ -50,17 +50,17 @@ class Backlog(Generic[C]):
     """A follower's unrouted instances, oldest first."""
 
     def __init__(self) -> None:
-        self._learned: dict[int, Learned[C]] = {}
+        self._learned: dict[int, LearnedBatch[C]] = {}
 
     def __len__(self) -> int:
         return len(self._learned)
 
-    def keep(self, instance: int, learned: Learned[C]) -> None:
+    def add(self, instance: int, learned: LearnedBatch[C]) -> None:
         self._learned[instance] = learned
 
-    def take(self, n_instances: int, n_messages: int) -> list[tuple[int, Learned[C]]]:
+    def take(self, n_instances: int, n_messages: int) -> list[tuple[int, LearnedBatch[C]]]:
         """Remove and return the oldest instances, stopping with the one that reaches either limit."""
-        taken: list[tuple[int, Learned[C]]] = []
+        taken: list[tuple[int, LearnedBatch[C]]] = []
         for instance, learned in self._learned.items():
             taken.append((instance, learned))
             n_messages -= sum(run.stop - run.start for run in learned.runs)
@@ -73,17 +73,17 @@ class Backlog(Generic[C]):
                 del self._learned[instance]
         return taken
 
-    def drop(self, upto: int, notice: StableUpTo) -> Iterator[tuple[int, list[Run[C]]]]:
+    def drop(self, upto: int, notice: StableUpTo) -> Iterator[tuple[int, list[MessageRun[C]]]]:
         """Drop the stable instances up to `upto`, and yield those that may contain refusals."""
         known = list(self._learned)
         n = bisect_right(known, upto)
         unstable, refusing = frozenset(notice.unstable), frozenset(notice.refusing)
-        gone = [instance for instance in known[:n] if instance not in unstable] if unstable else known[:n]
-        if len(gone) == len(known):
+        stable = [instance for instance in known[:n] if instance not in unstable] if unstable else known[:n]
+        if len(stable) == len(known):
             dropped, self._learned = self._learned, {}
         else:
-            dropped = {instance: self._learned.pop(instance) for instance in gone}
-        if refusing or (gone and gone[0] < notice.refusing_since):
-            for instance in gone:
+            dropped = {instance: self._learned.pop(instance) for instance in stable}
+        if refusing or (stable and stable[0] < notice.refusing_since):
+            for instance in stable:
                 if instance in refusing or instance < notice.refusing_since:
                     yield instance, dropped[instance].runs

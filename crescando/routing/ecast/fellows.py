@@ -15,29 +15,29 @@ from typing import Any
 from crescando.consensus.base import AtomicBroadcast
 from crescando.types import ProcessId
 
-CALL_S = 2.0
+NOTIFY_S = 2.0
 """Interval between connection attempts to former members."""
 
 RECONNECT_S = 0.2
 """Delay before retrying a failed connection attempt."""
 
 
-class Fellows:
+class RouterPeers:
     """Schedules connection attempts to other routers. `due_s` holds each one's next retry time."""
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[Any]) -> None:
         self.me = me
         self.broadcast = broadcast
         self.due_s: dict[ProcessId, float] = {}
-        self._met: set[ProcessId] = set()
-        self._call_at_s = 0.0
-        self._called: set[ProcessId] = set()
+        self._connected: set[ProcessId] = set()
+        self._notify_at_s = 0.0
+        self._notified: set[ProcessId] = set()
 
     def wanted(self) -> Iterator[ProcessId]:
         """Return the peers to which this router must initiate the connection."""
-        return (peer for peer in self.broadcast.peers if self._asks(peer))
+        return (peer for peer in self.broadcast.peers if self._initiates(peer))
 
-    def _asks(self, peer: ProcessId) -> bool:
+    def _initiates(self, peer: ProcessId) -> bool:
         members = self.broadcast.membership.members
         if self.me not in members or peer not in members:
             return True
@@ -45,23 +45,23 @@ class Fellows:
 
     def on_connected(self, peer: ProcessId) -> None:
         self.due_s.pop(peer, None)
-        self._met.add(peer)
+        self._connected.add(peer)
 
     def on_disconnected(self, peer: ProcessId) -> bool:
         """Record a closed connection; return whether this router should reconnect immediately."""
-        self._met.discard(peer)
-        if peer not in self.broadcast.peers or not self._asks(peer):
+        self._connected.discard(peer)
+        if peer not in self.broadcast.peers or not self._initiates(peer):
             return False
         self.due_s.pop(peer, None)
         return True
 
-    def ask_later(self, peer: ProcessId, now_s: float) -> None:
+    def retry_later(self, peer: ProcessId, now_s: float) -> None:
         self.due_s[peer] = now_s + RECONNECT_S
 
-    def look_around(self, now_s: float) -> None:
+    def retry_all(self, now_s: float) -> None:
         """Schedule attempts to all unconnected peers, which may not know this router."""
         for peer in self.broadcast.peers:
-            if peer not in self._met:
+            if peer not in self._connected:
                 self.due_s.setdefault(peer, now_s + RECONNECT_S)
 
     def due(self, now_s: float) -> list[ProcessId]:
@@ -71,17 +71,17 @@ class Fellows:
             del self.due_s[peer]
         return [peer for peer in due if peer in self.broadcast.peers]
 
-    def to_be_told(self, now_s: float) -> list[ProcessId]:
+    def former_to_notify(self, now_s: float) -> list[ProcessId]:
         """Return at most one former member to connect to. Consensus then notifies it of its removal."""
-        former = [peer for peer in self.broadcast.former if peer not in self._met]
-        if not former or now_s < self._call_at_s:
+        former = [peer for peer in self.broadcast.former if peer not in self._connected]
+        if not former or now_s < self._notify_at_s:
             return []
-        self._call_at_s = now_s + CALL_S
-        if self._called.issuperset(former):
-            self._called.clear()
-        called = [peer for peer in former if peer not in self._called][:1]
-        self._called.update(called)
-        return called
+        self._notify_at_s = now_s + NOTIFY_S
+        if self._notified.issuperset(former):
+            self._notified.clear()
+        chosen = [peer for peer in former if peer not in self._notified][:1]
+        self._notified.update(chosen)
+        return chosen
 
     @property
     def wake_at_s(self) -> float | None:

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId
 
-CALL_S = 2.0
+CONNECT_S = 2.0
 """Interval between connection attempts to disconnected destinations with pending deliveries."""
 
-CALLS_MAX = 64
+CONNECTS_MAX = 64
 """Maximum number of such attempts at a time."""
 
 PAUSE_S = 1.0
@@ -26,31 +26,31 @@ PAUSE_S = 1.0
 
 
 @dataclass(slots=True)
-class _Watch:
+class _Oldest:
     """A destination's oldest unconfirmed instance, and when it became the oldest."""
 
     instance: int
     since_s: float
 
 
-class Laggards:
+class LagMonitor:
     """Tracks the progress of all destinations during one term as leader."""
 
     def __init__(self, max_lag_s: float) -> None:
         self.max_lag_s = max_lag_s
-        self._watched: dict[ProcessId, _Watch] = {}
+        self._watched: dict[ProcessId, _Oldest] = {}
         self._outdated: set[ProcessId] = set()
-        self._looked_s: float | None = None
-        self._call_at_s: float | None = None
+        self._checked_s: float | None = None
+        self._connect_at_s: float | None = None
 
-    def accuse(self, process: ProcessId) -> None:
+    def mark_outdated(self, process: ProcessId) -> None:
         """Report a process as lagging from now on, because it has lost state that it confirmed."""
         self._outdated.add(process)
 
-    def look(self, window: Window[Any], now_s: float) -> None:
+    def check(self, window: SendWindow[Any], now_s: float) -> None:
         """Update each destination's oldest unconfirmed instance. Called periodically."""
-        pause_s = 0.0 if self._looked_s is None else now_s - self._looked_s
-        self._looked_s = now_s
+        pause_s = 0.0 if self._checked_s is None else now_s - self._checked_s
+        self._checked_s = now_s
         before, self._watched = self._watched, {}
         for process, outbox in window.outboxes.items():
             if not outbox.entries:
@@ -58,27 +58,27 @@ class Laggards:
             oldest = outbox.entries[0].instance
             watch = before.get(process)
             if watch is None or watch.instance != oldest:
-                watch = _Watch(oldest, now_s)
+                watch = _Oldest(oldest, now_s)
             elif pause_s > PAUSE_S:
                 # Confirmations sent during the pause have not been read yet.
                 watch.since_s += pause_s
             self._watched[process] = watch
         self._outdated &= window.outboxes.keys()
 
-    def to_be_called(
-        self, window: Window[Any], sessions: Container[ProcessId], now_s: float
+    def to_connect(
+        self, window: SendWindow[Any], connected: Container[ProcessId], now_s: float
     ) -> list[ProcessId]:
         """Return disconnected destinations with pending deliveries, to which the leader should connect.
 
         One that was partitioned while all routers known to it were replaced cannot find the new ones itself.
         """
-        if self._call_at_s is not None and now_s < self._call_at_s:
+        if self._connect_at_s is not None and now_s < self._connect_at_s:
             return []
-        is_first, self._call_at_s = self._call_at_s is None, now_s + CALL_S
+        is_first, self._connect_at_s = self._connect_at_s is None, now_s + CONNECT_S
         if is_first:
             return []
-        absent = (p for p, box in window.outboxes.items() if box.entries and p not in sessions)
-        return list(islice(absent, CALLS_MAX))
+        absent = (p for p, box in window.outboxes.items() if box.entries and p not in connected)
+        return list(islice(absent, CONNECTS_MAX))
 
     def overdue(self, now_s: float) -> tuple[ProcessId, ...]:
         """Return the processes to report to the supervisors, sorted."""

@@ -12,7 +12,7 @@ CONFIG_CREDIT_BYTES = 1 << 20
 SENDER_BYTES = 4 << 20
 """A sender's credit when the window is empty; enough for several thousand operations in flight."""
 
-LEAST_CREDIT_BYTES = 64 << 10
+CREDIT_BYTES_MIN = 64 << 10
 """A sender's credit when the window is full; enough for one reasonably sized batch."""
 
 
@@ -110,4 +110,4 @@ class RouterLimits:
         # Full credit until the window is half full, then decreasing linearly.
         room = max(0, min(self.window_bytes, 2 * (self.window_bytes - held_bytes)))
         squeezed = self.sender_bytes * room // self.window_bytes
-        return max(min(LEAST_CREDIT_BYTES, self.sender_bytes), min(share, squeezed))
+        return max(min(CREDIT_BYTES_MIN, self.sender_bytes), min(share, squeezed))

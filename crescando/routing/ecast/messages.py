@@ -15,7 +15,7 @@ from crescando.routing.ecast.limits import SENDER_BYTES
 from crescando.types import ProcessId
 
 
-class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
+class InstanceBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
     """The value of one consensus instance: submissions in log order."""
 
     submissions: tuple[Submission, ...]
@@ -25,13 +25,13 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
         return sum(submission.n_bytes for submission in self.submissions)
 
 
-class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
+class RouterHello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """An application process's first message on a connection, with the cluster epoch that it knows."""
 
     epoch: int = 0
 
 
-class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
+class RouterWelcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     """A router's reply to `RouterHello`, repeated when the leader changes or messages must be resent.
 
     If the router is the leader, the process sends its messages from number ``learned + 1``.
@@ -64,7 +64,7 @@ class Routers(msgspec.Struct, frozen=True, array_like=True, tag="routers"):
     routers: tuple[ProcessId, ...]
 
 
-class Route(msgspec.Struct, frozen=True, array_like=True, tag="route"):
+class RouteRequest(msgspec.Struct, frozen=True, array_like=True, tag="route"):
     """Submits consecutive messages to the leader, to be appended to the log."""
 
     submission: Submission
@@ -196,7 +196,7 @@ class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to
     trimmed: tuple[tuple[ProcessId, int], ...] = ()
 
 
-class Inject(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
+class SnapshotReadRequest(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
     """A client's snapshot reads, which the leader routes without logging them (RB13 §6.7).
 
     Reads are numbered separately from logged messages. Each attempt has its own number, so the results of
@@ -250,7 +250,7 @@ class Lease(msgspec.Struct, frozen=True, array_like=True, tag="lease"):
     position: int
 
 
-class Quorum(msgspec.Struct, frozen=True, array_like=True, tag="quorum"):
+class QuorumStatus(msgspec.Struct, frozen=True, array_like=True, tag="quorum"):
     """Reports that a router has long had no majority-backed leader, or has one again."""
 
-    is_there: bool
+    has_leader: bool

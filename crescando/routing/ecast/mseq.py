@@ -22,7 +22,7 @@ import numpy as np
 
 from crescando.routing.base import Config, Refusal, Route, Routes, destset, route, transition
 from crescando.routing.batch import CONFIG, Submission
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.types import NO_POSITION, Position, ProcessId, position
 
 C = TypeVar("C", bound=Config)
@@ -31,7 +31,7 @@ DEPARTED_MAX = 4096
 """Number of former members whose last sequence number is retained, to answer late resubmissions."""
 
 
-class Run(msgspec.Struct, Generic[C], eq=False):
+class MessageRun(msgspec.Struct, Generic[C], eq=False):
     """The appended messages ``start:stop`` of one submission, all routed by the same Config.
 
     A configuration message forms a run of its own. `base` is the index, within the instance, of the
@@ -80,7 +80,7 @@ class Departure:
     learned: int
 
 
-class Learned(msgspec.Struct, Generic[C], eq=False):
+class LearnedBatch(msgspec.Struct, Generic[C], eq=False):
     """The result of learning one batch.
 
     Attributes
@@ -93,7 +93,7 @@ class Learned(msgspec.Struct, Generic[C], eq=False):
         The senders whose messages were skipped because a number is missing, or because they are not members.
     """
 
-    runs: list[Run[C]] = []
+    runs: list[MessageRun[C]] = []
     suspected: set[ProcessId] = set()
     gaps: set[ProcessId] = set()
     void: set[ProcessId] = set()
@@ -129,12 +129,12 @@ class MSeq(Generic[C]):
             return self.departed[sender].learned
         return self.learned.get(sender, 0)
 
-    def learn(self, instance: int, batch: Batch, *, defers: bool = False) -> Learned[C]:
+    def learn(self, instance: int, batch: InstanceBatch, *, defers: bool = False) -> LearnedBatch[C]:
         """Append the messages of a decided batch that are next in sequence (RB13 Alg. 2, line 14).
 
         With `defers`, data messages are not routed, and the caller must call `record_refusals` later.
         """
-        learned: Learned[C] = Learned()
+        learned: LearnedBatch[C] = LearnedBatch()
         base = 0
         for submission in batch.submissions:
             self._append(instance, base, submission, learned)
@@ -142,10 +142,10 @@ class MSeq(Generic[C]):
         if base:
             self.position = position(instance, base - 1)
         if not defers:
-            self.enter_refusals(learned.runs)
+            self.record_refusals(learned.runs)
         return learned
 
-    def enter_refusals(self, runs: Iterable[Run[C]]) -> bool:
+    def record_refusals(self, runs: Iterable[MessageRun[C]]) -> bool:
         """Route the runs and record their refusals; return whether there were any.
 
         Runs must be passed in log order, because a later one can acknowledge an earlier refusal.
@@ -166,7 +166,7 @@ class MSeq(Generic[C]):
                 self._forget_acknowledged(sender, run.submission.acknowledged)
         return found
 
-    def _append(self, instance: int, base: int, submission: Submission, learned: Learned[C]) -> None:
+    def _append(self, instance: int, base: int, submission: Submission, learned: LearnedBatch[C]) -> None:
         sender = submission.sender
         # Fast path: a member that has a watermark cannot have departed.
         watermark = self.learned.get(sender, 0)
@@ -209,13 +209,13 @@ class MSeq(Generic[C]):
         return not joins and not self.config.is_member(sender)
 
     def _append_data(
-        self, base: int, submission: Submission, start: int, stop: int, learned: Learned[C]
+        self, base: int, submission: Submission, start: int, stop: int, learned: LearnedBatch[C]
     ) -> None:
-        learned.runs.append(Run(base, submission, start, stop, self.config))
+        learned.runs.append(MessageRun(base, submission, start, stop, self.config))
         self.learned[submission.sender] = submission.first + stop - 1
 
     def _append_config(
-        self, instance: int, base: int, submission: Submission, index: int, learned: Learned[C]
+        self, instance: int, base: int, submission: Submission, index: int, learned: LearnedBatch[C]
     ) -> None:
         message = submission.message(index)
         sender = message.sender
@@ -236,7 +236,7 @@ class MSeq(Generic[C]):
         if isinstance(target, Refusal):
             self._refuse(sender, message.number, target)
         routes = Routes(np.zeros(1, np.int64), (target,))
-        learned.runs.append(Run(base, submission, index, index + 1, before, routes))
+        learned.runs.append(MessageRun(base, submission, index, index + 1, before, routes))
         for process in sorted(suspected):
             learned.suspected.add(process)
             self._depart(process, at)

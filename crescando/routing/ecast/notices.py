@@ -11,28 +11,28 @@ from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
 from crescando.routing.base import Config, NotStable
-from crescando.routing.ecast.backlog import Refusing
+from crescando.routing.ecast.backlog import RefusedInstances
 from crescando.routing.ecast.messages import Stable, StableUpTo
 from crescando.routing.ecast.mseq import MSeq
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId, Verdict
 
 C = TypeVar("C", bound=Config)
 
 
 def exceptions_of(
-    refused: Mapping[int, str], lost: Iterable[int], *, told: int, upto: int
+    refused: Mapping[int, str], lost: Iterable[int], *, reported: int, upto: int
 ) -> tuple[NotStable, ...]:
     """Return a sender's refused and lost messages above `reported`; lost ones only up to `upto`."""
     found = [
         NotStable(number, Verdict.REFUSED.value, reason)
         for number, reason in sorted(refused.items())
-        if told < number
+        if reported < number
     ]
     found += [
         NotStable(number, Verdict.LOST.value, "every owner of a range failed")
         for number in sorted(lost)
-        if told < number <= upto
+        if reported < number <= upto
     ]
     return tuple(found)
 
@@ -40,7 +40,7 @@ def exceptions_of(
 def stable_notices(
     senders: Iterable[ProcessId],
     mseq: MSeq[C],
-    window: Window[C],
+    window: SendWindow[C],
     acknowledged: Mapping[ProcessId, int],
     credit: int,
 ) -> list[tuple[ProcessId, Stable]]:
@@ -51,17 +51,17 @@ def stable_notices(
     notices: list[tuple[ProcessId, Stable]] = []
     for sender in senders:
         upto = window.stable_of(sender, mseq.learned_of(sender))
-        told = acknowledged.get(sender, 0)
+        reported = acknowledged.get(sender, 0)
         refused, lost = mseq.refused.get(sender), window.lost.get(sender)
         exceptions: tuple[NotStable, ...] = ()
         if refused or lost:
-            exceptions = exceptions_of(refused or {}, lost or (), told=told, upto=upto)
-        if upto > told or exceptions or sender in mseq.departed:
+            exceptions = exceptions_of(refused or {}, lost or (), reported=reported, upto=upto)
+        if upto > reported or exceptions or sender in mseq.departed:
             notices.append((sender, Stable(upto, exceptions, credit)))
     return notices
 
 
-def notice_of(learned: int, window: Window[C], refusing: Refusing) -> StableUpTo:
+def follower_notice(learned: int, window: SendWindow[C], refusing: RefusedInstances) -> StableUpTo:
     """Return the notice that lets followers drop the stable instances up to `learned`."""
     return StableUpTo(
         instance=learned,

@@ -17,7 +17,7 @@ from crescando.routing.batch import CONFIG, Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 
 
-class Outgoing:
+class SendQueue:
     """The unstable submissions of one process: first those in flight, then those `waiting` to be sent.
 
     `credit` is the limit on data bytes in flight, and `sent` is the last number sent to the current leader.
@@ -26,17 +26,17 @@ class Outgoing:
     def __init__(self) -> None:
         self.credit = 0
         self.sent = 0
-        self._settled = 0
-        self._on_way: deque[Submission] = deque()
+        self._stable = 0
+        self._in_flight: deque[Submission] = deque()
         self.waiting: deque[Submission] = deque()
         self._data_bytes = 0
         self._config_bytes = 0
 
     def __len__(self) -> int:
-        return len(self._on_way) + len(self.waiting)
+        return len(self._in_flight) + len(self.waiting)
 
     @property
-    def on_way_bytes(self) -> int:
+    def in_flight_bytes(self) -> int:
         """The size of the messages that are sent but not stable."""
         return self._data_bytes + self._config_bytes
 
@@ -45,19 +45,19 @@ class Outgoing:
 
     def restart(self, learned: int, credit: int) -> None:
         """Start over with a leader that has the numbers up to `learned`, and queue the rest for sending."""
-        everything = [*self._on_way, *self.waiting]
-        self._on_way.clear()
+        everything = [*self._in_flight, *self.waiting]
+        self._in_flight.clear()
         self.waiting.clear()
         self._data_bytes = self._config_bytes = 0
         self.credit, self.sent = credit, learned
         for submission in everything:
-            known = min(len(submission), max(0, learned + 1 - submission.first))
-            if known:
-                self._send(submission.slice(0, known))
-            if known < len(submission):
-                self.waiting.append(submission.slice(known, len(submission)))
+            n_learned = min(len(submission), max(0, learned + 1 - submission.first))
+            if n_learned:
+                self._mark_sent(submission.slice(0, n_learned))
+            if n_learned < len(submission):
+                self.waiting.append(submission.slice(n_learned, len(submission)))
         # A slice that is already stable gets no further notice, and would occupy credit forever.
-        self.settle(self._settled)
+        self.drop_stable(self._stable)
 
     def take(self) -> list[Submission]:
         """Return the submissions that the credit allows, and mark them as sent."""
@@ -65,27 +65,27 @@ class Outgoing:
         while self.waiting:
             head = self.waiting.popleft()
             if head.last <= self.sent:
-                self._send(head)
+                self._mark_sent(head)
                 continue
-            n = self._allowed(head)
+            n = self._n_allowed(head)
             if n < len(head.kind):
                 self.waiting.appendleft(head.slice(n, len(head)))
                 if n == 0:
                     break
                 head = head.slice(0, n)
-            self._send(head)
+            self._mark_sent(head)
             self.sent = head.last
             taken.append(head)
         return taken
 
-    def _send(self, part: Submission) -> None:
+    def _mark_sent(self, part: Submission) -> None:
         config = part.config_bytes
-        self._on_way.append(part)
+        self._in_flight.append(part)
         self._config_bytes += config
         self._data_bytes += part.n_bytes - config
 
-    def _allowed(self, head: Submission) -> int:
-        n = head.fitting(self.credit - self._data_bytes)
+    def _n_allowed(self, head: Submission) -> int:
+        n = head.n_fitting(self.credit - self._data_bytes)
         if n:
             return n
         if not head.begins_with_config:
@@ -95,11 +95,11 @@ class Outgoing:
         data = np.flatnonzero(head.kind != CONFIG)
         return int(data[0]) if len(data) else len(head)
 
-    def settle(self, upto: int) -> None:
+    def drop_stable(self, upto: int) -> None:
         """Drop the messages up to number `upto`."""
-        self._settled = upto
-        while self._on_way and self._on_way[0].last <= upto:
-            part = self._on_way.popleft()
+        self._stable = upto
+        while self._in_flight and self._in_flight[0].last <= upto:
+            part = self._in_flight.popleft()
             config = part.config_bytes
             self._config_bytes -= config
             self._data_bytes -= part.n_bytes - config
@@ -110,5 +110,5 @@ class Outgoing:
 
     def drop_above(self, learned: int) -> None:
         """Drop the submissions that will never be logged, because this process was expelled."""
-        self._on_way = deque(part for part in self._on_way if part.first <= learned)
+        self._in_flight = deque(part for part in self._in_flight if part.first <= learned)
         self.waiting = deque(part for part in self.waiting if part.first <= learned)

@@ -10,32 +10,32 @@ from __future__ import annotations
 class LeaderPresence:
     """A debounced flag: `has_leader` becomes false after `timeout_s` without a leader."""
 
-    def __init__(self, patience_s: float) -> None:
-        self.patience_s = patience_s
-        self.is_there = True
+    def __init__(self, timeout_s: float) -> None:
+        self.timeout_s = timeout_s
+        self.has_leader = True
         self._absent_since_s: float | None = None
 
-    def look(self, *, is_present: bool, now_s: float) -> bool:
+    def update(self, *, is_present: bool, now_s: float) -> bool:
         """Record whether there is a leader now; return whether `has_leader` changed."""
         if is_present and self._absent_since_s is None:
             return False
-        told = self.is_there
+        before = self.has_leader
         if is_present:
-            self._absent_since_s, self.is_there = None, True
+            self._absent_since_s, self.has_leader = None, True
         elif self._absent_since_s is None:
             self._absent_since_s = now_s
-        elif now_s >= self._absent_since_s + self.patience_s:
-            self.is_there = False
-        return self.is_there != told
+        elif now_s >= self._absent_since_s + self.timeout_s:
+            self.has_leader = False
+        return self.has_leader != before
 
     @property
-    def is_certain(self) -> bool:
+    def was_present(self) -> bool:
         """Whether there was a leader at the last update."""
         return self._absent_since_s is None
 
     @property
     def wake_at_s(self) -> float | None:
         """When the timeout expires, if it is running."""
-        if self._absent_since_s is None or not self.is_there:
+        if self._absent_since_s is None or not self.has_leader:
             return None
-        return self._absent_since_s + self.patience_s
+        return self._absent_since_s + self.timeout_s

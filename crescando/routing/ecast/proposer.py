@@ -22,8 +22,8 @@ from crescando.consensus.base import AtomicBroadcast
 from crescando.routing.base import Config, Refusal, route
 from crescando.routing.batch import CONFIG, Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES, RouterLimits
-from crescando.routing.ecast.messages import Batch
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.messages import InstanceBatch
+from crescando.routing.ecast.stability import SendWindow
 from crescando.types import ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -34,7 +34,7 @@ TURNS_PER_BATCH = 8
 Turns = OrderedDict[ProcessId, None]
 
 
-class _Queue(msgspec.Struct):
+class _SenderQueue(msgspec.Struct):
     """One sender's waiting submissions and their totals."""
 
     waiting: deque[Submission] = msgspec.field(default_factory=deque)
@@ -61,17 +61,17 @@ class Proposer(Generic[C]):
     instance that this object proposed; everything that earlier leaders decided lies below it.
     """
 
-    def __init__(self, broadcast: AtomicBroadcast[Batch], limits: RouterLimits) -> None:
+    def __init__(self, broadcast: AtomicBroadcast[InstanceBatch], limits: RouterLimits) -> None:
         self.broadcast = broadcast
         self.limits = limits
         self.n_bytes = 0
         self.first_proposed: int | None = None
-        self._queues: dict[ProcessId, _Queue] = {}
-        self._configuring: Turns = OrderedDict()
-        self._fresh: Turns = OrderedDict()
+        self._queues: dict[ProcessId, _SenderQueue] = {}
+        self._config_senders: Turns = OrderedDict()
+        self._new_senders: Turns = OrderedDict()
         self._backlogged: Turns = OrderedDict()
-        self._held: dict[ProcessId, None] = {}
-        self._held_for: tuple[frozenset[ProcessId], C | None] = (frozenset(), None)
+        self._blocked: dict[ProcessId, None] = {}
+        self._blocked_by: tuple[frozenset[ProcessId], C | None] = (frozenset(), None)
         self._ready_messages = 0
         self._ready_bytes = 0
         self._owes_turn = False
@@ -79,7 +79,7 @@ class Proposer(Generic[C]):
         self._open: deque[tuple[int, int]] = deque()
         self._open_data = self._open_config = 0
         for batch in broadcast.open_values():
-            self._count_open(*_weights(batch))
+            self._count_open(*_sizes(batch))
             for submission in batch.submissions:
                 self._taken[submission.sender] = submission.last
 
@@ -88,13 +88,13 @@ class Proposer(Generic[C]):
         return self._taken.get(sender, 0)
 
     @property
-    def held(self) -> frozenset[ProcessId]:
+    def blocked(self) -> frozenset[ProcessId]:
         """The senders whose next message is waiting for a slow destination."""
-        return frozenset(self._held)
+        return frozenset(self._blocked)
 
     @property
-    def is_holding(self) -> bool:
-        return bool(self._held)
+    def has_blocked(self) -> bool:
+        return bool(self._blocked)
 
     @property
     def open_bytes(self) -> tuple[int, int]:
@@ -128,7 +128,7 @@ class Proposer(Generic[C]):
         sender = submission.sender
         queue = self._queues.get(sender)
         if queue is None:
-            queue = self._queues[sender] = _Queue()
+            queue = self._queues[sender] = _SenderQueue()
         elif not submission.begins_with_config:
             if queue.n_bytes > 2 * self.limits.sender_bytes + 2 * CONFIG_CREDIT_BYTES:
                 return False
@@ -138,7 +138,7 @@ class Proposer(Generic[C]):
         queue.waiting.append(submission)
         self._count(sender, queue, submission, 1)
         if len(queue.waiting) == 1:
-            self._line_up(sender, submission, self._fresh)
+            self._enqueue(sender, submission, self._new_senders)
         return True
 
     def forget(self, sender: ProcessId) -> None:
@@ -148,69 +148,69 @@ class Proposer(Generic[C]):
         if queue is None:
             return
         self.n_bytes -= queue.n_bytes
-        if sender in self._held:
-            del self._held[sender]
+        if sender in self._blocked:
+            del self._blocked[sender]
             return
         self._ready_messages -= queue.n_messages
         self._ready_bytes -= queue.n_bytes
-        for turns in (self._configuring, self._fresh, self._backlogged):
+        for turns in (self._config_senders, self._new_senders, self._backlogged):
             turns.pop(sender, None)
 
-    def _count(self, sender: ProcessId, queue: _Queue, part: Submission, sign: int) -> None:
+    def _count(self, sender: ProcessId, queue: _SenderQueue, part: Submission, sign: int) -> None:
         n_messages, n_bytes = sign * len(part.kind), sign * part.n_bytes
         queue.n_messages += n_messages
         queue.n_bytes += n_bytes
         if part.begins_with_config:
             queue.config_bytes += n_bytes
         self.n_bytes += n_bytes
-        if sender not in self._held:
+        if sender not in self._blocked:
             self._ready_messages += n_messages
             self._ready_bytes += n_bytes
 
-    def _line_up(self, sender: ProcessId, head: Submission, turns: Turns) -> None:
+    def _enqueue(self, sender: ProcessId, head: Submission, turns: Turns) -> None:
         if head.begins_with_config:
-            turns = self._configuring
+            turns = self._config_senders
         turns[sender] = None
 
     # Proposing.
 
-    def propose(self, window: Window[C], config: C) -> bool:
+    def propose(self, window: SendWindow[C], config: C) -> bool:
         """Propose batches while consensus has room; return whether any was proposed."""
         if not self._queues:
             return False
-        self._release(window, config)
+        self._unblock(window, config)
         proposed = False
-        while self._is_worth_an_instance() and self.broadcast.can_propose():
+        while self._should_propose() and self.broadcast.can_propose():
             draft = self._draft(window)
             if not draft.taken:
                 break
-            instance = self.broadcast.propose(Batch(tuple(draft.taken)))
+            instance = self.broadcast.propose(InstanceBatch(tuple(draft.taken)))
             if self.first_proposed is None:
                 self.first_proposed = instance
             self._count_open(draft.data_bytes, draft.config_bytes)
             proposed = True
         return proposed
 
-    def _is_worth_an_instance(self) -> bool:
+    def _should_propose(self) -> bool:
         if not self._ready_messages or not self.broadcast.n_open:
             return self._ready_messages > 0
         return (
             self._ready_messages >= self.limits.eager_messages or self._ready_bytes >= self.limits.eager_bytes
         )
 
-    def _release(self, window: Window[C], config: C) -> None:
+    def _unblock(self, window: SendWindow[C], config: C) -> None:
         """Requeue the blocked senders if the set of slow destinations or the Config has changed."""
-        if self._held_for[0] == window.slow and self._held_for[1] is config:
+        if self._blocked_by[0] == window.slow and self._blocked_by[1] is config:
             return
-        self._held_for = (frozenset(window.slow), config)
-        held, self._held = self._held, {}
-        for sender in held:
+        self._blocked_by = (frozenset(window.slow), config)
+        blocked, self._blocked = self._blocked, {}
+        for sender in blocked:
             queue = self._queues[sender]
             self._ready_messages += queue.n_messages
             self._ready_bytes += queue.n_bytes
-            self._line_up(sender, queue.waiting[0], self._backlogged)
+            self._enqueue(sender, queue.waiting[0], self._backlogged)
 
-    def _draft(self, window: Window[C]) -> _Draft:
+    def _draft(self, window: SendWindow[C]) -> _Draft:
         """Build the next batch: configuration messages first, then new senders, then backlogged ones.
 
         If new senders crowded the backlogged ones out of the previous batch, one of those goes before them.
@@ -218,40 +218,40 @@ class Proposer(Generic[C]):
         data, config = self.open_bytes
         limits = self.limits
         draft = _Draft(limits.batch_messages, limits.batch_bytes)
-        if self._configuring and config + window.config_bytes < limits.reserve_bytes:
-            self._draw(self._configuring, draft)
+        if self._config_senders and config + window.config_bytes < limits.reserve_bytes:
+            self._fill(self._config_senders, draft)
         if data + window.n_bytes - window.config_bytes < limits.window_bytes:
             had_backlog = bool(self._backlogged)
             if self._owes_turn:
-                self._draw(self._backlogged, draft, turns=1)
-            self._draw(self._fresh, draft)
+                self._fill(self._backlogged, draft, turns=1)
+            self._fill(self._new_senders, draft)
             if self._backlogged:
                 before = len(draft.taken)
-                self._draw(self._backlogged, draft)
+                self._fill(self._backlogged, draft)
                 self._owes_turn = had_backlog and not self._owes_turn and len(draft.taken) == before
             else:
                 self._owes_turn = False
         return draft
 
-    def _draw(self, line: Turns, draft: _Draft, turns: int | None = None) -> None:
+    def _fill(self, senders: Turns, draft: _Draft, turns: int | None = None) -> None:
         """Add a turn of each sender until the batch is full, none is left, or `turns` have been taken."""
-        is_config = line is self._configuring
-        while line and not draft.is_full and turns != 0:
-            sender, _ = line.popitem(last=False)
+        is_config = senders is self._config_senders
+        while senders and not draft.is_full and turns != 0:
+            sender, _ = senders.popitem(last=False)
             queue = self._queues[sender]
             head = queue.waiting[0]
-            n, n_waiting = self._turn_of(head, draft), len(head.kind)
+            n, n_waiting = self._n_in_turn(head, draft), len(head.kind)
             if n == 0:
                 draft.is_full = True
-                line[sender] = None
-                line.move_to_end(sender, last=False)
+                senders[sender] = None
+                senders.move_to_end(sender, last=False)
                 return
             if is_config:
-                n = min(n, _leading(head))
-            elif self._held_for[0]:
-                n = self._unobstructed(head, n)
+                n = min(n, _n_leading_config(head))
+            elif self._blocked_by[0]:
+                n = self._n_unblocked(head, n)
                 if n == 0:
-                    self._hold(sender, queue)
+                    self._block(sender, queue)
                     continue
             part = head if n == n_waiting else head.slice(0, n)
             if part is head and len(queue.waiting) == 1:
@@ -266,7 +266,7 @@ class Proposer(Generic[C]):
                     rest = head.slice(n, n_waiting)
                     queue.waiting.appendleft(rest)
                     self._count(sender, queue, rest, 1)
-                self._line_up(sender, queue.waiting[0], self._backlogged)
+                self._enqueue(sender, queue.waiting[0], self._backlogged)
             n_bytes, config_bytes = part.n_bytes, part.config_bytes
             draft.taken.append(part)
             draft.messages -= n
@@ -276,24 +276,24 @@ class Proposer(Generic[C]):
             if turns is not None:
                 turns -= 1
 
-    def _turn_of(self, head: Submission, draft: _Draft) -> int:
+    def _n_in_turn(self, head: Submission, draft: _Draft) -> int:
         """Return how many leading messages of a submission fit into the batch and into one turn."""
         messages, n_bytes = draft.messages, draft.n_bytes
-        if self._fresh or self._backlogged:
+        if self._new_senders or self._backlogged:
             messages = min(messages, max(1, self.limits.batch_messages // TURNS_PER_BATCH))
             n_bytes = min(n_bytes, self.limits.batch_bytes // TURNS_PER_BATCH)
-        n = min(messages, head.fitting(n_bytes))
-        if n == 0 and draft.messages and (not draft.taken or head.fitting(draft.n_bytes)):
+        n = min(messages, head.n_fitting(n_bytes))
+        if n == 0 and draft.messages and (not draft.taken or head.n_fitting(draft.n_bytes)):
             # A single message may exceed a turn, or a batch that is otherwise empty.
             return 1
         return n
 
-    def _unobstructed(self, head: Submission, n: int) -> int:
+    def _n_unblocked(self, head: Submission, n: int) -> int:
         """Return how many of the first `n` messages precede the first one addressed to a slow destination.
 
         Counting also stops at a configuration message, because the Config after it is not known yet.
         """
-        slow, config = self._held_for
+        slow, config = self._blocked_by
         if config is None:
             return n
         changes = np.flatnonzero(head.kind[:n] == CONFIG)
@@ -309,18 +309,18 @@ class Proposer(Generic[C]):
         hits = np.flatnonzero(np.isin(routes.group, stuck))
         return int(hits[0]) if len(hits) else n
 
-    def _hold(self, sender: ProcessId, queue: _Queue) -> None:
-        self._held[sender] = None
+    def _block(self, sender: ProcessId, queue: _SenderQueue) -> None:
+        self._blocked[sender] = None
         self._ready_messages -= queue.n_messages
         self._ready_bytes -= queue.n_bytes
 
 
-def _leading(head: Submission) -> int:
+def _n_leading_config(head: Submission) -> int:
     others = np.flatnonzero(head.kind != CONFIG)
     return int(others[0]) if len(others) else len(head)
 
 
-def _weights(batch: Batch) -> tuple[int, int]:
+def _sizes(batch: InstanceBatch) -> tuple[int, int]:
     """Return a batch's data bytes and configuration bytes."""
     config = sum(submission.config_bytes for submission in batch.submissions)
     return batch.n_bytes - config, config

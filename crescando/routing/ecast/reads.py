@@ -28,10 +28,10 @@ from crescando.consensus.base import Ballot
 from crescando.process import earliest
 from crescando.routing.avoiding import best_routes
 from crescando.routing.base import Config, Refusal
-from crescando.routing.batch import Delivery, Submission, fault_of
-from crescando.routing.ecast.allowance import Allowance
+from crescando.routing.batch import Delivery, Submission, submission_error
+from crescando.routing.ecast.allowance import ReadQuota
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.routing.ecast.messages import DeliverRead, Inject, ReadRefused
+from crescando.routing.ecast.messages import DeliverRead, ReadRefused, SnapshotReadRequest
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.split import split
 from crescando.routing.ecast.stability import Outbox
@@ -41,23 +41,23 @@ C = TypeVar("C", bound=Config)
 
 _IDLE, _BUSY, _FULL, _UNREACHABLE = 0, 1, 2, 3
 
-_NOBODY = Refusal("no owner of a requested range is connected to the router")
-_CROWDED = Refusal("too many reads are queued for an owner of a requested range")
-_REFUSALS = {_FULL: _CROWDED, _UNREACHABLE: _NOBODY}
-_PASSING = frozenset(_REFUSALS.values())
+_NO_OWNER = Refusal("no owner of a requested range is connected to the router")
+_OVERLOADED = Refusal("too many reads are queued for an owner of a requested range")
+_REFUSALS = {_FULL: _OVERLOADED, _UNREACHABLE: _NO_OWNER}
+_TRANSIENT = frozenset(_REFUSALS.values())
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _HeldReads:
     """One client's reads that cannot be routed yet. They are refused at `due_s`."""
 
-    inject: Inject
-    proof: int
+    request: SnapshotReadRequest
+    needed_round: int
     due_s: float
 
 
 @dataclass(frozen=True, slots=True)
-class _Queued:
+class _QueuedReads:
     """Routed reads that wait until their destination has been sent all deliveries up to `position`."""
 
     position: int
@@ -65,7 +65,7 @@ class _Queued:
     n_bytes: int
 
 
-class Reads(Generic[C]):
+class ReadRouter(Generic[C]):
     """The snapshot reads of one router: first *held* by client, then `waiting` by destination.
 
     Reads are held for at most ``limits.leaderless_s``. That is at least two election timeouts, because a
@@ -83,61 +83,69 @@ class Reads(Generic[C]):
 
     def __init__(self, limits: RouterLimits) -> None:
         self.limits = limits
-        self.allowance = Allowance(limits)
+        self.quota = ReadQuota(limits)
         self.injected = 0
         self.refused = 0
-        self.proof = 0
-        self._held: dict[ProcessId, deque[_Held]] = {}
-        self.waiting: dict[ProcessId, deque[_Queued]] = {}
+        self.needed_round = 0
+        self._held: dict[ProcessId, deque[_HeldReads]] = {}
+        self.waiting: dict[ProcessId, deque[_QueuedReads]] = {}
         self._queued_bytes: dict[ProcessId, int] = {}
         self._refusals: list[tuple[ProcessId, ReadRefused]] = []
 
     # Inputs.
 
-    def take(self, client: ProcessId, inject: Inject, *, is_led: bool, proof: int, now_s: float) -> bool:
+    def add(
+        self,
+        client: ProcessId,
+        request: SnapshotReadRequest,
+        *,
+        is_leader: bool,
+        next_round: int,
+        now_s: float,
+    ) -> bool:
         """Hold a client's reads until `next_round` is confirmed, or refuse them.
 
         Returns False if they are malformed, in which case the connection must be closed.
         """
-        reads = inject.reads
-        if reads.sender != client or fault_of(reads) or (reads.kind != MessageKind.READ).any():
+        reads = request.reads
+        if reads.sender != client or submission_error(reads) or (reads.kind != MessageKind.READ).any():
             return False
-        if not is_led:
+        if not is_leader:
             self._refuse(client, _numbers(reads), "this router is not the leader")
-        elif not self.allowance.admits(client, len(reads), reads.n_bytes):
+        elif not self.quota.admits(client, len(reads), reads.n_bytes):
             self._refuse(client, _numbers(reads), "too many reads are queued at the router", pauses=True)
         else:
             due_s = now_s + self.limits.leaderless_s
-            self._held.setdefault(client, deque()).append(_Held(inject, proof, due_s))
-            self.allowance.add(client, len(reads), reads.n_bytes)
-            self.proof = proof
+            self._held.setdefault(client, deque()).append(_HeldReads(request, next_round, due_s))
+            self.quota.add(client, len(reads), reads.n_bytes)
+            self.needed_round = next_round
         return True
 
-    def end_session(self, peer: ProcessId) -> None:
+    def on_disconnected(self, peer: ProcessId) -> None:
         """Drop the peer's own held reads, and refuse the reads that are waiting to be sent to it."""
         queue = self._held.pop(peer, None)
         while queue:
             self._release(queue)
         self._queued_bytes.pop(peer, None)
         for queued in self.waiting.pop(peer, ()):
-            self._discount(queued)
+            self._release_quota(queued)
             for part in queued.parts:
                 self._refuse(part.sender, part.number.tolist(), f"the connection to {peer} was closed")
 
     def change_leadership(self) -> None:
         """Refuse all reads accepted in the previous term."""
         for peer in list(self.waiting):
-            self.end_session(peer)
+            self.on_disconnected(peer)
         for client, queue in self._held.items():
             while queue:
                 self._refuse(client, _numbers(self._release(queue).reads), "the leader has changed")
         self._held.clear()
-        self.proof = 0
+        self.needed_round = 0
 
     # Routing and sending, on the leader.
 
-    def inject(
-        self, mseq: MSeq[C], outboxes: Mapping[ProcessId, Outbox[C]], *, proven: int, now_s: float
+    def route_ready(
+        self, mseq: MSeq[C], outboxes: Mapping[ProcessId, Outbox[C]], *, confirmed_round: int, now_s: float
     ) -> None:
         """Route the held reads that may run, and refuse those that have timed out. `due` then returns them.
 
@@ -147,27 +155,31 @@ class Reads(Generic[C]):
             return
         parts: dict[ProcessId, list[Delivery]] = {}
         for client, queue in self._held.items():
-            while queue and queue[0].proof <= proven and _may_run(client, queue[0].inject, mseq):
+            while (
+                queue
+                and queue[0].needed_round <= confirmed_round
+                and _may_run(client, queue[0].request, mseq)
+            ):
                 self._route(self._release(queue).reads, mseq, outboxes, parts)
             while queue and now_s >= queue[0].due_s:
                 numbers = _numbers(self._release(queue).reads)
                 self._refuse(client, numbers, "the read timed out at the router")
-        for process, given in parts.items():
-            queued = _Queued(_reached(mseq), tuple(given), sum(part.n_bytes for part in given))
+        for process, routed in parts.items():
+            queued = _QueuedReads(_read_position(mseq), tuple(routed), sum(part.n_bytes for part in routed))
             self.waiting.setdefault(process, deque()).append(queued)
         for client in [client for client, queue in self._held.items() if not queue]:
             del self._held[client]
         if not self._held:
-            self.proof = 0
+            self.needed_round = 0
 
-    def _release(self, queue: deque[_Held]) -> Inject:
-        inject = queue.popleft().inject
-        self.allowance.remove(inject.reads.sender, len(inject.reads), inject.reads.n_bytes)
-        return inject
+    def _release(self, queue: deque[_HeldReads]) -> SnapshotReadRequest:
+        request = queue.popleft().request
+        self.quota.remove(request.reads.sender, len(request.reads), request.reads.n_bytes)
+        return request
 
-    def _discount(self, queued: _Queued) -> None:
+    def _release_quota(self, queued: _QueuedReads) -> None:
         for part in queued.parts:
-            self.allowance.remove(part.sender, len(part), part.n_bytes)
+            self.quota.remove(part.sender, len(part), part.n_bytes)
 
     @property
     def is_idle(self) -> bool:
@@ -182,7 +194,7 @@ class Reads(Generic[C]):
         while queue and (unsent is None or instance_of(queue[0].position) < unsent):
             queued = queue.popleft()
             self._queued_bytes[process] -= queued.n_bytes
-            self._discount(queued)
+            self._release_quota(queued)
             messages.append(DeliverRead(ballot, queued.position, outbox.previous, queued.parts))
         if queue is not None and not queue:
             del self.waiting[process], self._queued_bytes[process]
@@ -219,13 +231,13 @@ class Reads(Generic[C]):
                 continue
             numbers = (reads.first + np.flatnonzero(routes.group == number)).tolist()
             if numbers:
-                self._refuse(reads.sender, numbers, target.reason, is_final=target not in _PASSING)
-        positions = np.full(len(reads), _reached(mseq), np.int64)
+                self._refuse(reads.sender, numbers, target.reason, is_final=target not in _TRANSIENT)
+        positions = np.full(len(reads), _read_position(mseq), np.int64)
         for process, part in split(reads, 0, routes, positions):
             parts.setdefault(process, []).append(part)
             # Count it now, so that the next client in this turn sees the reduced capacity.
             self._queued_bytes[process] = self._queued_bytes.get(process, 0) + part.n_bytes
-            self.allowance.add(part.sender, len(part), part.n_bytes)
+            self.quota.add(part.sender, len(part), part.n_bytes)
             self.injected += len(part)
 
     def _rank(self, process: ProcessId, outboxes: Mapping[ProcessId, Outbox[C]]) -> int:
@@ -235,7 +247,7 @@ class Reads(Generic[C]):
         if outbox.n_sent == len(outbox.entries):
             return _IDLE
         is_full = self._queued_bytes.get(process, 0) >= self.limits.queued_read_bytes
-        return _FULL if is_full or self.allowance.is_used_up else _BUSY
+        return _FULL if is_full or self.quota.is_exceeded else _BUSY
 
     def _refuse(
         self,
@@ -250,17 +262,17 @@ class Reads(Generic[C]):
         self._refusals.append((client, ReadRefused(tuple(numbers), reason, is_final, pauses)))
 
 
-def _reached(mseq: MSeq[C]) -> int:
+def _read_position(mseq: MSeq[C]) -> int:
     """Return the position at which reads run; in an empty log 0, which no message has."""
     return max(mseq.position, 0)
 
 
-def _may_run(client: ProcessId, inject: Inject, mseq: MSeq[C]) -> bool:
+def _may_run(client: ProcessId, request: SnapshotReadRequest, mseq: MSeq[C]) -> bool:
     """Return whether the client is a member and the log includes everything it has seen and written."""
     return (
         mseq.config.is_member(client)
-        and inject.seen <= mseq.position
-        and inject.written <= mseq.learned_of(client)
+        and request.seen <= mseq.position
+        and request.written <= mseq.learned_of(client)
     )
 
 

@@ -12,19 +12,19 @@ from __future__ import annotations
 from typing import Generic, TypeVar
 
 from crescando.routing.base import Config
-from crescando.routing.ecast.backlog import Backlog, Refusing
+from crescando.routing.ecast.backlog import Backlog, RefusedInstances
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.routing.ecast.messages import Batch, StableUpTo
-from crescando.routing.ecast.mseq import Learned, MSeq, Run
-from crescando.routing.ecast.notices import notice_of
+from crescando.routing.ecast.messages import InstanceBatch, StableUpTo
+from crescando.routing.ecast.mseq import LearnedBatch, MessageRun, MSeq
+from crescando.routing.ecast.notices import follower_notice
 from crescando.routing.ecast.snapshot import RouterSnapshot, restore, take_snapshot
-from crescando.routing.ecast.stability import Window, entry_of
+from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.types import ProcessId
 
 C = TypeVar("C", bound=Config)
 
 
-class Record(Generic[C]):
+class RouterLog(Generic[C]):
     """Applies learned batches and stability notices for `Router`.
 
     Attributes
@@ -43,14 +43,14 @@ class Record(Generic[C]):
 
     def __init__(self, config: C, limits: RouterLimits) -> None:
         self.mseq: MSeq[C] = MSeq(config)
-        self.window: Window[C] = Window(limits.lag_bytes)
+        self.window: SendWindow[C] = SendWindow(limits.lag_bytes)
         self.due: dict[ProcessId, None] = {}
         self.settled: dict[ProcessId, None] = {}
         self.hint: StableUpTo | None = None
         self._limits = limits
         self._config_type = type(config)
         self._backlog: Backlog[C] = Backlog()
-        self._refusing = Refusing()
+        self._refused = RefusedInstances()
         self._hinted = 0
 
     @property
@@ -60,36 +60,36 @@ class Record(Generic[C]):
 
     # Learning.
 
-    def learn(self, instance: int, batch: Batch, *, routes: bool) -> Learned[C]:
+    def learn(self, instance: int, batch: InstanceBatch, *, routes: bool) -> LearnedBatch[C]:
         """Apply a decided instance. Route it now if `routes`, otherwise add it to the backlog."""
         window = self.window
         if window.lost:
-            window.take_acknowledged(batch.submissions)
+            window.forget_acknowledged(batch.submissions)
         learned = self.mseq.learn(instance, batch, defers=True)
         if routes:
-            self._admit(instance, learned)
+            self._route(instance, learned)
         else:
-            self._backlog.keep(instance, learned)
+            self._backlog.add(instance, learned)
             if learned.suspected:
-                self._await_no_more(learned.suspected)
+                self._stop_awaiting(learned.suspected)
         return learned
 
-    def _admit(self, instance: int, learned: Learned[C]) -> None:
+    def _route(self, instance: int, learned: LearnedBatch[C]) -> None:
         """Route an instance and add it to the send window."""
-        self._enter_refusals(instance, learned.runs)
+        self._record_refusals(instance, learned.runs)
         entry = entry_of(instance, learned.runs, learned.suspected)
         self.due |= dict.fromkeys(entry.last)
         settled = self.window.add(entry)
         if settled:
             self.settle(settled)
         if learned.suspected:
-            self._await_no_more(learned.suspected)
+            self._stop_awaiting(learned.suspected)
 
-    def _enter_refusals(self, instance: int, runs: list[Run[C]]) -> None:
-        if self.mseq.enter_refusals(runs):
-            self._refusing.note(instance)
+    def _record_refusals(self, instance: int, runs: list[MessageRun[C]]) -> None:
+        if self.mseq.record_refusals(runs):
+            self._refused.add(instance)
 
-    def _await_no_more(self, suspected: set[ProcessId]) -> None:
+    def _stop_awaiting(self, suspected: set[ProcessId]) -> None:
         for process in sorted(suspected):
             self.settle(self.window.suspect(process))
 
@@ -109,17 +109,17 @@ class Record(Generic[C]):
         """Route a bounded part of the backlog."""
         limits = self._limits
         for instance, learned in self._backlog.take(limits.slice_instances, limits.slice_messages):
-            self._admit(instance, learned)
+            self._route(instance, learned)
         if self.is_routed:
             # The instance that declared a process failed may have been dropped before one that awaits it.
-            self.settle(self.window.await_members(self.mseq.config.is_member))
+            self.settle(self.window.drop_non_members(self.mseq.config.is_member))
 
     # Stability.
 
-    def hear(self, hint: StableUpTo) -> None:
+    def set_hint(self, hint: StableUpTo) -> None:
         self.hint, self._hinted = hint, 0
 
-    def take_hint(self, learned: int) -> bool:
+    def apply_hint(self, learned: int) -> bool:
         """Drop the learned instances that the hint reports as stable; return whether it made progress."""
         hint = self.hint
         if hint is None:
@@ -132,12 +132,12 @@ class Record(Generic[C]):
         self._hinted = upto
         self.settle(self.window.stabilise(upto, hint.lost, frozenset(hint.unstable), hint.trimmed))
         for instance, runs in self._backlog.drop(upto, hint):
-            self._enter_refusals(instance, runs)
+            self._record_refusals(instance, runs)
         return True
 
     def notice(self, learned: int) -> StableUpTo:
         """Return the stability notice for followers."""
-        return notice_of(learned, self.window, self._refusing)
+        return follower_notice(learned, self.window, self._refused)
 
     # Snapshots.
 
@@ -147,6 +147,6 @@ class Record(Generic[C]):
 
     def install(self, instance: int, snapshot: RouterSnapshot) -> None:
         """Replace this state with a snapshot taken after `instance`. All outboxes start closed."""
-        self.mseq, self.window = restore(snapshot, self._config_type, Window(self._limits.lag_bytes))
+        self.mseq, self.window = restore(snapshot, self._config_type, SendWindow(self._limits.lag_bytes))
         self._backlog = Backlog()
-        self._refusing.begin(instance + 1)
+        self._refused.begin(instance + 1)

@@ -22,44 +22,56 @@ from crescando.consensus.base import AtomicBroadcast, Ballot
 from crescando.consensus.membership import Change
 from crescando.process import Output, earliest
 from crescando.routing.base import Config
-from crescando.routing.batch import Submission, fault_of
-from crescando.routing.ecast.fellows import Fellows
-from crescando.routing.ecast.laggards import Laggards
+from crescando.routing.batch import Submission, submission_error
+from crescando.routing.ecast.fellows import RouterPeers
+from crescando.routing.ecast.laggards import LagMonitor
 from crescando.routing.ecast.leases import Leases
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import (
-    Batch,
     ConfigRequest,
     ConfigState,
     Confirm,
     Deliver,
     Expelled,
     Fenced,
-    Hello,
-    Inject,
+    InstanceBatch,
     LeaseRequest,
     Outdated,
     Pulse,
-    Quorum,
+    QuorumStatus,
     Resume,
-    Route,
+    RouteRequest,
+    RouterHello,
     Routers,
+    RouterWelcome,
+    SnapshotReadRequest,
     StableUpTo,
-    Welcome,
 )
-from crescando.routing.ecast.mseq import Departure, Learned, MSeq
+from crescando.routing.ecast.mseq import Departure, LearnedBatch, MSeq
 from crescando.routing.ecast.notices import stable_notices
 from crescando.routing.ecast.presence import LeaderPresence
 from crescando.routing.ecast.proposer import Proposer
-from crescando.routing.ecast.reads import Reads
-from crescando.routing.ecast.record import Record
+from crescando.routing.ecast.reads import ReadRouter
+from crescando.routing.ecast.record import RouterLog
 from crescando.routing.ecast.snapshot import RouterSnapshot
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.stability import SendWindow
 from crescando.types import NO_POSITION, ProcessId
 
 C = TypeVar("C", bound=Config)
 
-ECAST = frozenset({Route, Confirm, Hello, Resume, Fenced, Inject, ConfigRequest, LeaseRequest, StableUpTo})
+ECAST_MESSAGES = frozenset(
+    {
+        RouteRequest,
+        Confirm,
+        RouterHello,
+        Resume,
+        Fenced,
+        SnapshotReadRequest,
+        ConfigRequest,
+        LeaseRequest,
+        StableUpTo,
+    }
+)
 """The messages that the router handles itself. All others from routers go to the broadcast."""
 
 PULSES_MAX = 256
@@ -74,83 +86,83 @@ class Router(Generic[C]):
         me: ProcessId,
         *,
         config: C,
-        broadcast: AtomicBroadcast[Batch],
+        broadcast: AtomicBroadcast[InstanceBatch],
         limits: RouterLimits | None = None,
     ) -> None:
         self.me = me
         self.broadcast = broadcast
         self.limits = limits or RouterLimits()
-        self.record: Record[C] = Record(config, self.limits)
+        self.log: RouterLog[C] = RouterLog(config, self.limits)
         self.proposer: Proposer[C] = Proposer(broadcast, self.limits)
-        self.laggards = Laggards(self.limits.max_lag_s)
-        self.reads: Reads[C] = Reads(self.limits)
+        self.lag_monitor = LagMonitor(self.limits.max_lag_s)
+        self.reads: ReadRouter[C] = ReadRouter(self.limits)
         self.leases = Leases()
         self.presence = LeaderPresence(self.limits.leaderless_s)
-        self._sessions: dict[ProcessId, None] = {}
+        self._connected: dict[ProcessId, None] = {}
         self._acknowledged: dict[ProcessId, int] = {}
-        self._led_ballot: Ballot | None = None
-        self._is_over = False
+        self._lead_ballot: Ballot | None = None
+        self._must_reset = False
         self._pulse_at_s = 0.0
         self._pulsed: deque[ProcessId] = deque()
-        self._lacking: dict[ProcessId, None] = {}
-        self.fellows = Fellows(me, broadcast)
+        self._snapshot_for: dict[ProcessId, None] = {}
+        self.peers = RouterPeers(me, broadcast)
         self._is_leaderless = True
         # A broadcast that has `is_quiet` needs flushing only after relevant input or at its wake-up time.
         self._may_be_quiet = hasattr(broadcast, "is_quiet")
-        self._has_news = True
+        self._needs_flush = True
         self._broadcast_wake_at_s: float | None = None
         self._out = Output()
         self.is_quiet = False
 
     @property
-    def _led(self) -> bool:
-        return self._led_ballot is not None
+    def _is_leading(self) -> bool:
+        return self._lead_ballot is not None
 
     @property
-    def _proven(self) -> int:
+    def _confirmed_round(self) -> int:
         """The last round that a majority confirmed; 0 until all earlier leaders' decisions are learned."""
         return self.broadcast.answered_round if self.proposer.is_caught_up else 0
 
     @property
     def mseq(self) -> MSeq[C]:
-        return self.record.mseq
+        return self.log.mseq
 
     @property
-    def window(self) -> Window[C]:
-        return self.record.window
+    def window(self) -> SendWindow[C]:
+        return self.log.window
 
     @property
     def n_pending(self) -> int:
         """The amount of unstable work known to this router; 0 when it is quiescent."""
-        return self.record.n_pending
+        return self.log.n_pending
 
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
         self.broadcast.on_start(now_s)
-        self._has_news = True
-        self._out.connect += self.fellows.wanted()
+        self._needs_flush = True
+        self._out.connect += self.peers.wanted()
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
         """Handle a new connection. An application process counts as connected only after its hello."""
         if peer.role == self.me.role:
-            self.fellows.on_connected(peer)
+            self.peers.on_connected(peer)
             self.broadcast.on_connected(peer, now_s)
-            self._has_news = True
+            self._needs_flush = True
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Handle a closed connection. Unconfirmed deliveries are sent again after reconnection."""
         if peer.role == self.me.role:
             self.broadcast.on_disconnected(peer, now_s)
-            self._has_news = True
-            self._lacking.pop(peer, None)
-            if self.fellows.on_disconnected(peer):
+            self._needs_flush = True
+            self._snapshot_for.pop(peer, None)
+            if self.peers.on_disconnected(peer):
                 self._out.connect.append(peer)
             return
-        self._sessions.pop(peer, None)
+        self._connected.pop(peer, None)
         self._acknowledged.pop(peer, None)
-        self.reads.end_session(peer)
-        self.leases.end_session(peer)
+        self.reads.on_disconnected(peer)
+        self.leases.on_disconnected(peer)
         if peer in self.window.outboxes:
             self.window.outboxes[peer].close()
 
@@ -158,8 +170,8 @@ class Router(Generic[C]):
         """Schedule another connection attempt to a router."""
         if peer.role == self.me.role:
             self.broadcast.on_refused(peer, now_s)
-            self._has_news = True
-            self.fellows.ask_later(peer, now_s)
+            self._needs_flush = True
+            self.peers.retry_later(peer, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
         """Routers execute nothing."""
@@ -170,29 +182,31 @@ class Router(Generic[C]):
         if kind is Confirm:
             # Checked first, because half of a leader's messages are confirmations.
             self.is_quiet = not self._confirm(peer, message.position, message.is_starved)
-        elif kind in ECAST:
+        elif kind in ECAST_MESSAGES:
             self.is_quiet = False
-            self._take(peer, message, now_s)
+            self._dispatch(peer, message, now_s)
         elif peer.role == self.me.role:
             self.broadcast.on_message(peer, message, now_s)
             self.is_quiet = self._may_be_quiet and self.broadcast.is_quiet  # type: ignore[attr-defined]
             if not self.is_quiet:
-                self._has_news = True
+                self._needs_flush = True
 
-    def _take(self, peer: ProcessId, message: Any, now_s: float) -> None:
+    def _dispatch(self, peer: ProcessId, message: Any, now_s: float) -> None:
         match message:
-            case Route():
+            case RouteRequest():
                 self._on_route(peer, message.submission)
-            case Hello():
+            case RouterHello():
                 self._on_hello(peer, message)
             case Resume():
                 self._on_resume(peer, message)
             case Fenced() if peer.role != "client":
                 self.broadcast.observe(message.ballot, now_s)
-                self._has_news = True
-            case Inject():
-                proof = self.broadcast.round + 1
-                if not self.reads.take(peer, message, is_led=self._led, proof=proof, now_s=now_s):
+                self._needs_flush = True
+            case SnapshotReadRequest():
+                next_round = self.broadcast.round + 1
+                if not self.reads.add(
+                    peer, message, is_leader=self._is_leading, next_round=next_round, now_s=now_s
+                ):
                     self._out.reset.append(peer)
             case ConfigRequest():
                 self._on_config_request(peer, message, now_s)
@@ -200,38 +214,38 @@ class Router(Generic[C]):
                 self._on_lease_request(peer, message)
             case StableUpTo():
                 if peer.role == self.me.role and not self.broadcast.is_leader:
-                    self.record.hear(message)
+                    self.log.set_hint(message)
 
     def change_routers(self, *, add: ProcessId | None = None, remove: ProcessId | None = None) -> str:
         """Propose adding a standby or removing a router; return an error message or an empty string."""
         number = self.broadcast.membership.number
-        self._has_news = True
+        self._needs_flush = True
         return self.broadcast.request_change(Change(number, add=add, remove=remove, resizes=True))
 
     def _routers_message(self) -> Routers:
         membership = self.broadcast.membership
         return Routers(self.broadcast.epoch, membership.number, membership.members)
 
-    def _take_membership(self) -> None:
+    def _on_membership(self) -> None:
         """Connect to new routers, and announce the membership to the application processes."""
-        self._out.connect += self.fellows.wanted()
+        self._out.connect += self.peers.wanted()
         notice = self._routers_message()
-        self._out.send.extend((peer, notice) for peer in self._sessions)
+        self._out.send.extend((peer, notice) for peer in self._connected)
 
-    def _on_hello(self, peer: ProcessId, message: Hello) -> None:
+    def _on_hello(self, peer: ProcessId, message: RouterHello) -> None:
         if message.epoch > self.broadcast.epoch:
             # The peer knows a later epoch, so this router is obsolete.
             self._out.reset.append(peer)
             return
-        self._sessions[peer] = None
-        self.record.settled[peer] = None
+        self._connected[peer] = None
+        self.log.settled[peer] = None
         self._welcome(peer)
         self._out.send.append((peer, self._routers_message()))
-        if not self.presence.is_there:
-            self._out.send.append((peer, Quorum(False)))
+        if not self.presence.has_leader:
+            self._out.send.append((peer, QuorumStatus(False)))
 
     def _on_resume(self, peer: ProcessId, message: Resume) -> None:
-        if message.ballot != self._led_ballot or peer not in self._sessions:
+        if message.ballot != self._lead_ballot or peer not in self._connected:
             return
         outbox = self.window.outbox(peer)
         if outbox.is_open:
@@ -243,32 +257,32 @@ class Router(Generic[C]):
             # It lacks deliveries that it confirmed and that have been discarded, so it has lost its state and
             # must rejoin as a new incarnation.
             self._out.send.append((peer, Outdated(outbox.trimmed)))
-            self.laggards.accuse(peer)
+            self.lag_monitor.mark_outdated(peer)
             return
         self._confirm(peer, message.confirmed)
         outbox.open(message.delivered)
-        self.record.due[peer] = None
+        self.log.due[peer] = None
 
     def _confirm(self, peer: ProcessId, position: int, is_starved: bool = False) -> bool:
         """Record a confirmation; return whether there may now be something to report, send or propose."""
         window = self.window
         settled = window.confirm(peer, position)
         if settled:
-            self.record.settle(settled)
+            self.log.settle(settled)
         outbox = window.outboxes.get(peer)
         if outbox is not None:
             outbox.is_starved = is_starved
         if outbox is not None and (outbox.n_sent < len(outbox.entries) or peer in self.reads.waiting):
-            self.record.due[peer] = None
+            self.log.due[peer] = None
             return True
-        return bool(self.record.settled) or self.proposer.is_holding
+        return bool(self.log.settled) or self.proposer.has_blocked
 
     def _on_config_request(self, peer: ProcessId, message: ConfigRequest, now_s: float) -> None:
         lagging: tuple[ProcessId, ...] = ()
-        if self._led and self.broadcast.is_backed(now_s):
+        if self._is_leading and self.broadcast.is_backed(now_s):
             # Only the current leader receives confirmations. A deposed one would see every process as
             # lagging.
-            lagging = self.laggards.overdue(now_s)
+            lagging = self.lag_monitor.overdue(now_s)
         config = self.mseq.config.encode() if message.wants_config else b""
         storages = sorted(member for member in self.mseq.config.members() if member.role == "storage")
         nodes = getattr(self.broadcast, "lost_nodes", ())
@@ -277,27 +291,27 @@ class Router(Generic[C]):
         self._out.send.append((peer, state))
 
     def _on_lease_request(self, peer: ProcessId, message: LeaseRequest) -> None:
-        if not self._led or peer not in self._sessions:
+        if not self._is_leading or peer not in self._connected:
             return
-        if peer in self.mseq.departed or (self._was_told(peer) and self._is_forgotten(peer)):
+        if peer in self.mseq.departed or (self._has_position(peer) and self._is_forgotten(peer)):
             self._expel(peer)
         else:
-            self.leases.take(peer, message.sent_s, self.broadcast.round + 1)
+            self.leases.add(peer, message.sent_s, self.broadcast.round + 1)
 
     @property
     def _credit(self) -> int:
         """The number of unstable bytes that a sender may currently have in flight."""
         held = self.window.n_bytes + self.proposer.n_bytes + sum(self.proposer.open_bytes)
-        return self.limits.credit(held, len(self._sessions))
+        return self.limits.credit(held, len(self._connected))
 
     def _welcome(self, peer: ProcessId) -> None:
         if peer in self.mseq.departed:
             self._expel(peer)
             return
-        learned = self._taken(peer) if self._led else self.mseq.learned_of(peer)
+        learned = self._taken(peer) if self._is_leading else self.mseq.learned_of(peer)
         leader = self.broadcast.leader
-        ballot = self._led_ballot or self.broadcast.ballot
-        self._out.send.append((peer, Welcome(ballot, self._led, leader, learned, self._credit)))
+        ballot = self._lead_ballot or self.broadcast.ballot
+        self._out.send.append((peer, RouterWelcome(ballot, self._is_leading, leader, learned, self._credit)))
 
     def _expel(self, peer: ProcessId) -> None:
         """Notify a process that it is not a member. Its departure record may have been evicted."""
@@ -310,15 +324,15 @@ class Router(Generic[C]):
 
     def _on_route(self, peer: ProcessId, submission: Submission) -> None:
         n_undecided = submission.first - submission.acknowledged
-        if submission.sender != peer or fault_of(submission) or n_undecided > self.limits.undecided:
+        if submission.sender != peer or submission_error(submission) or n_undecided > self.limits.undecided:
             self._out.reset.append(peer)
             return
-        if not self._led or peer in self.mseq.departed:
+        if not self._is_leading or peer in self.mseq.departed:
             self._welcome(peer)
             return
         self._acknowledge(peer, submission.acknowledged)
         n_known = self._taken(peer) + 1 - submission.first
-        if n_known == 0 and submission.first == 1 and self._was_told(peer):
+        if n_known == 0 and submission.first == 1 and self._has_position(peer):
             # Not a new join: the sender was a member before, and its departure record has been evicted.
             if self._is_forgotten(peer):
                 self._expel(peer)
@@ -327,16 +341,16 @@ class Router(Generic[C]):
                 self._out.reset.append(peer)
                 return
         if n_known < 0:
-            is_over = submission.acknowledged > 0 and self._is_forgotten(peer)
-            (self._expel if is_over else self._welcome)(peer)
+            was_member = submission.acknowledged > 0 and self._is_forgotten(peer)
+            (self._expel if was_member else self._welcome)(peer)
         elif n_known >= len(submission.kind):
-            self.record.settled[peer] = None
+            self.log.settled[peer] = None
         else:
             fresh = submission.slice(n_known, len(submission.kind)) if n_known else submission
             if not self.proposer.put(fresh):
                 self._out.reset.append(peer)
 
-    def _was_told(self, peer: ProcessId) -> bool:
+    def _has_position(self, peer: ProcessId) -> bool:
         """Return whether a process has received a log position, which shows that it is or was a member."""
         outbox = self.window.outboxes.get(peer)
         return outbox is not None and outbox.previous >= 0
@@ -352,10 +366,10 @@ class Router(Generic[C]):
 
     # Learning.
 
-    def _take_news(self, now_s: float) -> None:
+    def _flush_broadcast(self, now_s: float) -> None:
         """Flush the broadcast and apply its output."""
         result = self.broadcast.flush(now_s)
-        self._has_news = not self._may_be_quiet
+        self._needs_flush = not self._may_be_quiet
         self._broadcast_wake_at_s = result.wake_at_s
         self._out.send += result.send
         if result.stop:
@@ -369,38 +383,38 @@ class Router(Generic[C]):
             if batch is not None:
                 self._on_learned(instance, batch)
         if result.membership is not None:
-            self._take_membership()
+            self._on_membership()
         if result.snapshot_for:
-            self._lacking |= dict.fromkeys(result.snapshot_for)
+            self._snapshot_for |= dict.fromkeys(result.snapshot_for)
 
-    def _on_learned(self, instance: int, batch: Batch) -> None:
+    def _on_learned(self, instance: int, batch: InstanceBatch) -> None:
         before = self.mseq.config
-        learned = self.record.learn(instance, batch, routes=self._led)
+        learned = self.log.learn(instance, batch, routes=self._is_leading)
         if self.mseq.config is not before:
             self.broadcast.attest(instance, self.mseq.config.digest())
         if learned.suspected or learned.gaps or learned.void:
             for process in sorted(learned.suspected):
                 self.proposer.forget(process)
-                self.reads.end_session(process)
-            self._answer_skipped(learned)
+                self.reads.on_disconnected(process)
+            self._report_skipped(learned)
 
-    def _answer_skipped(self, learned: Learned[C]) -> None:
+    def _report_skipped(self, learned: LearnedBatch[C]) -> None:
         for sender in sorted(learned.gaps):
             # Everything queued or proposed after the gap will be skipped too, so the sender must resend.
             self.proposer.forget(sender)
-            if self._led and sender in self._sessions:
+            if self._is_leading and sender in self._connected:
                 self._welcome(sender)
         for sender in sorted((learned.void - learned.gaps) | learned.suspected):
             # Resending cannot help a process that was suspected or whose join failed.
-            if sender in self._sessions and (self._led or sender in self.mseq.departed):
+            if sender in self._connected and (self._is_leading or sender in self.mseq.departed):
                 self._expel(sender)
 
     def _install(self, instance: int, snapshot: RouterSnapshot) -> None:
-        self.record.install(instance, snapshot)
+        self.log.install(instance, snapshot)
         # A snapshot requested before this router's election can arrive after it. The leader state must then
         # be rebuilt.
-        self._is_over = self._is_over or self._led
-        self._led_ballot = None
+        self._must_reset = self._must_reset or self._is_leading
+        self._lead_ballot = None
 
     # Output.
 
@@ -408,56 +422,56 @@ class Router(Generic[C]):
         """End the turn: learn, update the leadership, propose, deliver and report outcomes."""
         broadcast, reads = self.broadcast, self.reads
         if self._is_leaderless and broadcast.leader is None:
-            self.fellows.look_around(now_s)
-        if self.fellows.due_s:
-            self._out.connect += self.fellows.due(now_s)
+            self.peers.retry_all(now_s)
+        if self.peers.due_s:
+            self._out.connect += self.peers.due(now_s)
         # Reads arrive only in messages, so none can appear during the rest of this method.
         is_reading = not reads.is_idle
-        proof = max(reads.proof, self.leases.proof)
-        if proof and broadcast.answered_round == broadcast.round < proof:
+        needed_round = max(reads.needed_round, self.leases.needed_round)
+        if needed_round and broadcast.answered_round == broadcast.round < needed_round:
             # One round runs at a time. Reads and lease requests that arrive meanwhile share the next.
             broadcast.begin_round(now_s)
-            self._has_news = True
+            self._needs_flush = True
         wake_at_s = self._broadcast_wake_at_s
-        if self._has_news or (wake_at_s is not None and now_s >= wake_at_s):
-            self._take_news(now_s)
-        if self.record.hint is not None and not self._led and self.record.take_hint(broadcast.learned):
-            self._forget_strangers()
-        led, is_behind, gives = broadcast.is_leader, False, False
-        if self._lacking or (led and not self._led):
+        if self._needs_flush or (wake_at_s is not None and now_s >= wake_at_s):
+            self._flush_broadcast(now_s)
+        if self.log.hint is not None and not self._is_leading and self.log.apply_hint(broadcast.learned):
+            self._forget_non_members()
+        is_leading, is_behind, sent_snapshots = broadcast.is_leader, False, False
+        if self._snapshot_for or (is_leading and not self._is_leading):
             is_behind = not self._catch_up()
-            gives = not is_behind and self._provide_snapshots()
+            sent_snapshots = not is_behind and self._provide_snapshots()
             # The consensus leader does not act as the E-Cast leader until its backlog is routed.
-            led = led and not is_behind
-        led_ballot = broadcast.ballot if led else None
-        if self._is_over or (led_ballot is not self._led_ballot and led_ballot != self._led_ballot):
-            self._led_ballot, self._is_over = led_ballot, False
+            is_leading = is_leading and not is_behind
+        lead_ballot = broadcast.ballot if is_leading else None
+        if self._must_reset or (lead_ballot is not self._lead_ballot and lead_ballot != self._lead_ballot):
+            self._lead_ballot, self._must_reset = lead_ballot, False
             self._change_leadership()
-        if (led and self.proposer.propose(self.window, self.mseq.config)) or gives:
-            self._take_news(now_s)
+        if (is_leading and self.proposer.propose(self.window, self.mseq.config)) or sent_snapshots:
+            self._flush_broadcast(now_s)
         wake_at_s = self._broadcast_wake_at_s
-        if led:
+        if is_leading:
             if is_reading:
-                self._inject(now_s)
-            self._serve(now_s)
-            if self.leases.proof:
-                proven = broadcast.answered_round if self.proposer.is_caught_up else 0
-                self._out.send += self.leases.answers(
-                    proven, self.mseq, self.window, broadcast.ballot, self._credit
+                self._route_reads(now_s)
+            self._lead(now_s)
+            if self.leases.needed_round:
+                confirmed = broadcast.answered_round if self.proposer.is_caught_up else 0
+                self._out.send += self.leases.replies(
+                    confirmed, self.mseq, self.window, broadcast.ballot, self._credit
                 )
             if wake_at_s is None or self._pulse_at_s < wake_at_s:
                 wake_at_s = self._pulse_at_s
         else:
-            self._stand_by(now_s)
+            self._follow(now_s)
         if is_reading:
             self._out.send.extend(reads.take_refusals())
-        if is_reading or self.fellows.due_s or not self.presence.is_certain:
+        if is_reading or self.peers.due_s or not self.presence.was_present:
             wake_at_s = earliest(
                 wake_at_s,
                 reads.wake_at_s,
                 # A leader updates `presence` with every pulse.
-                None if led else self.presence.wake_at_s,
-                self.fellows.wake_at_s,
+                None if is_leading else self.presence.wake_at_s,
+                self.peers.wake_at_s,
             )
         if is_behind:
             wake_at_s = now_s
@@ -465,69 +479,71 @@ class Router(Generic[C]):
         out.wake_at_s = wake_at_s
         return out
 
-    def _serve(self, now_s: float) -> None:
+    def _lead(self, now_s: float) -> None:
         """Send the leader's deliveries, heartbeats and stability notices."""
         self._is_leaderless = False
-        if self.record.due:
+        if self.log.due:
             self._forward()
         if now_s >= self._pulse_at_s:
             self._pulse(now_s)
-        if self.record.settled:
-            self._answer_stable()
+        if self.log.settled:
+            self._report_stable()
 
-    def _stand_by(self, now_s: float) -> None:
+    def _follow(self, now_s: float) -> None:
         """Track the leader's presence, as a follower."""
         leader = self.broadcast.leader
         self._is_leaderless = leader is None
         is_present = leader is not None and leader != self.me
-        if not is_present or not self.presence.is_certain:
-            self._tell_presence(is_present, now_s)
+        if not is_present or not self.presence.was_present:
+            self._report_presence(is_present, now_s)
         # Only the leader delivers and reports; a follower's window may be out of date.
-        self.record.settled.clear()
-        self.record.due.clear()
+        self.log.settled.clear()
+        self.log.due.clear()
 
     def _catch_up(self) -> bool:
         """Route one slice of the backlog; return whether it is now empty."""
-        if not self.record.is_routed:
-            self.record.route_slice()
-        return self.record.is_routed
+        if not self.log.is_routed:
+            self.log.route_slice()
+        return self.log.is_routed
 
     def _provide_snapshots(self) -> bool:
         """Send the requested snapshots; return whether there were any."""
-        lacking, self._lacking = self._lacking, {}
-        for peer in lacking:
-            self.broadcast.provide_snapshot(peer, self.broadcast.learned, self.record.snapshot())
-        return bool(lacking)
+        peers, self._snapshot_for = self._snapshot_for, {}
+        for peer in peers:
+            self.broadcast.provide_snapshot(peer, self.broadcast.learned, self.log.snapshot())
+        return bool(peers)
 
-    def _tell_presence(self, is_present: bool, now_s: float) -> None:
-        if self.presence.look(is_present=is_present, now_s=now_s):
-            notice = Quorum(self.presence.is_there)
-            self._out.send.extend((peer, notice) for peer in self._sessions)
+    def _report_presence(self, is_present: bool, now_s: float) -> None:
+        if self.presence.update(is_present=is_present, now_s=now_s):
+            notice = QuorumStatus(self.presence.has_leader)
+            self._out.send.extend((peer, notice) for peer in self._connected)
 
     def _change_leadership(self) -> None:
         self.proposer = Proposer(self.broadcast, self.limits)
-        self.laggards = Laggards(self.limits.max_lag_s)
+        self.lag_monitor = LagMonitor(self.limits.max_lag_s)
         self._pulse_at_s = 0.0
         self.reads.change_leadership()
         self.leases.clear()
-        for peer in self._sessions:
+        for peer in self._connected:
             # Deliver nothing until the destination reports its position, since another leader may have served
             # it.
             if peer in self.window.outboxes:
                 self.window.outboxes[peer].close()
             self._welcome(peer)
-            self.record.settled[peer] = None
+            self.log.settled[peer] = None
 
-    def _inject(self, now_s: float) -> None:
-        self.reads.inject(self.mseq, self.window.outboxes, proven=self._proven, now_s=now_s)
-        self.record.due.update(dict.fromkeys(self.reads.waiting))
+    def _route_reads(self, now_s: float) -> None:
+        self.reads.route_ready(
+            self.mseq, self.window.outboxes, confirmed_round=self._confirmed_round, now_s=now_s
+        )
+        self.log.due.update(dict.fromkeys(self.reads.waiting))
 
     def _forward(self) -> None:
         """Send the pending deliveries and reads of each destination, in order and within its credit."""
         ballot, credit_bytes = self.broadcast.ballot, self.limits.credit_bytes
         outboxes, send, reads = self.window.outboxes, self._out.send, self.reads
         waiting = reads.waiting
-        due, self.record.due = self.record.due, {}
+        due, self.log.due = self.log.due, {}
         for peer in due:
             outbox = outboxes.get(peer)
             if outbox is None or not outbox.is_open:
@@ -550,10 +566,10 @@ class Router(Generic[C]):
 
     def _pulse(self, now_s: float) -> None:
         self._pulse_at_s = now_s + self.limits.pulse_s
-        self._out.connect += self.laggards.to_be_called(self.window, self._sessions, now_s)
-        self._out.connect += self.fellows.to_be_told(now_s)
-        self._tell_presence(self.broadcast.is_backed(now_s), now_s)
-        self.laggards.look(self.window, now_s)
+        self._out.connect += self.lag_monitor.to_connect(self.window, self._connected, now_s)
+        self._out.connect += self.peers.former_to_notify(now_s)
+        self._report_presence(self.broadcast.is_backed(now_s), now_s)
+        self.lag_monitor.check(self.window, now_s)
         ballot, credit = self.broadcast.ballot, self._credit
         for peer in self._next_pulsed():
             outbox = self.window.outboxes.get(peer)
@@ -566,22 +582,22 @@ class Router(Generic[C]):
             # Only current and former members may receive a position; `_has_position` relies on this.
             idle = self.mseq.position if self.mseq.config.is_member(peer) else NO_POSITION
             self._out.send.append((peer, Pulse(ballot, outbox.previous if outbox.entries else idle, credit)))
-        self._forget_strangers()
-        notice = self.record.notice(self.broadcast.learned)
+        self._forget_non_members()
+        notice = self.log.notice(self.broadcast.learned)
         self._out.send.extend((router, notice) for router in self.broadcast.peers)
 
-    def _forget_strangers(self) -> None:
+    def _forget_non_members(self) -> None:
         """Discard the window's state for forgotten senders and disconnected non-members."""
         senders = self.mseq.learned.keys() | self.mseq.departed.keys()
-        self.window.keep(senders, lambda p: p in self._sessions or self.mseq.config.is_member(p))
+        self.window.retain(senders, lambda p: p in self._connected or self.mseq.config.is_member(p))
 
     def _next_pulsed(self) -> list[ProcessId]:
         if not self._pulsed:
-            self._pulsed.extend(self._sessions)
+            self._pulsed.extend(self._connected)
         n = min(PULSES_MAX, len(self._pulsed))
         return [self._pulsed.popleft() for _ in range(n)]
 
-    def _answer_stable(self) -> None:
-        settled, self.record.settled = self.record.settled, {}
-        present = [sender for sender in settled if sender in self._sessions]
+    def _report_stable(self) -> None:
+        settled, self.log.settled = self.log.settled, {}
+        present = [sender for sender in settled if sender in self._connected]
         self._out.send += stable_notices(present, self.mseq, self.window, self._acknowledged, self._credit)

@@ -13,8 +13,8 @@ import numpy as np
 
 from crescando.routing.base import Config, Refusal, Routes, destset
 from crescando.routing.batch import Submission
-from crescando.routing.ecast.mseq import Departure, MSeq, Run
-from crescando.routing.ecast.stability import Window, entry_of
+from crescando.routing.ecast.mseq import Departure, MessageRun, MSeq
+from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.types import Position, ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -58,7 +58,7 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
     entries: tuple[EntryState, ...]
 
 
-def take_snapshot(mseq: MSeq[C], window: Window[C]) -> RouterSnapshot:
+def take_snapshot(mseq: MSeq[C], window: SendWindow[C]) -> RouterSnapshot:
     codes: dict[int, int] = {id(mseq.config): 0}
     configs = [mseq.config.encode()]
     entries = []
@@ -81,7 +81,9 @@ def take_snapshot(mseq: MSeq[C], window: Window[C]) -> RouterSnapshot:
         position=mseq.position,
         learned=tuple(mseq.learned.items()),
         departed=tuple((p, d.position, d.learned) for p, d in mseq.departed.items()),
-        refused=tuple((p, n, why) for p, known in mseq.refused.items() for n, why in sorted(known.items())),
+        refused=tuple(
+            (p, n, reason) for p, known in mseq.refused.items() for n, reason in sorted(known.items())
+        ),
         lost=tuple((p, n) for p, numbers in window.lost.items() for n in sorted(numbers)),
         trimmed=tuple((p, box.trimmed) for p, box in window.outboxes.items()),
         entries=tuple(entries),
@@ -89,8 +91,8 @@ def take_snapshot(mseq: MSeq[C], window: Window[C]) -> RouterSnapshot:
 
 
 def restore(
-    snapshot: RouterSnapshot, config_type: type[C], window: Window[C] | None = None
-) -> tuple[MSeq[C], Window[C]]:
+    snapshot: RouterSnapshot, config_type: type[C], window: SendWindow[C] | None = None
+) -> tuple[MSeq[C], SendWindow[C]]:
     """Reverse `take_snapshot`. If `window` is given, it must be empty and is filled."""
     configs = [config_type.decode(data) for data in snapshot.configs]
     mseq: MSeq[C] = MSeq(
@@ -99,9 +101,9 @@ def restore(
         learned=dict(snapshot.learned),
         departed={p: Departure(at, learned) for p, at, learned in snapshot.departed},
     )
-    for process, number, why in snapshot.refused:
-        mseq.refused.setdefault(process, {})[number] = why
-    window = window if window is not None else Window()
+    for process, number, reason in snapshot.refused:
+        mseq.refused.setdefault(process, {})[number] = reason
+    window = window if window is not None else SendWindow()
     for process, number in snapshot.lost:
         window.lost.setdefault(process, set()).add(number)
     for process, trimmed in snapshot.trimmed:
@@ -114,16 +116,16 @@ def restore(
     return mseq, window
 
 
-def _run(state: RunState, submission: Submission, config: C) -> Run[C]:
-    run = Run(state.base, submission, state.start, state.stop, config)
+def _run(state: RunState, submission: Submission, config: C) -> MessageRun[C]:
+    run = MessageRun(state.base, submission, state.start, state.stop, config)
     if not run.is_config:
         return run
     target = Refusal(state.refusal) if state.refusal else destset(config, submission.message(state.start))
     routes = Routes(np.zeros(1, np.int64), (target,))
-    return Run(state.base, submission, state.start, state.stop, config, routes)
+    return MessageRun(state.base, submission, state.start, state.stop, config, routes)
 
 
-def _refusal(run: Run[C]) -> str:
+def _refusal(run: MessageRun[C]) -> str:
     if not run.is_config:
         return ""
     target = run.routes.routes[0]

@@ -17,7 +17,7 @@ from crescando.routing.batch import HEADER_BYTES, I64, Delivery, Submission, gat
 from crescando.types import ProcessId, Scope
 
 
-class Shares:
+class RunSplit:
     """One run of a submission, split by destination. Refused messages have no destination.
 
     Parameters
@@ -48,18 +48,18 @@ class Shares:
         self._groups: dict[ProcessId, list[tuple[int, Scope]]] = {}
         self._whole: Delivery | None = None
         self.last: dict[ProcessId, int] = {}
-        self.weights: dict[ProcessId, int] = {}
+        self.sizes: dict[ProcessId, int] = {}
         fixed, n = len(batch.shared) + HEADER_BYTES, len(positions)
         if len(routes.routes) == 1:
             # Fast path: one route, as for a single message or a single partition.
             target = routes.routes[0]
             if not isinstance(target, Refusal) and n:
                 ends = batch.payload_offsets
-                weight = ends.item(start + n) - ends.item(start) + HEADER_BYTES * n
+                size = ends.item(start + n) - ends.item(start) + HEADER_BYTES * n
                 self.last = dict.fromkeys(target, positions.item(n - 1))
-                self.weights = dict.fromkeys(target, fixed + weight)
+                self.sizes = dict.fromkeys(target, fixed + size)
             return
-        last, weights = self._by_group()
+        last, sizes = self._by_group()
         for group, target in enumerate(routes.routes):
             if isinstance(target, Refusal) or last[group] < 0:
                 continue
@@ -68,11 +68,11 @@ class Shares:
                 if groups is None:
                     self._groups[process] = [(group, scope)]
                     self.last[process] = last[group]
-                    self.weights[process] = fixed + weights[group]
+                    self.sizes[process] = fixed + sizes[group]
                 else:
                     groups.append((group, scope))
                     self.last[process] = max(self.last[process], last[group])
-                    self.weights[process] += weights[group]
+                    self.sizes[process] += sizes[group]
 
     def _by_group(self) -> tuple[Sequence[int], Sequence[int]]:
         """Return each route's last position (-1 if it is unused) and the size of its messages."""
@@ -83,16 +83,16 @@ class Shares:
         # With repeated indices the last assignment wins, and positions ascend.
         last[group] = self._positions
         lengths = ends[1:] - ends[:-1]
-        weights = np.bincount(group, lengths + HEADER_BYTES, n_groups).astype(np.int64)
-        return last.tolist(), weights.tolist()
+        sizes = np.bincount(group, lengths + HEADER_BYTES, n_groups).astype(np.int64)
+        return last.tolist(), sizes.tolist()
 
     def of(self, process: ProcessId) -> Delivery:
         """Return the delivery for one destination."""
-        share = self._of(process)
+        part = self._of(process)
         if self._joined is not None and process == self._batch.sender:
             # The Config is not counted in `sizes`, since a process joins only once.
-            return msgspec.structs.replace(share, config=self._joined.encode())
-        return share
+            return msgspec.structs.replace(part, config=self._joined.encode())
+        return part
 
     def _of(self, process: ProcessId) -> Delivery:
         routes = self._routes.routes
@@ -105,10 +105,10 @@ class Shares:
         if len(groups) == n_groups:
             selected = np.arange(n, dtype=np.int64)
         else:
-            is_its = np.zeros(n_groups, np.bool_)
+            is_selected = np.zeros(n_groups, np.bool_)
             for group, _ in groups:
-                is_its[group] = True
-            selected = is_its[self._routes.group].nonzero()[0]
+                is_selected[group] = True
+            selected = is_selected[self._routes.group].nonzero()[0]
         if len(scopes) == 1:
             code = np.zeros(len(selected), np.int64)
         else:
@@ -150,13 +150,13 @@ class Deliveries(Mapping[ProcessId, tuple[Delivery, ...]]):
     `splits` holds the instance's runs in log order.
     """
 
-    def __init__(self, shares: Sequence[Shares], destinations: Collection[ProcessId]) -> None:
-        self._shares, self._destinations = shares, destinations
+    def __init__(self, splits: Sequence[RunSplit], destinations: Collection[ProcessId]) -> None:
+        self._splits, self._destinations = splits, destinations
 
     def __getitem__(self, process: ProcessId) -> tuple[Delivery, ...]:
         if process not in self._destinations:
             raise KeyError(process)
-        return tuple([share.of(process) for share in self._shares if process in share.last])
+        return tuple([run.of(process) for run in self._splits if process in run.last])
 
     def __iter__(self) -> Iterator[ProcessId]:
         return iter(self._destinations)
@@ -169,5 +169,5 @@ def split(
     batch: Submission, start: int, routes: Routes, positions: I64
 ) -> Iterable[tuple[ProcessId, Delivery]]:
     """Return each destination's delivery of the messages from `start` on; see `RunSplit`."""
-    shares = Shares(batch, start, routes, positions)
-    return ((process, shares.of(process)) for process in shares.last)
+    parts = RunSplit(batch, start, routes, positions)
+    return ((process, parts.of(process)) for process in parts.last)

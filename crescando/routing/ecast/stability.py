@@ -25,8 +25,8 @@ import numpy as np
 
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Delivery, Submission
-from crescando.routing.ecast.mseq import Run
-from crescando.routing.ecast.split import Deliveries, Shares
+from crescando.routing.ecast.mseq import MessageRun
+from crescando.routing.ecast.split import Deliveries, RunSplit
 from crescando.routing.ecast.split import split as split
 from crescando.types import KeyRange, MessageKind, ProcessId, Scope, position
 
@@ -34,7 +34,7 @@ C = TypeVar("C", bound=Config)
 
 
 @runtime_checkable
-class Placed(Protocol):
+class RangeAware(Protocol):
     """A Config that knows the key ranges of each process.
 
     With other Configs, every destination of a write is assumed to hold all of its ranges.
@@ -49,7 +49,7 @@ class Placed(Protocol):
         ...
 
 
-class Audience(msgspec.Struct, eq=False):
+class SenderGroup(msgspec.Struct, eq=False):
     """The senders in one instance whose messages have the same destinations.
 
     Tracking them separately keeps a sender from waiting for other senders' destinations. `is_complete` is
@@ -61,7 +61,7 @@ class Audience(msgspec.Struct, eq=False):
     is_complete: bool
 
 
-class Entry(msgspec.Struct, Generic[C], eq=False):
+class WindowEntry(msgspec.Struct, Generic[C], eq=False):
     """One instance in the send window.
 
     Attributes
@@ -75,15 +75,15 @@ class Entry(msgspec.Struct, Generic[C], eq=False):
     """
 
     instance: int
-    runs: list[Run[C]]
+    runs: list[MessageRun[C]]
     deliveries: Mapping[ProcessId, tuple[Delivery, ...]]
     last: dict[ProcessId, int]
     awaited: set[ProcessId]
-    audiences: list[Audience]
+    groups: list[SenderGroup]
     confirmed: set[ProcessId] = set()
     n_bytes: int = 0
     config_bytes: int = 0
-    weights: dict[ProcessId, int] = {}
+    sizes: dict[ProcessId, int] = {}
 
     @property
     def is_complete(self) -> bool:
@@ -93,29 +93,29 @@ class Entry(msgspec.Struct, Generic[C], eq=False):
     def restore(self, awaited: Set[ProcessId], confirmed: Set[ProcessId]) -> None:
         """Restore the confirmation state from a snapshot."""
         self.awaited, self.confirmed = set(awaited), set(confirmed)
-        for audience in self.audiences:
-            audience.is_complete = audience.destinations.isdisjoint(awaited)
+        for group in self.groups:
+            group.is_complete = group.destinations.isdisjoint(awaited)
 
-    def lost(self, audience: Audience) -> list[tuple[ProcessId, int]]:
+    def lost(self, group: SenderGroup) -> list[tuple[ProcessId, int]]:
         """Return the (sender, number) of each lost message of a complete group.
 
         Configuration messages are never lost, because the routers apply them.
         """
-        if audience.destinations <= self.confirmed:
+        if group.destinations <= self.confirmed:
             return []
         found: list[tuple[ProcessId, int]] = []
-        senders = set(audience.senders)
+        senders = set(group.senders)
         for run in self.runs:
             if run.submission.sender not in senders:
                 continue
             kinds = run.submission.kind[run.start : run.stop]
-            for group, target in enumerate(run.routes.routes):
+            for route_id, target in enumerate(run.routes.routes):
                 if isinstance(target, Refusal):
                     continue
-                is_of_group = run.routes.group == group
+                on_route = run.routes.group == route_id
                 # Messages with the same route and kind have the same outcome.
                 for kind in (MessageKind.READ, MessageKind.WRITE):
-                    members = np.flatnonzero(is_of_group & (kinds == kind))
+                    members = np.flatnonzero(on_route & (kinds == kind))
                     is_read = kind is MessageKind.READ
                     if len(members) and not _is_covered(target, self.confirmed, run.config, is_read=is_read):
                         first = run.submission.first + run.start
@@ -131,9 +131,9 @@ def _is_covered(
         return all(process in confirmed for process, scope in target.items() if scope)
     if not any(process in confirmed for process in target):
         return False
-    if not isinstance(config, Placed):
+    if not isinstance(config, RangeAware):
         return True
-    held = [arc for process in target if process in confirmed for arc in config.wanted(process)]
+    held = [owned for process in target if process in confirmed for owned in config.wanted(process)]
     wanted = [key_range for scope in target.values() for key_range in scope]
     return all(_covers(held, key_range) for key_range in wanted)
 
@@ -150,59 +150,59 @@ def _covers(held: Iterable[KeyRange], wanted: KeyRange) -> bool:
     return False
 
 
-def entry_of(instance: int, runs: list[Run[C]], suspected: set[ProcessId]) -> Entry[C]:
+def entry_of(instance: int, runs: list[MessageRun[C]], suspected: set[ProcessId]) -> WindowEntry[C]:
     """Route the runs of an instance and return its window entry.
 
     The processes in `suspected` are not awaited, although they remain destinations of the messages that
     precede their suspicion.
     """
-    shares: list[Shares] = []
+    splits: list[RunSplit] = []
     addressed: dict[ProcessId, set[ProcessId]] = {}
     n_bytes = config_bytes = 0
-    weighed: Submission | None = None
+    counted: Submission | None = None
     for run in runs:
         submission = run.submission
         begin = position(instance, run.base)
         positions = np.arange(begin + run.start, begin + run.stop)
-        share = Shares(submission, run.start, run.routes, positions, run.joined)
-        shares.append(share)
-        addressed.setdefault(submission.sender, set()).update(share.last)
-        if submission is not weighed:
+        run_split = RunSplit(submission, run.start, run.routes, positions, run.joined)
+        splits.append(run_split)
+        addressed.setdefault(submission.sender, set()).update(run_split.last)
+        if submission is not counted:
             # The runs of one submission are adjacent, so this counts it once.
-            weighed = submission
+            counted = submission
             n_bytes += submission.n_bytes
             config_bytes += submission.config_bytes
-    last, weights = (shares[0].last, shares[0].weights) if len(shares) == 1 else _together(shares)
+    last, sizes = (splits[0].last, splits[0].sizes) if len(splits) == 1 else _merge_splits(splits)
     awaited = last.keys() - suspected
-    audiences: dict[frozenset[ProcessId], Audience] = {}
+    groups: dict[frozenset[ProcessId], SenderGroup] = {}
     for sender, destinations in addressed.items():
         key = frozenset(destinations)
-        audience = audiences.get(key)
-        if audience is None:
-            audience = audiences[key] = Audience(key, [], key.isdisjoint(awaited))
-        audience.senders.append(sender)
-    return Entry(
+        group = groups.get(key)
+        if group is None:
+            group = groups[key] = SenderGroup(key, [], key.isdisjoint(awaited))
+        group.senders.append(sender)
+    return WindowEntry(
         instance=instance,
         runs=runs,
-        deliveries=Deliveries(shares, last),
+        deliveries=Deliveries(splits, last),
         last=last,
         awaited=awaited,
-        audiences=list(audiences.values()),
+        groups=list(groups.values()),
         n_bytes=n_bytes,
         config_bytes=config_bytes,
-        weights=weights,
+        sizes=sizes,
     )
 
 
-def _together(shares: Iterable[Shares]) -> tuple[dict[ProcessId, int], dict[ProcessId, int]]:
+def _merge_splits(splits: Iterable[RunSplit]) -> tuple[dict[ProcessId, int], dict[ProcessId, int]]:
     """Merge the last positions and sizes, by destination, of runs in log order."""
     last: dict[ProcessId, int] = {}
-    weights: dict[ProcessId, int] = {}
-    for share in shares:
-        last |= share.last
-        for process, weight in share.weights.items():
-            weights[process] = weights.get(process, 0) + weight
-    return last, weights
+    sizes: dict[ProcessId, int] = {}
+    for run_split in splits:
+        last |= run_split.last
+        for process, size in run_split.sizes.items():
+            sizes[process] = sizes.get(process, 0) + size
+    return last, sizes
 
 
 @dataclass(slots=True)
@@ -226,7 +226,7 @@ class Outbox(Generic[C]):
     """
 
     process: ProcessId
-    entries: deque[Entry[C]] = field(default_factory=deque)
+    entries: deque[WindowEntry[C]] = field(default_factory=deque)
     n_bytes: int = 0
     n_sent: int = 0
     previous: int = -1
@@ -244,14 +244,14 @@ class Outbox(Generic[C]):
                 break
             self.sent(entry)
 
-    def sent(self, entry: Entry[C]) -> None:
+    def sent(self, entry: WindowEntry[C]) -> None:
         """Count the next entry as sent."""
         process = self.process
         last = entry.last[process]
         if last > self.previous:
             self.previous = last
         self.n_sent += 1
-        self.in_flight_bytes += entry.weights[process]
+        self.in_flight_bytes += entry.sizes[process]
 
     def close(self) -> None:
         """Stop sending until the destination resumes, and mark all entries as unsent."""
@@ -259,23 +259,23 @@ class Outbox(Generic[C]):
         self.n_sent = 0
         self.in_flight_bytes = 0
 
-    def remove(self, entry: Entry[C]) -> None:
+    def remove(self, entry: WindowEntry[C]) -> None:
         """Drop an entry and close the outbox. Old entries become stable first, so the search is short."""
         self.entries.remove(entry)
         self.n_bytes -= entry.n_bytes
         self.close()
 
-    def pop(self) -> Entry[C]:
+    def pop(self) -> WindowEntry[C]:
         """Drop the oldest entry."""
         entry = self.entries.popleft()
         self.n_bytes -= entry.n_bytes
         if self.n_sent:
             self.n_sent -= 1
-            self.in_flight_bytes -= entry.weights[self.process]
+            self.in_flight_bytes -= entry.sizes[self.process]
         return entry
 
 
-class Window(Generic[C]):
+class SendWindow(Generic[C]):
     """The send window W of RB13 Alg. 2, indexed by destination and by sender.
 
     Methods that return a set of processes return the senders that may have new outcomes.
@@ -292,13 +292,13 @@ class Window(Generic[C]):
 
     def __init__(self, lag_bytes: int = 64 << 20) -> None:
         self.lag_bytes = lag_bytes
-        self.entries: dict[int, Entry[C]] = {}
+        self.entries: dict[int, WindowEntry[C]] = {}
         self.outboxes: dict[ProcessId, Outbox[C]] = {}
         self.lost: dict[ProcessId, set[int]] = {}
         self.n_bytes = 0
         self.config_bytes = 0
         self.slow: set[ProcessId] = set()
-        self._pending: dict[ProcessId, deque[tuple[int, Audience]]] = {}
+        self._pending: dict[ProcessId, deque[tuple[int, SenderGroup]]] = {}
 
     def outbox(self, process: ProcessId) -> Outbox[C]:
         """Return a destination's outbox, creating it if necessary."""
@@ -307,7 +307,7 @@ class Window(Generic[C]):
             found = self.outboxes[process] = Outbox(process)
         return found
 
-    def add(self, entry: Entry[C]) -> set[ProcessId]:
+    def add(self, entry: WindowEntry[C]) -> set[ProcessId]:
         """Add a routed instance to the window and to its destinations' outboxes."""
         n_bytes, awaited, outboxes = entry.n_bytes, entry.awaited, self.outboxes
         self.entries[entry.instance] = entry
@@ -321,52 +321,52 @@ class Window(Generic[C]):
             outbox.n_bytes += n_bytes
             if outbox.n_bytes > self.lag_bytes:
                 self.slow.add(process)
-        waiting: dict[ProcessId, Audience] = {}
-        touched: set[ProcessId] = set()
-        for audience in entry.audiences:
-            if audience.is_complete:
-                touched.update(self._settle(entry, audience))
+        waiting: dict[ProcessId, SenderGroup] = {}
+        settled: set[ProcessId] = set()
+        for group in entry.groups:
+            if group.is_complete:
+                settled.update(self._settle(entry, group))
             else:
-                waiting |= dict.fromkeys(audience.senders, audience)
+                waiting |= dict.fromkeys(group.senders, group)
         for run in entry.runs:
             submission = run.submission
-            audience_of_its = waiting.get(submission.sender)
-            if audience_of_its is None:
+            sender_group = waiting.get(submission.sender)
+            if sender_group is None:
                 continue
             pending = self._pending.get(submission.sender)
             if pending is None:
                 pending = self._pending[submission.sender] = deque()
-            pending.append((submission.first + run.start, audience_of_its))
+            pending.append((submission.first + run.start, sender_group))
         if not awaited:
             self._trim(entry)
-        return touched
+        return settled
 
     def confirm(self, process: ProcessId, upto: int) -> set[ProcessId]:
         """Record a destination's confirmation of everything up to a position."""
         outbox = self.outboxes.get(process)
-        touched: set[ProcessId] = set()
+        settled: set[ProcessId] = set()
         if outbox is None:
-            return touched
+            return settled
         entries = outbox.entries
         while entries and entries[0].last[process] <= upto:
             entry = outbox.pop()
             entry.confirmed.add(process)
-            self._release(entry, process, touched)
+            self._release(entry, process, settled)
         if self.slow:
-            self._judge(outbox)
-        return touched
+            self._update_slow(outbox)
+        return settled
 
-    def _release(self, entry: Entry[C], process: ProcessId, touched: set[ProcessId]) -> None:
+    def _release(self, entry: WindowEntry[C], process: ProcessId, settled: set[ProcessId]) -> None:
         """Stop awaiting a process for one entry, and add the senders of completed groups to `settled`."""
         awaited = entry.awaited
         awaited.discard(process)
-        for audience in entry.audiences:
-            if not audience.is_complete and audience.destinations.isdisjoint(awaited):
-                touched.update(self._settle(entry, audience))
+        for group in entry.groups:
+            if not group.is_complete and group.destinations.isdisjoint(awaited):
+                settled.update(self._settle(entry, group))
         if not awaited:
             self._trim(entry)
 
-    def _judge(self, outbox: Outbox[C]) -> None:
+    def _update_slow(self, outbox: Outbox[C]) -> None:
         if outbox.n_bytes <= self.lag_bytes:
             self.slow.discard(outbox.process)
 
@@ -374,12 +374,12 @@ class Window(Generic[C]):
         """Stop awaiting a process that was declared failed."""
         outbox = self.outboxes.pop(process, None)
         self.slow.discard(process)
-        touched: set[ProcessId] = set()
+        settled: set[ProcessId] = set()
         for entry in outbox.entries if outbox is not None else ():
-            self._release(entry, process, touched)
-        return touched
+            self._release(entry, process, settled)
+        return settled
 
-    def await_members(self, is_member: Callable[[ProcessId], bool]) -> set[ProcessId]:
+    def drop_non_members(self, is_member: Callable[[ProcessId], bool]) -> set[ProcessId]:
         """Stop awaiting all destinations that are no longer members."""
         gone = [p for p, outbox in self.outboxes.items() if outbox.entries and not is_member(p)]
         return set[ProcessId]().union(*map(self.suspect, gone))
@@ -394,38 +394,38 @@ class Window(Generic[C]):
         """Apply the leader's notice on a follower: drop the instances up to `upto`, except `unstable`."""
         for sender, number in lost:
             self.lost.setdefault(sender, set()).add(number)
-        touched: set[ProcessId] = set()
+        settled: set[ProcessId] = set()
         for instance in [known for known in self.entries if known <= upto and known not in unstable]:
             entry = self.entries[instance]
             for process in entry.awaited:
                 self.outboxes[process].remove(entry)
-                self._judge(self.outboxes[process])
+                self._update_slow(self.outboxes[process])
             entry.awaited.clear()
-            for audience in entry.audiences:
-                touched.update(self._advance(audience))
+            for group in entry.groups:
+                settled.update(self._advance(group))
             self._trim(entry)
         for process, at in trimmed:
             outbox = self.outbox(process)
             outbox.trimmed = max(outbox.trimmed, at)
-        return touched
+        return settled
 
-    def _settle(self, entry: Entry[C], audience: Audience) -> Iterable[ProcessId]:
-        for sender, number in entry.lost(audience):
+    def _settle(self, entry: WindowEntry[C], group: SenderGroup) -> Iterable[ProcessId]:
+        for sender, number in entry.lost(group):
             self.lost.setdefault(sender, set()).add(number)
-        return self._advance(audience)
+        return self._advance(group)
 
-    def _advance(self, audience: Audience) -> Iterable[ProcessId]:
+    def _advance(self, group: SenderGroup) -> Iterable[ProcessId]:
         """Mark a group complete, and advance each sender's watermark over its leading complete runs."""
-        audience.is_complete = True
-        for sender in audience.senders:
+        group.is_complete = True
+        for sender in group.senders:
             pending = self._pending.get(sender)
             while pending and pending[0][1].is_complete:
                 pending.popleft()
             if pending is not None and not pending:
                 del self._pending[sender]
-        return audience.senders
+        return group.senders
 
-    def _trim(self, entry: Entry[C]) -> None:
+    def _trim(self, entry: WindowEntry[C]) -> None:
         del self.entries[entry.instance]
         self.n_bytes -= entry.n_bytes
         self.config_bytes -= entry.config_bytes
@@ -445,15 +445,15 @@ class Window(Generic[C]):
         pending = self._pending.get(sender)
         return pending[0][0] - 1 if pending else learned
 
-    def keep(self, senders: Set[ProcessId], is_there: Callable[[ProcessId], bool]) -> None:
+    def retain(self, senders: Set[ProcessId], is_present: Callable[[ProcessId], bool]) -> None:
         """Discard the lost numbers of all other senders, and the empty outboxes of absent processes."""
         for sender in [known for known in self.lost if known not in senders]:
             del self.lost[sender]
         for process, outbox in list(self.outboxes.items()):
-            if not outbox.entries and not is_there(process):
+            if not outbox.entries and not is_present(process):
                 del self.outboxes[process]
 
-    def take_acknowledged(self, submissions: Iterable[Submission]) -> None:
+    def forget_acknowledged(self, submissions: Iterable[Submission]) -> None:
         """Discard the lost numbers that learned submissions acknowledge."""
         if self.lost:
             for submission in submissions:

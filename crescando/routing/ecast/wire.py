@@ -12,7 +12,6 @@ import msgspec
 from crescando.consensus.base import Ballot
 from crescando.process import Declaration
 from crescando.routing.ecast.messages import (
-    Batch,
     ConfigRequest,
     ConfigState,
     Confirm,
@@ -20,20 +19,21 @@ from crescando.routing.ecast.messages import (
     DeliverRead,
     Expelled,
     Fenced,
-    Hello,
-    Inject,
+    InstanceBatch,
     Lease,
     LeaseRequest,
     Outdated,
     Pulse,
-    Quorum,
+    QuorumStatus,
     ReadRefused,
     Resume,
-    Route,
+    RouteRequest,
+    RouterHello,
     Routers,
+    RouterWelcome,
+    SnapshotReadRequest,
     Stable,
     StableUpTo,
-    Welcome,
 )
 from crescando.routing.packed import (
     PackedDelivery,
@@ -54,11 +54,11 @@ class PackedBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
     submissions: tuple[PackedSubmission, ...]
 
 
-class _Route(msgspec.Struct, frozen=True, array_like=True, tag="route"):
+class _RouteRequest(msgspec.Struct, frozen=True, array_like=True, tag="route"):
     submission: PackedSubmission
 
 
-class _Inject(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
+class _ReadRequest(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
     reads: PackedSubmission
     seen: int
     written: int
@@ -81,13 +81,19 @@ class _DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-re
 
 def pack_batch(value: V) -> V | PackedBatch:
     """Pack a batch; return any other value unchanged."""
-    return PackedBatch(tuple(map(pack_submission, value.submissions))) if isinstance(value, Batch) else value
+    return (
+        PackedBatch(tuple(map(pack_submission, value.submissions)))
+        if isinstance(value, InstanceBatch)
+        else value
+    )
 
 
-def unpack_batch(value: V) -> V | Batch:
+def unpack_batch(value: V) -> V | InstanceBatch:
     """Reverse `pack_batch`."""
     return (
-        Batch(tuple(map(unpack_submission, value.submissions))) if isinstance(value, PackedBatch) else value
+        InstanceBatch(tuple(map(unpack_submission, value.submissions)))
+        if isinstance(value, PackedBatch)
+        else value
     )
 
 
@@ -99,10 +105,10 @@ _TO_ROUTER = [(role, "router") for role in ("client", "storage", "super")]
 _FROM_ROUTER = [(router, role) for role, router in _TO_ROUTER]
 
 MESSAGES = (
-    *(Declaration(kind, _TO_ROUTER) for kind in (Hello, Resume, Fenced, Confirm, ConfigRequest)),
+    *(Declaration(kind, _TO_ROUTER) for kind in (RouterHello, Resume, Fenced, Confirm, ConfigRequest)),
     *(
         Declaration(kind, _FROM_ROUTER)
-        for kind in (Welcome, Routers, Stable, Expelled, Outdated, ConfigState, Quorum)
+        for kind in (RouterWelcome, Routers, Stable, Expelled, Outdated, ConfigState, QuorumStatus)
     ),
     Declaration(StableUpTo, [("router", "router")]),
     Declaration(LeaseRequest, [("storage", "router")]),
@@ -110,20 +116,20 @@ MESSAGES = (
     Declaration(ReadRefused, [*_FROM_ROUTER, ("storage", "client")]),
     Declaration(Pulse, _FROM_ROUTER, sender=_leader),
     Declaration(
-        Route,
+        RouteRequest,
         _TO_ROUTER,
         sender=lambda m: m.submission.sender,
-        form=_Route,
-        pack=lambda m: _Route(pack_submission(m.submission)),
-        unpack=lambda m: Route(unpack_submission(m.submission)),
+        form=_RouteRequest,
+        pack=lambda m: _RouteRequest(pack_submission(m.submission)),
+        unpack=lambda m: RouteRequest(unpack_submission(m.submission)),
     ),
     Declaration(
-        Inject,
+        SnapshotReadRequest,
         [("client", "router")],
         sender=lambda m: m.reads.sender,
-        form=_Inject,
-        pack=lambda m: _Inject(pack_submission(m.reads), m.seen, m.written),
-        unpack=lambda m: Inject(unpack_submission(m.reads), m.seen, m.written),
+        form=_ReadRequest,
+        pack=lambda m: _ReadRequest(pack_submission(m.reads), m.seen, m.written),
+        unpack=lambda m: SnapshotReadRequest(unpack_submission(m.reads), m.seen, m.written),
     ),
     Declaration(
         Deliver,

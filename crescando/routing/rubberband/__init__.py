@@ -25,7 +25,7 @@ from crescando.routing.control import (
     Trust,
     encode_message,
 )
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Copy, Expand, Rebalance, Replace, Transformation
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
@@ -33,6 +33,7 @@ from crescando.routing.rubberband.ring import Ring
 
 __all__ = [
     "AddColumn",
+    "AppMembership",
     "Catalog",
     "ConfigMessage",
     "Contract",
@@ -44,7 +45,6 @@ __all__ = [
     "Expand",
     "Join",
     "Leave",
-    "Membership",
     "MessageId",
     "Pin",
     "Ready",

@@ -38,8 +38,8 @@ from crescando.routing.control import (
     Ready,
 )
 from crescando.routing.loads import Loads
-from crescando.routing.membership import Membership
-from crescando.routing.rubberband.changes import Changes, begun, place_of
+from crescando.routing.membership import AppMembership
+from crescando.routing.rubberband.changes import RingChanges, begin_change, index_of
 from crescando.routing.rubberband.keyspace import Contract, Replace
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
@@ -47,10 +47,10 @@ from crescando.routing.rubberband.ring import Ring
 
 def admitted(
     message: Message,
-    membership: Membership,
+    membership: AppMembership,
     ring: Ring,
     catalog: Catalog,
-    changes: Changes,
+    changes: RingChanges,
     layout: MessageId | None,
     loads: Loads,
 ) -> ConfigMessage | None:
@@ -74,22 +74,22 @@ def admitted(
                 raise Refusal(f"{sender} cannot leave on behalf of {process}")
             if process in ring.processes:
                 raise Refusal(f"{process} cannot leave while it holds a ring position")
-            if any(process in change.parties() for change in changes):
+            if any(process in change.participants() for change in changes):
                 raise Refusal(f"{process} cannot leave while it takes part in a ring change")
-        case Reconfigure(asked, _, predecessor):
-            is_handover = isinstance(asked, Replace | Contract) and asked.process == sender
+        case Reconfigure(move, _, predecessor):
+            is_handover = isinstance(move, Replace | Contract) and move.process == sender
             if sender.role == "storage" and not is_handover:
                 raise Refusal(f"{sender} may not change the ring: only clients and supervisors may")
             if predecessor != layout:
                 raise Refusal("the change was planned for an outdated layout; plan again")
-            begun(body, MessageId(sender, message.number), ring, changes, membership)
-        case Ready(wanted, copy):
-            copies = changes[place_of(changes, wanted)].copies
+            begin_change(body, MessageId(sender, message.number), ring, changes, membership)
+        case Ready(change_id, copy):
+            copies = changes[index_of(changes, change_id)].copies
             if not 0 <= copy < len(copies) or copies[copy].receiver != sender:
                 raise Refusal(f"{sender} is not the receiver of range transfer {copy}")
-        case DropChange(wanted, _):
-            change = changes[place_of(changes, wanted)]
-            if sender.role == "storage" and sender not in change.parties():
+        case DropChange(change_id, _):
+            change = changes[index_of(changes, change_id)]
+            if sender.role == "storage" and sender not in change.participants():
                 raise Refusal(f"{sender} does not take part in that change")
         case Command():
             raise Refusal("routing plug-in 'rubberband' does not support commands")

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.healing import planned
+from crescando.routing.rubberband.healing import plan_change
 from crescando.routing.rubberband.messages import Reconfigure
-from crescando.routing.rubberband.placement import Weights, cut, lightening, loads
+from crescando.routing.rubberband.placement import RangeSizes, best_move, cut, rows_per_process
 from crescando.types import KeyRange, ProcessId
 
-PARTS = 16
+SUBRANGES = 16
 """Number of sub-ranges of each key range whose rows are counted."""
 
 
@@ -22,10 +22,10 @@ class RingBalancer:
         """Return the sub-ranges that each primary owner should count; none during a change or a failure."""
         if config.changes or config.pending or config.failed:
             return {}
-        asked: dict[ProcessId, list[KeyRange]] = {}
-        for arc, key_range in enumerate(config.ring.arcs):
-            asked.setdefault(config.ring.owners(arc)[0], []).extend(cut(key_range, PARTS))
-        return {process: tuple(parts) for process, parts in asked.items()}
+        by_owner: dict[ProcessId, list[KeyRange]] = {}
+        for range_id, key_range in enumerate(config.ring.key_ranges):
+            by_owner.setdefault(config.ring.owners(range_id)[0], []).extend(cut(key_range, SUBRANGES))
+        return {process: tuple(parts) for process, parts in by_owner.items()}
 
     def layout(self, config: Rubberband, /) -> MessageId | None:
         """Return the layout's version. Counts taken under another version are stale."""
@@ -34,7 +34,7 @@ class RingBalancer:
     def move(
         self,
         config: Rubberband,
-        weights: Mapping[KeyRange, tuple[int, int]],
+        sizes: Mapping[KeyRange, tuple[int, int]],
         /,
         *,
         gain: float,
@@ -45,10 +45,10 @@ class RingBalancer:
         The fullest process must hold at least `rows_min` rows, and the move must reduce the maximum by the
         fraction `gain`.
         """
-        known = Weights.of(weights)
-        if config.changes or max(loads(config.ring, known).values()) < max(1, rows_min):
+        known = RangeSizes.of(sizes)
+        if config.changes or max(rows_per_process(config.ring, known).values()) < max(1, rows_min):
             return None
-        best = lightening(config.ring, known, config.ring.processes, config.permits)
+        best = best_move(config.ring, known, config.ring.processes, config.permits)
         if best is None or best.gain < gain:
             return None
-        return planned(config, best.change)
+        return plan_change(config, best.change)

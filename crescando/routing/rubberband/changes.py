@@ -22,14 +22,14 @@ import msgspec
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband.keyspace import (
     Contract,
     Copy,
-    Difference,
     Expand,
     Rebalance,
     Replace,
+    RingDiff,
     Transformation,
     transformed,
 )
@@ -38,7 +38,7 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId
 
 
-class Change(msgspec.Struct, frozen=True, array_like=True):
+class RingChange(msgspec.Struct, frozen=True, array_like=True):
     """A ring change in progress.
 
     Attributes
@@ -64,7 +64,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     def is_complete(self) -> bool:
         return len(self.ready) == len(self.copies)
 
-    def parties(self) -> frozenset[ProcessId]:
+    def participants(self) -> frozenset[ProcessId]:
         """Return the processes that it depends on: all receivers, and the senders of unfinished transfers."""
         return frozenset(
             process
@@ -72,33 +72,35 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
             for process in ((copy.receiver,) if index in self.ready else (copy.receiver, copy.sender))
         )
 
-    def readied(self, copy: int) -> Change:
+    def with_ready(self, copy: int) -> RingChange:
         """Return the change with one more transfer marked as complete."""
         return msgspec.structs.replace(self, ready=tuple(sorted({*self.ready, copy})))
 
 
-Changes = tuple[Change, ...]
+RingChanges = tuple[RingChange, ...]
 """The queue of changes, in order of completion."""
 
 
-def target_of(ring: Ring, changes: Changes) -> Ring:
+def target_of(ring: Ring, changes: RingChanges) -> Ring:
     """Return the ring after all changes."""
     for change in changes:
         ring = transformed(ring, change.transformation)
     return ring
 
 
-def place_of(changes: Changes, wanted: MessageId) -> int:
+def index_of(changes: RingChanges, change_id: MessageId) -> int:
     """Return the index of a change in the queue, or raise `Refusal`."""
     for index, change in enumerate(changes):
-        if change.id == wanted:
+        if change.id == change_id:
             return index
     raise Refusal(
-        f"change {wanted.number} of {wanted.sender} is not in progress: it has completed or was dropped"
+        f"change {change_id.number} of {change_id.sender} is not in progress: it has completed or was dropped"
     )
 
 
-def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, membership: Membership) -> Changes:
+def begin_change(
+    body: Reconfigure, at: MessageId, ring: Ring, changes: RingChanges, membership: AppMembership
+) -> RingChanges:
     """Validate a new change and return the queue with it appended.
 
     Raises `Refusal` if the resulting ring is invalid, a process cannot take part, the transfers are not
@@ -106,22 +108,22 @@ def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, member
     """
     target = target_of(ring, changes)
     try:
-        difference = Difference(target, transformed(target, body.transformation))
+        difference = RingDiff(target, transformed(target, body.transformation))
     except SpecError as error:
         raise Refusal(str(error)) from error
     _check_newcomer(body.transformation, ring, membership)
-    able = membership.storages.difference(membership.convicted())
-    _check_copies(body.copies, difference, membership.storages, able)
-    orphan = unowned(difference.after, membership)
+    responding = membership.storages.difference(membership.convicted())
+    _check_copies(body.copies, difference, membership.storages, responding)
+    orphan = orphaned_range(difference.after, membership)
     if orphan is not None:
         raise Refusal(f"{orphan} would have no live replica")
-    _check_lives(body.transformation, difference, membership.storages)
+    _check_live_replicas(body.transformation, difference, membership.storages)
     rings = (target_of(ring, changes[:n]) for n in range(len(changes) + 1))
     cuts = tuple(sorted({border for each in (*rings, difference.after) for border in each.borders}))
-    return (*changes, Change(at, body.transformation, body.copies, cuts=cuts))
+    return (*changes, RingChange(at, body.transformation, body.copies, cuts=cuts))
 
 
-def _check_newcomer(transformation: Transformation, ring: Ring, membership: Membership) -> None:
+def _check_newcomer(transformation: Transformation, ring: Ring, membership: AppMembership) -> None:
     match transformation:
         case Expand(process, _) | Replace(_, process):
             if process in ring.processes:
@@ -136,59 +138,61 @@ def _check_newcomer(transformation: Transformation, ring: Ring, membership: Memb
 
 def _check_copies(
     copies: tuple[Copy, ...],
-    difference: Difference,
+    difference: RingDiff,
     storages: frozenset[ProcessId],
-    able: frozenset[ProcessId],
+    responding: frozenset[ProcessId],
 ) -> None:
     wanted = {
         process: difference.gained(process) for process in difference.after.processes if process in storages
     }
     for sender, receiver, scope in map(msgspec.structs.astuple, copies):
-        pieces = difference.pieces_of(scope)
-        told = f"the transfer of {len(scope)} ranges from {sender} to {receiver}"
-        if not pieces or difference.scope(pieces) != scope:
-            raise Refusal(f"{told} is not aligned with partition boundaries")
-        if not {sender, receiver} <= able:
-            raise Refusal(f"{told} involves a process that has failed or is not responding")
-        if sender == receiver or pieces & ~difference.held(sender):
-            raise Refusal(f"{told} includes ranges that the sender does not own")
-        if pieces & ~wanted.get(receiver, 0):
-            raise Refusal(f"{told} includes ranges that the receiver does not need or that are listed twice")
-        wanted[receiver] &= ~pieces
+        subranges = difference.subranges_of(scope)
+        subject = f"the transfer of {len(scope)} ranges from {sender} to {receiver}"
+        if not subranges or difference.scope(subranges) != scope:
+            raise Refusal(f"{subject} is not aligned with partition boundaries")
+        if not {sender, receiver} <= responding:
+            raise Refusal(f"{subject} involves a process that has failed or is not responding")
+        if sender == receiver or subranges & ~difference.owned_before(sender):
+            raise Refusal(f"{subject} includes ranges that the sender does not own")
+        if subranges & ~wanted.get(receiver, 0):
+            raise Refusal(
+                f"{subject} includes ranges that the receiver does not need or that are listed twice"
+            )
+        wanted[receiver] &= ~subranges
     for process, missing in wanted.items():
         if missing:
             low, high = difference.scope(missing)[0]
             raise Refusal(f"no transfer copies ring range [{low}, {high}] to {process}; plan again")
 
 
-def _check_lives(
-    transformation: Transformation, difference: Difference, storages: frozenset[ProcessId]
+def _check_live_replicas(
+    transformation: Transformation, difference: RingDiff, storages: frozenset[ProcessId]
 ) -> None:
     """Refuse a change that reduces the live replicas of any range, unless it is forced."""
-    mend = "replace the failed processes first"
+    hint = "replace the failed processes first"
     if isinstance(transformation, Contract):
         if transformation.force:
             return
-        mend += ", or force it"
+        hint += ", or force it"
     if storages.issuperset({*difference.before.processes, *difference.after.processes}):
         # No process has failed, so no range is assigned to a failed owner.
         return
-    before = [difference.held(each) for each in difference.before.processes if each in storages]
-    after = [difference.to_hold(each) for each in difference.after.processes if each in storages]
-    for place, (low, high) in enumerate(difference.pieces):
-        now = sum(mask >> place & 1 for mask in before)
-        then = sum(mask >> place & 1 for mask in after)
+    before = [difference.owned_before(each) for each in difference.before.processes if each in storages]
+    after = [difference.owned_after(each) for each in difference.after.processes if each in storages]
+    for index, (low, high) in enumerate(difference.subranges):
+        now = sum(mask >> index & 1 for mask in before)
+        then = sum(mask >> index & 1 for mask in after)
         if then < now:
             raise Refusal(
                 f"ring range [{low}, {high}] would have {then} live replicas instead of {now}, because "
-                f"some of its new owners have failed; {mend}"
+                f"some of its new owners have failed; {hint}"
             )
 
 
-def unowned(ring: Ring, membership: Membership) -> str | None:
+def orphaned_range(ring: Ring, membership: AppMembership) -> str | None:
     """Describe a range that has no live owner, or return None."""
-    for arc, (low, high) in enumerate(ring.arcs):
-        if membership.storages.isdisjoint(ring.owners(arc)):
+    for range_id, (low, high) in enumerate(ring.key_ranges):
+        if membership.storages.isdisjoint(ring.owners(range_id)):
             return f"ring range [{low}, {high}]"
     return None
 
@@ -197,13 +201,13 @@ class Settled(NamedTuple):
     """The state after all consequences of a message have been applied."""
 
     ring: Ring
-    changes: Changes
-    membership: Membership
+    changes: RingChanges
+    membership: AppMembership
     is_new_layout: bool
     """Whether a change was dropped or a ring member was expelled."""
 
 
-def settled(ring: Ring, changes: Changes, membership: Membership) -> Settled:
+def settled(ring: Ring, changes: RingChanges, membership: AppMembership) -> Settled:
     """Expel convicted processes, drop the changes that cannot complete, and apply the completed ones.
 
     This repeats, because a completed change can alter which processes are exempt as last replicas.
@@ -212,29 +216,29 @@ def settled(ring: Ring, changes: Changes, membership: Membership) -> Settled:
     while True:
         before, membership = membership, membership.settled(ring)
         is_new_layout |= not before.storages.difference(membership.storages).isdisjoint(ring.processes)
-        kept = _kept(changes, membership)
+        kept = _viable(changes, membership)
         is_new_layout |= len(kept) < len(changes)
         changes = kept
         if not (changes and changes[0].is_complete):
             return Settled(ring, changes, membership, is_new_layout)
         after = transformed(ring, changes[0].transformation)
-        if unowned(after, membership) is None:
+        if orphaned_range(after, membership) is None:
             ring, changes = after, changes[1:]
         else:
             # All new owners of some range have failed, but an old owner may be alive, so keep the old ring.
             changes, is_new_layout = (), True
 
 
-def _kept(changes: Changes, membership: Membership) -> Changes:
+def _viable(changes: RingChanges, membership: AppMembership) -> RingChanges:
     """Return the changes before the first one with a failed or unresponsive participant."""
-    able = membership.storages.difference(membership.convicted())
+    responding = membership.storages.difference(membership.convicted())
     for index, change in enumerate(changes):
-        if not change.parties() <= able:
+        if not change.participants() <= responding:
             return changes[:index]
     return changes
 
 
-def receivers(changes: Changes) -> Iterator[Copy]:
+def all_copies(changes: RingChanges) -> Iterator[Copy]:
     """Yield the transfers of all changes. Their receivers already get the writes to those ranges."""
     for change in changes:
         yield from change.copies

@@ -52,23 +52,30 @@ from crescando.routing.control import (
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.membership import Membership, Vote
+from crescando.routing.membership import AppMembership, Vote
 from crescando.routing.placement import Labels, rule_of
 from crescando.routing.rubberband.admission import admitted
-from crescando.routing.rubberband.changes import Changes, begun, place_of, receivers, settled, target_of
+from crescando.routing.rubberband.changes import (
+    RingChanges,
+    all_copies,
+    begin_change,
+    index_of,
+    settled,
+    target_of,
+)
 from crescando.routing.rubberband.cover import NOWHERE, Cover, ZonedCover
 from crescando.routing.rubberband.keyspace import Replace, Transformation, transformed
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring, spread_ids
 from crescando.routing.rubberband.run import MALFORMED, route_run
-from crescando.routing.rubberband.transfers import Transfer, borders, transfers, wanted
+from crescando.routing.rubberband.transfers import RangeTransfer, borders, transfers, wanted
 from crescando.routing.rubberband.zones import initial_ring, violation
 from crescando.routing.store import Founding, ReplicaSet
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 
-class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6"):
+class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6"):
     """The canonical encoding of a Config, with sets as sorted tuples."""
 
     clients: tuple[ProcessId, ...]
@@ -81,7 +88,7 @@ class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6")
     promised: int
     catalog: Catalog
     layout: MessageId | None
-    changes: Changes
+    changes: RingChanges
     loads: Loads
     headroom: Headroom = NO_SHORTAGE
     retired: tuple[str, ...] = ()
@@ -93,7 +100,7 @@ class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6")
 # A module global is ten times faster to look up than an enum member.
 _CONFIG, _READ = MessageKind.CONFIG, MessageKind.READ
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
-_DECODER = msgspec.msgpack.Decoder(_Encoded)
+_DECODER = msgspec.msgpack.Decoder(_EncodedConfig)
 
 
 class _Memo:
@@ -131,10 +138,10 @@ class Rubberband:
     """
 
     ring: Ring
-    membership: Membership
+    membership: AppMembership
     catalog: Catalog = EMPTY_CATALOG
     layout: MessageId | None = None
-    changes: Changes = ()
+    changes: RingChanges = ()
     loads: Loads = NO_LOADS
     headroom: Headroom = NO_SHORTAGE
     retired: tuple[str, ...] = ()
@@ -189,15 +196,15 @@ class Rubberband:
         placed = sorted(zip(ids, storages, strict=True))
         ring = Ring(tuple(at for at, _ in placed), tuple(process for _, process in placed), replication)
         known = {
-            process: tuple(sorted(given.items()))
+            process: tuple(sorted(node_labels.items()))
             for process in sorted(storages)
-            if labels and (given := labels.get(process.node))
+            if labels and (node_labels := labels.get(process.node))
         }
         if placement is not None:
             ring = initial_ring(
                 rule_of(placement), storages, replication, known, None if ring_ids is None else ids
             )
-        membership = Membership(members["client"], members["storage"], members["super"])
+        membership = AppMembership(members["client"], members["storage"], members["super"])
         return cls(ring, membership, placement=placement, labels=tuple(known.items()))
 
     def labels_of(self, process: ProcessId) -> Mapping[str, str]:
@@ -269,7 +276,7 @@ class Rubberband:
 
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
         """Return the key ranges of a ring member, even a failed one, ascending."""
-        return self.ring.owned_arcs(process)
+        return self.ring.owned_ranges(process)
 
     @property
     def plugin(self) -> Plugin:
@@ -286,15 +293,17 @@ class Rubberband:
 
     def replica_sets(self) -> tuple[ReplicaSet, ...]:
         """Return the live owners of each key range, in ring order."""
-        return tuple(ReplicaSet(arc, self.live_owners(arc), self.ring.promised) for arc in self.ring.arcs)
+        return tuple(
+            ReplicaSet(each, self.live_owners(each), self.ring.promised) for each in self.ring.key_ranges
+        )
 
     def holders(self, scope: Scope) -> frozenset[ProcessId]:
         """Return the ring members, including failed ones, that own any part of a scope."""
         touched = self.ring.mask(scope)
-        arcs = [arc for arc in range(len(self.ring.arcs)) if touched >> arc & 1]
-        return frozenset(process for arc in arcs for process in self.ring.owners(arc))
+        range_ids = [range_id for range_id in range(len(self.ring.key_ranges)) if touched >> range_id & 1]
+        return frozenset(process for range_id in range_ids for process in self.ring.owners(range_id))
 
-    def transfers(self, process: ProcessId) -> tuple[Transfer, ...]:
+    def transfers(self, process: ProcessId) -> tuple[RangeTransfer, ...]:
         """Return the transfers that a process sends or receives, in the order of their changes."""
         return tuple(transfers(self.ring, self.changes, process))
 
@@ -315,11 +324,11 @@ class Rubberband:
     def live_owners(self, key_range: KeyRange) -> tuple[ProcessId, ...]:
         """Return the live owners of *all* of a range, in the successor order at its start."""
         touched = self.ring.mask((key_range,))
-        arcs = [arc for arc in range(len(self.ring.arcs)) if touched >> arc & 1]
-        others = [set(self.ring.owners(arc)) for arc in arcs[1:]]
+        range_ids = [range_id for range_id in range(len(self.ring.key_ranges)) if touched >> range_id & 1]
+        others = [set(self.ring.owners(range_id)) for range_id in range_ids[1:]]
         return tuple(
             process
-            for process in self.ring.owners(arcs[0])
+            for process in self.ring.owners(range_ids[0])
             if process in self.storages and all(process in owners for owners in others)
         )
 
@@ -351,8 +360,8 @@ class Rubberband:
 
         These are the sender of a `Leave`, and any process against which there is then a majority of votes.
         """
-        _, gone = self._transition(message)
-        return gone
+        _, suspected = self._transition(message)
+        return suspected
 
     def route(self, batch: Submission, start: int, stop: int) -> Routes:
         """Route the messages ``start:stop`` as `destset` would; raises `ValueError` unless all are data."""
@@ -366,7 +375,7 @@ class Rubberband:
     def encode(self) -> bytes:
         if self._memo.encoded is None:
             self._memo.encoded = _ENCODER.encode(
-                _Encoded(
+                _EncodedConfig(
                     tuple(sorted(self.clients)),
                     tuple(sorted(self.storages)),
                     tuple(sorted(self.supers)),
@@ -397,7 +406,7 @@ class Rubberband:
             target_of(ring, encoded.changes)
         except (msgspec.MsgspecError, SpecError, ValueError, RecursionError) as error:
             raise RemoteProtocolError(f"malformed configuration: {error}") from error
-        membership = Membership(
+        membership = AppMembership(
             frozenset(encoded.clients),
             frozenset(encoded.storages),
             frozenset(encoded.supers),
@@ -433,10 +442,10 @@ class Rubberband:
             return self.catalog.missing(message.table)
         if not message.ranges or any(low > high for low, high in message.ranges):
             return Refusal(MALFORMED)
-        arcs = self.ring.mask(message.ranges)
+        mask = self.ring.mask(message.ranges)
         if message.kind is _READ:
-            return self._cover().read(arcs, message.replica_offset)
-        return self.headroom.filter(self._cover().write(arcs), message)
+            return self._cover().read(mask, message.replica_offset)
+        return self.headroom.filter(self._cover().write(mask), message)
 
     def _unroutable(self, sender: ProcessId) -> Route | None:
         """Return the outcome of all data messages from a sender that may not send any, otherwise None."""
@@ -455,7 +464,7 @@ class Rubberband:
     def _receiving(self) -> dict[ProcessId, int]:
         """Return, for each receiver of a transfer, the mask of the key ranges whose writes it also gets."""
         found: dict[ProcessId, int] = {}
-        for copy in receivers(self.changes):
+        for copy in all_copies(self.changes):
             found[copy.receiver] = found.get(copy.receiver, 0) | self.ring.mask(copy.scope)
         return found
 
@@ -506,38 +515,38 @@ class Rubberband:
             case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
                 catalog = self.catalog.after(body)
                 loads = self.loads.without_tables(catalog.tables)
-                return self._sharing(replace(self, catalog=catalog, loads=loads)), frozenset()
+                return self._share_cover(replace(self, catalog=catalog, loads=loads)), frozenset()
             case ReportHeadroom():
                 after = replace(self, headroom=self.headroom.after(message.sender, body))
-                return (self if after == self else self._sharing(after)), frozenset()
+                return (self if after == self else self._share_cover(after)), frozenset()
             case Reconfigure():
-                changes, layout = begun(body, at, self.ring, changes, membership), at
-            case Ready(wanted, copy):
-                place = place_of(changes, wanted)
-                changes = (*changes[:place], changes[place].readied(copy), *changes[place + 1 :])
-            case DropChange(wanted, _):
-                changes = changes[: place_of(changes, wanted)]
+                changes, layout = begin_change(body, at, self.ring, changes, membership), at
+            case Ready(change_id, copy):
+                index = index_of(changes, change_id)
+                changes = (*changes[:index], changes[index].with_ready(copy), *changes[index + 1 :])
+            case DropChange(change_id, _):
+                changes = changes[: index_of(changes, change_id)]
             case _:
                 loads = self.loads.after(body, LoadId(*at))
                 return (
-                    self if loads == self.loads else self._sharing(replace(self, loads=loads))
+                    self if loads == self.loads else self._share_cover(replace(self, loads=loads))
                 ), frozenset()
-        after, gone = self._settled(changes, membership, layout, at)
+        after, suspected = self._settled(changes, membership, layout, at)
         if isinstance(body, Join | Leave) and body.process.role != "client":
             known, node = set(self.retired), {body.process.node}
             retired = known | node if isinstance(body, Leave) else known - node
-            after = self._sharing(replace(after, retired=tuple(sorted(retired))))
+            after = self._share_cover(replace(after, retired=tuple(sorted(retired))))
         if isinstance(body, Join) and body.process.role == "storage" and body.labels:
             joined = body.process, tuple(sorted(body.labels))
-            after = self._sharing(replace(after, labels=tuple(sorted((*after.labels, joined)))))
-        return after, gone
+            after = self._share_cover(replace(after, labels=tuple(sorted((*after.labels, joined)))))
+        return after, suspected
 
     def _settled(
-        self, changes: Changes, membership: Membership, layout: MessageId | None, at: MessageId
+        self, changes: RingChanges, membership: AppMembership, layout: MessageId | None, at: MessageId
     ) -> tuple[Self, frozenset[ProcessId]]:
         """Apply the consequences of the message `at`; return the next Config and the processes removed."""
-        ring, left, membership, is_new_layout = settled(self.ring, changes, membership)
-        gone = frozenset(process for process in self.members() if process not in membership)
+        ring, remaining, membership, is_new_layout = settled(self.ring, changes, membership)
+        suspected = frozenset(process for process in self.members() if process not in membership)
         if is_new_layout or len(changes) < len(self.changes):
             layout = at
         headroom = self.headroom.among(membership.storages)
@@ -547,13 +556,13 @@ class Rubberband:
             ring=ring,
             membership=membership,
             layout=layout,
-            changes=left,
+            changes=remaining,
             headroom=headroom,
             labels=labels,
         )
-        return (self if after == self else self._sharing(after)), gone
+        return (self if after == self else self._share_cover(after)), suspected
 
-    def _sharing(self, after: Self) -> Self:
+    def _share_cover(self, after: Self) -> Self:
         """Let the next Config reuse this one's routing tables if they are still valid."""
         if (
             after.storages == self.storages

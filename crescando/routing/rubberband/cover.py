@@ -37,16 +37,16 @@ from crescando.routing.batch import Submission
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId, Scope
 
-ROUTES_KEPT_MAX = 4096
+CACHED_ROUTES_MAX = 4096
 """Maximum number of cached routes, not tuned. They take a few megabytes, or tens with 100 processes."""
 
-RUNS_KEPT_MAX = 8
+CACHED_RUNS_MAX = 8
 """Maximum number of cached runs, equal to the default consensus window. They keep submissions alive."""
 
 NOWHERE: Mapping[ProcessId, Scope] = MappingProxyType({})
 """The destinations of a void message."""
 
-NOBODY: Mapping[ProcessId, int] = MappingProxyType({})
+NO_RECEIVERS: Mapping[ProcessId, int] = MappingProxyType({})
 
 _WRITE = -1
 _UNAVAILABLE = -2
@@ -76,14 +76,14 @@ class Cover:
         ring: Ring,
         live: frozenset[ProcessId],
         pending: frozenset[ProcessId],
-        receiving: Mapping[ProcessId, int] = NOBODY,
+        receiving: Mapping[ProcessId, int] = NO_RECEIVERS,
     ) -> None:
         self.ring = ring
         self._routes: dict[tuple[int, int, int], Route] = {}
         self._runs: dict[int, tuple[Submission, int, int, Routes]] = {}
         self._prepare(live, pending, receiving)
         self.n_point_choices: NDArray[np.int64] = np.array(
-            [self.n_choices(1 << arc) for arc in range(len(ring.arcs))], np.int64
+            [self.n_choices(1 << range_id) for range_id in range(len(ring.key_ranges))], np.int64
         )
 
     def _prepare(
@@ -118,7 +118,7 @@ class Cover:
         self._turns = f * max(1, f - 1)
         self._starts: dict[int, tuple[tuple[int, ...], int]] = {}
 
-    def recall(self, batch: Submission, start: int, stop: int) -> Routes | None:
+    def cached_run(self, batch: Submission, start: int, stop: int) -> Routes | None:
         """Return the cached routes of the messages ``start:stop`` of this submission object, or None.
 
         The routers of an embedded store share submissions and a `Cover`, and route each submission in turn.
@@ -128,95 +128,95 @@ class Cover:
             return None
         return known[3]
 
-    def remember(self, batch: Submission, start: int, stop: int, routes: Routes) -> None:
+    def cache_run(self, batch: Submission, start: int, stop: int, routes: Routes) -> None:
         """Cache the routes of a run, which must not name an unknown table."""
-        while len(self._runs) >= RUNS_KEPT_MAX:
+        while len(self._runs) >= CACHED_RUNS_MAX:
             del self._runs[next(iter(self._runs))]
         self._runs[id(batch)] = batch, start, stop, routes
 
-    def n_choices(self, arcs: int) -> int:
+    def n_choices(self, mask: int) -> int:
         """Return n such that the route of a read depends only on its replica offset modulo n."""
-        starts, turns = self._starts_of(arcs)
+        starts, turns = self._starts_of(mask)
         return max(1, len(starts) * turns)
 
-    def read(self, arcs: int, offset: int) -> Route:
+    def read(self, mask: int, offset: int) -> Route:
         """Route a read of a non-empty mask of key ranges."""
-        starts, turns = self._starts_of(arcs)
+        starts, turns = self._starts_of(mask)
         if not starts:
-            return self._remembered(arcs, _UNAVAILABLE, 0)
-        turn, place = divmod(offset, len(starts))
-        return self._remembered(arcs, starts[place], turn % turns)
+            return self._cached_route(mask, _UNAVAILABLE, 0)
+        turn, index = divmod(offset, len(starts))
+        return self._cached_route(mask, starts[index], turn % turns)
 
-    def write(self, arcs: int) -> Route:
+    def write(self, mask: int) -> Route:
         """Route a write to a non-empty mask of key ranges."""
-        return self._remembered(arcs, _WRITE, 0)
+        return self._cached_route(mask, _WRITE, 0)
 
-    def _remembered(self, arcs: int, start: int, turn: int) -> Route:
-        key = arcs, start, turn
+    def _cached_route(self, mask: int, start: int, turn: int) -> Route:
+        key = mask, start, turn
         route = self._routes.get(key)
         if route is None:
             if start == _WRITE:
-                route = self._write(arcs)
+                route = self._write(mask)
             elif start == _UNAVAILABLE:
-                route = self._refusal(arcs, self._unreadable, "no replica is responding")
+                route = self._refusal(mask, self._unreadable, "no replica is responding")
             else:
-                route = self._read(arcs, start, turn)
-            if len(self._routes) >= ROUTES_KEPT_MAX:
+                route = self._read(mask, start, turn)
+            if len(self._routes) >= CACHED_ROUTES_MAX:
                 self._routes.clear()
             self._routes[key] = route
         return route
 
-    def _write(self, arcs: int) -> Route:
-        primaries = self.ring.primaries_of(arcs)
+    def _write(self, mask: int) -> Route:
+        primaries = self.ring.primaries_of(mask)
         if primaries & self._unwritable:
-            return self._refusal(arcs, self._unwritable, "a replica that must be written is not responding")
+            return self._refusal(mask, self._unwritable, "a replica that must be written is not responding")
         reports = {
-            process: self._scope(arcs, primaries & self._reports[k])
+            process: self._scope(mask, primaries & self._reports[k])
             for k, process in enumerate(self.ring.processes)
             if self._live[k] and self._owned[k] & primaries
         }
         for process, received in self._receiving:
-            if received & arcs:
+            if received & mask:
                 reports.setdefault(process, ())
         return MappingProxyType(reports)
 
-    def _read(self, arcs: int, start: int, turn: int) -> Route:
-        primaries = self.ring.primaries_of(arcs)
+    def _read(self, mask: int, start: int, turn: int) -> Route:
+        primaries = self.ring.primaries_of(mask)
         shares = {start: primaries & self._owned[start]}
         for at, share in self._walk(primaries, start):
-            equals = self._equals(start, at, share)
-            shares[equals[turn % len(equals)]] = self._rotated(share, start + 1)
+            alternatives = self._alternatives(start, at, share)
+            shares[alternatives[turn % len(alternatives)]] = self._rotated(share, start + 1)
         return MappingProxyType(
-            {self.ring.processes[k]: self._scope(arcs, shares[k]) for k in sorted(shares)}
+            {self.ring.processes[k]: self._scope(mask, shares[k]) for k in sorted(shares)}
         )
 
-    def _starts_of(self, arcs: int) -> tuple[tuple[int, ...], int]:
+    def _starts_of(self, mask: int) -> tuple[tuple[int, ...], int]:
         """Return the best starts (none if a range is unavailable) and the number of distinct turns."""
-        found = self._starts.get(arcs)
+        found = self._starts.get(mask)
         if found is None:
-            found = self._search_starts(arcs)
-            if len(self._starts) >= ROUTES_KEPT_MAX:
+            found = self._search_starts(mask)
+            if len(self._starts) >= CACHED_ROUTES_MAX:
                 self._starts.clear()
-            self._starts[arcs] = found
+            self._starts[mask] = found
         return found
 
-    def _search_starts(self, arcs: int) -> tuple[tuple[int, ...], int]:
-        primaries = self.ring.primaries_of(arcs)
+    def _search_starts(self, mask: int) -> tuple[tuple[int, ...], int]:
+        primaries = self.ring.primaries_of(mask)
         if primaries & self._unreadable:
             return (), 1
-        first = self.ring.primary((arcs & -arcs).bit_length() - 1)
-        places = self._n if primaries == self._full else self.ring.replication
+        first = self.ring.primary((mask & -mask).bit_length() - 1)
+        n_starts = self._n if primaries == self._full else self.ring.replication
         walks = {
             start: self._walk(primaries, start)
-            for start in ((first + r) % self._n for r in range(places))
+            for start in ((first + r) % self._n for r in range(n_starts))
             if self._readable[start]
         }
         fewest = min(map(len, walks.values()))
         best = tuple(start for start, walk in walks.items() if len(walk) == fewest)
-        has_equals = any(
-            len(self._equals(start, at, share)) > 1 for start in best for at, share in walks[start]
+        has_choice = any(
+            len(self._alternatives(start, at, share)) > 1 for start in best for at, share in walks[start]
         )
-        return best, self._turns if has_equals else 1
+        return best, self._turns if has_choice else 1
 
     def _walk(self, primaries: int, start: int) -> list[tuple[int, int]]:
         """Cover the partitions that `start` does not own, clockwise and in as few steps as possible.
@@ -234,25 +234,25 @@ class Cover:
             steps.append((at, share))
         return steps
 
-    def _equals(self, start: int, at: int, share: int) -> list[int]:
+    def _alternatives(self, start: int, at: int, share: int) -> list[int]:
         """Return the readable processes that own all partitions of a step, clockwise."""
         last = share.bit_length() - 1
         owners = ((start + 1 + d) % self._n for d in range(last, at + self.ring.replication))
         return [k for k in owners if self._readable[k]]
 
-    def _rotated(self, primaries: int, places: int) -> int:
-        places %= self._n
-        return (primaries << places | primaries >> self._n - places) & self._full
+    def _rotated(self, primaries: int, shift: int) -> int:
+        shift %= self._n
+        return (primaries << shift | primaries >> self._n - shift) & self._full
 
-    def _scope(self, arcs: int, primaries: int) -> Scope:
+    def _scope(self, mask: int, primaries: int) -> Scope:
         # A wrapping partition has two key ranges, of which only the touched ones are in scope.
-        return self.ring.merged(arcs & self.ring.arcs_of(primaries))
+        return self.ring.merged(mask & self.ring.ranges_of(primaries))
 
-    def _refusal(self, arcs: int, unavailable: int, reason: str) -> Refusal:
-        at = arcs & self.ring.arcs_of(unavailable)
-        arc = (at & -at).bit_length() - 1
-        owners = ", ".join(map(str, self.ring.owners(arc)))
-        low, high = self.ring.arcs[arc]
+    def _refusal(self, mask: int, unavailable: int, reason: str) -> Refusal:
+        at = mask & self.ring.ranges_of(unavailable)
+        range_id = (at & -at).bit_length() - 1
+        owners = ", ".join(map(str, self.ring.owners(range_id)))
+        low, high = self.ring.key_ranges[range_id]
         return Refusal(f"ring range [{low}, {high}] is unavailable: {reason}; its owners are {owners}")
 
 
@@ -265,30 +265,30 @@ class ZonedCover(Cover):
         self._zones: list[tuple[Cover, int]] = []
         first = 0
         for circle in self.ring.circles:
-            received = {process: arcs >> first for process, arcs in receiving.items()}
+            received = {process: mask >> first for process, mask in receiving.items()}
             self._zones.append((Cover(circle, live, pending, received), first))
-            first += len(circle.arcs)
+            first += len(circle.key_ranges)
 
-    def n_choices(self, arcs: int) -> int:
+    def n_choices(self, mask: int) -> int:
         # Replica offsets have 32 bits.
-        return min(1 << 32, math.lcm(*(cover.n_choices(part) for cover, part in self._parts(arcs))))
+        return min(1 << 32, math.lcm(*(cover.n_choices(part) for cover, part in self._parts(mask))))
 
-    def read(self, arcs: int, offset: int) -> Route:
-        return self._remembered(arcs, offset % self.n_choices(arcs), 0)
+    def read(self, mask: int, offset: int) -> Route:
+        return self._cached_route(mask, offset % self.n_choices(mask), 0)
 
-    def _read(self, arcs: int, start: int, turn: int) -> Route:
-        return _united(cover.read(part, start) for cover, part in self._parts(arcs))
+    def _read(self, mask: int, start: int, turn: int) -> Route:
+        return _merge_routes(cover.read(part, start) for cover, part in self._parts(mask))
 
-    def _write(self, arcs: int) -> Route:
-        return _united(cover.write(part) for cover, part in self._parts(arcs))
+    def _write(self, mask: int) -> Route:
+        return _merge_routes(cover.write(part) for cover, part in self._parts(mask))
 
-    def _parts(self, arcs: int) -> Iterator[tuple[Cover, int]]:
+    def _parts(self, mask: int) -> Iterator[tuple[Cover, int]]:
         for cover, first in self._zones:
-            if part := arcs >> first & (1 << len(cover.ring.arcs)) - 1:
+            if part := mask >> first & (1 << len(cover.ring.key_ranges)) - 1:
                 yield cover, part
 
 
-def _united(routes: Iterator[Route]) -> Route:
+def _merge_routes(routes: Iterator[Route]) -> Route:
     scopes: dict[ProcessId, Scope] = {}
     for route in routes:
         if isinstance(route, Refusal):

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from crescando.errors import PluginError, SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import begun
+from crescando.routing.rubberband.changes import begin_change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
@@ -30,39 +30,39 @@ from crescando.types import KeyRange, ProcessId
 STEPS_MAX = 2_000
 """Search limit for one plan. It is low, because planning blocks the supervisor's message handling."""
 
-NOT_ORDERED = MessageId(ProcessId("super", "healer"), 0)
+PLACEHOLDER_ID = MessageId(ProcessId("super", "healer"), 0)
 """Stands in for the message id while a planned change is validated."""
 
 
-NEVER: Mapping[Hashable, int] = MappingProxyType({})
+NO_ATTEMPTS: Mapping[Hashable, int] = MappingProxyType({})
 
 
-class Wound(NamedTuple):
+class FailedMember(NamedTuple):
     """A failed ring member, and the lowest number of responding owners among its ranges."""
 
     n_left: int
     process: ProcessId
 
 
-def wounds(config: Rubberband) -> tuple[Wound, ...]:
+def failed_members(config: Rubberband) -> tuple[FailedMember, ...]:
     """Return the failed members of the target ring, most urgent first."""
     ring = config.target
-    able = config.storages - config.pending
+    responding = config.storages - config.pending
     left: dict[ProcessId, int] = {}
-    for arc in range(len(ring.arcs)):
-        owners = ring.owners(arc)
-        n_left = sum(owner in able for owner in owners)
+    for range_id in range(len(ring.key_ranges)):
+        owners = ring.owners(range_id)
+        n_left = sum(owner in responding for owner in owners)
         for owner in owners:
             if owner not in config.storages:
                 left[owner] = min(n_left, left.get(owner, n_left))
-    return tuple(sorted(Wound(n_left, process) for process, n_left in left.items()))
+    return tuple(sorted(FailedMember(n_left, process) for process, n_left in left.items()))
 
 
 def obstacle(config: Rubberband) -> str:
     """Return why the placement keeps a failed process from being replaced, or an empty string."""
     if config.placement is None:
         return ""
-    for _, process in wounds(config):
+    for _, process in failed_members(config):
         try:
             problems = [config.violation(Replace(process, by)) for by in config.standbys]
         except PluginError as error:
@@ -80,22 +80,22 @@ def obstacle(config: Rubberband) -> str:
 class RingHealer:
     """The supervisor's `Healer` for a Rubberband ring."""
 
-    def wounded(self, config: Rubberband, /) -> frozenset[ProcessId]:
+    def unrepaired(self, config: Rubberband, /) -> frozenset[ProcessId]:
         """Return the failed ring members whose repair has not begun."""
         if config.storages.issuperset(config.ring.processes):
             # The target ring has no other failed members, because a change is dropped when its receiver
             # fails.
             return frozenset()
-        return frozenset(wound.process for wound in wounds(config))
+        return frozenset(member.process for member in failed_members(config))
 
-    def cure(
+    def plan_repair(
         self,
         config: Rubberband,
         /,
         *,
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
-        tried: Mapping[Hashable, int] = NEVER,
+        tried: Mapping[Hashable, int] = NO_ATTEMPTS,
     ) -> Reconfigure | None:
         """Return the change that repairs the most urgent failure that can be repaired, or None.
 
@@ -108,16 +108,16 @@ class RingHealer:
         tried : mapping
             How often each transformation has been begun and dropped.
         """
-        for _, process in wounds(config):
+        for _, process in failed_members(config):
             standbys = [by for by in config.standbys_for(process) if by not in avoided]
-            for transformation in _cures(process, standbys, may_shrink, tried):
-                change = planned(config, transformation)
+            for transformation in _repairs(process, standbys, may_shrink, tried):
+                change = plan_change(config, transformation)
                 if change is not None:
                     return change
         return None
 
 
-def _cures(
+def _repairs(
     process: ProcessId,
     standbys: list[ProcessId],
     may_shrink: frozenset[ProcessId],
@@ -130,7 +130,7 @@ def _cures(
         yield Contract(process)
 
 
-def planned(config: Rubberband, transformation: Transformation) -> Reconfigure | None:
+def plan_change(config: Rubberband, transformation: Transformation) -> Reconfigure | None:
     """Return the message that queues a transformation, or None if it would be refused."""
     if not config.permits(transformation):
         return None
@@ -138,25 +138,25 @@ def planned(config: Rubberband, transformation: Transformation) -> Reconfigure |
     failed = frozenset(ring.processes) - config.storages
     waiting = frozenset(copy.receiver for change in config.changes for copy in change.copies)
     # First try without senders that are still receiving, because the failure of one would drop both changes.
-    for silent in dict.fromkeys((config.pending | waiting, config.pending)):
+    for excluded in dict.fromkeys((config.pending | waiting, config.pending)):
         try:
             plan = make_plan(
                 ring,
                 transformation,
                 failed=failed,
-                silent=silent,
-                load=_load(config),
+                unresponsive=excluded,
+                load=_send_load(config),
                 steps_max=STEPS_MAX,
             )
             change = Reconfigure(transformation, plan.copies, config.layout)
-            begun(change, NOT_ORDERED, config.ring, config.changes, config.membership)
+            begin_change(change, PLACEHOLDER_ID, config.ring, config.changes, config.membership)
         except (SpecError, Refusal):
             continue
         return change
     return None
 
 
-def _load(config: Rubberband) -> dict[ProcessId, int]:
+def _send_load(config: Rubberband) -> dict[ProcessId, int]:
     """Return the total width of the ranges that each process still has to send."""
     load: dict[ProcessId, int] = {}
     for change in config.changes:

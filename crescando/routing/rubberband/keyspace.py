@@ -30,9 +30,9 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
     match transformation:
         case Expand(process, at):
             _check_new(process, placed)
-            placed[process] = _free(at, ring)
+            placed[process] = _check_free(at, ring)
         case Contract(process, force):
-            _check_there(process, placed)
+            _check_placed(process, placed)
             if len(placed) <= ring.promised and not force:
                 raise SpecError(
                     f"{process} cannot leave the ring: too few processes would remain for "
@@ -44,12 +44,12 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
                 )
             del placed[process]
         case Replace(process, by):
-            _check_there(process, placed)
+            _check_placed(process, placed)
             _check_new(by, placed)
             placed[by] = placed.pop(process)
         case Rebalance(process, at):
-            _check_there(process, placed)
-            placed[process] = _free(at, ring)
+            _check_placed(process, placed)
+            placed[process] = _check_free(at, ring)
     ordered = sorted(placed.items(), key=lambda item: item[1])
     ids, processes = tuple(at for _, at in ordered), tuple(process for process, _ in ordered)
     sizes = zone_sizes(ids, ring.zones)
@@ -63,7 +63,7 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
     return Ring(ids, processes, min(ring.promised, *sizes), ring.promised, ring.zones)
 
 
-def _check_there(process: ProcessId, placed: dict[ProcessId, int]) -> None:
+def _check_placed(process: ProcessId, placed: dict[ProcessId, int]) -> None:
     if process not in placed:
         raise SpecError(f"{process} has no ring position")
 
@@ -75,7 +75,7 @@ def _check_new(process: ProcessId, placed: dict[ProcessId, int]) -> None:
         raise SpecError(f"{process} already has a ring position")
 
 
-def _free(at: int, ring: Ring) -> int:
+def _check_free(at: int, ring: Ring) -> int:
     if not 0 <= at <= RING_MAX:
         raise SpecError(f"ring position {at} is outside [0, {RING_MAX}]")
     if at in ring.ids:
@@ -84,7 +84,7 @@ def _free(at: int, ring: Ring) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class RingDiff:
     """The ownership of each sub-range before and after a transformation.
 
     `subranges` covers the whole ring in ascending order. Bit i of a mask stands for ``subranges[i]``.
@@ -92,43 +92,43 @@ class Difference:
 
     before: Ring
     after: Ring
-    pieces: tuple[KeyRange, ...] = field(init=False)
+    subranges: tuple[KeyRange, ...] = field(init=False)
 
     def __post_init__(self) -> None:
         starts = sorted({0, *self.before.borders, *self.after.borders})
         stops = [start - 1 for start in starts[1:]] + [RING_MAX]
-        object.__setattr__(self, "pieces", tuple(map(KeyRange, starts, stops)))
+        object.__setattr__(self, "subranges", tuple(map(KeyRange, starts, stops)))
 
-    def held(self, process: ProcessId) -> int:
-        return self.pieces_of(self.before.owned_arcs(process))
+    def owned_before(self, process: ProcessId) -> int:
+        return self.subranges_of(self.before.owned_ranges(process))
 
-    def to_hold(self, process: ProcessId) -> int:
-        return self.pieces_of(self.after.owned_arcs(process))
+    def owned_after(self, process: ProcessId) -> int:
+        return self.subranges_of(self.after.owned_ranges(process))
 
     def gained(self, process: ProcessId) -> int:
         """Return the mask of the sub-ranges that a process must receive."""
-        return self.to_hold(process) & ~self.held(process)
+        return self.owned_after(process) & ~self.owned_before(process)
 
     def lost(self, process: ProcessId) -> int:
         """Return the mask of the sub-ranges that a process gives up."""
-        return self.held(process) & ~self.to_hold(process)
+        return self.owned_before(process) & ~self.owned_after(process)
 
     def scope(self, mask: int) -> Scope:
         """Convert a mask to key ranges, merging adjacent ones."""
         merged: list[KeyRange] = []
-        for index, piece in enumerate(self.pieces):
+        for index, subrange in enumerate(self.subranges):
             if not mask >> index & 1:
                 continue
-            if merged and merged[-1].high + 1 == piece.low:
-                merged[-1] = KeyRange(merged[-1].low, piece.high)
+            if merged and merged[-1].high + 1 == subrange.low:
+                merged[-1] = KeyRange(merged[-1].low, subrange.high)
             else:
-                merged.append(piece)
+                merged.append(subrange)
         return tuple(merged)
 
-    def pieces_of(self, ranges: Sequence[KeyRange]) -> int:
+    def subranges_of(self, ranges: Sequence[KeyRange]) -> int:
         """Return the mask of the sub-ranges that lie entirely within one of `ranges`."""
         mask = 0
-        for index, (low, high) in enumerate(self.pieces):
+        for index, (low, high) in enumerate(self.subranges):
             if any(a <= low and high <= b for a, b in ranges):
                 mask |= 1 << index
         return mask

@@ -18,7 +18,7 @@ from crescando.routing.rubberband.keyspace import Expand, Rebalance, Transformat
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 
-Weight = tuple[int, int]
+RangeSize = tuple[int, int]
 """(rows, bytes)"""
 
 CANDIDATES = 8
@@ -29,7 +29,7 @@ EMPTY_ROWS = 1 << 40
 
 
 @dataclass(frozen=True, slots=True)
-class Weights:
+class RangeSizes:
     """A histogram of rows and bytes over the ring.
 
     `ranges` is ascending and covers the whole ring. Each row counts once, regardless of replication.
@@ -50,7 +50,7 @@ class Weights:
         object.__setattr__(self, "_bytes_before", (0, *accumulate(self.n_bytes)))
 
     @classmethod
-    def of(cls, known: Mapping[KeyRange, Weight]) -> Weights:
+    def of(cls, known: Mapping[KeyRange, RangeSize]) -> RangeSizes:
         """Build the histogram from ranges that together cover the ring."""
         ranges = tuple(sorted(known))
         return cls(ranges, tuple(known[each][0] for each in ranges), tuple(known[each][1] for each in ranges))
@@ -83,7 +83,7 @@ class Weights:
         """Estimate the number of rows below a position."""
         return self._up_to(self._rows_before, at)
 
-    def share(self, key_range: KeyRange, part: int, parts: int) -> int:
+    def quantile(self, key_range: KeyRange, part: int, parts: int) -> int:
         """Return the position in a range below which the fraction ``part / parts`` of its rows lies."""
         rows = self.rows_in(key_range)
         if not rows:
@@ -95,11 +95,11 @@ class Weights:
         at = low + (wanted - self._rows_before[index]) * (high - low + 1) // max(1, here)
         return min(max(at, key_range.low), key_range.high)
 
-    def or_widths(self) -> Weights:
+    def or_uniform(self) -> RangeSizes:
         """Return this histogram, or a uniform one if it is empty."""
-        return self if self.n_rows else Weights(rows=(EMPTY_ROWS,))
+        return self if self.n_rows else RangeSizes(rows=(EMPTY_ROWS,))
 
-    def heavier_than(self, rows: float) -> tuple[KeyRange, ...]:
+    def larger_than(self, rows: float) -> tuple[KeyRange, ...]:
         """Return the measured ranges that hold more than `rows` rows."""
         return tuple(each for each, here in zip(self.ranges, self.rows, strict=True) if here > rows)
 
@@ -120,22 +120,24 @@ def cut_at(ids: Iterable[int]) -> tuple[KeyRange, ...]:
     return tuple(map(KeyRange, starts, [*(start - 1 for start in starts[1:]), RING_MAX]))
 
 
-def loads(ring: Ring, weights: Weights) -> dict[ProcessId, int]:
+def rows_per_process(ring: Ring, sizes: RangeSizes) -> dict[ProcessId, int]:
     """Estimate the rows that each process holds, including replicas."""
-    return {process: sum(map(weights.rows_in, ring.owned_arcs(process))) for process in ring.processes}
+    return {process: sum(map(sizes.rows_in, ring.owned_ranges(process))) for process in ring.processes}
 
 
 def partition(ring: Ring, index: int) -> tuple[KeyRange, ...]:
     """Return the key ranges of the primary partition of the process at `index`."""
-    return tuple(arc for place, arc in enumerate(ring.arcs) if ring.primary(place) == index)
+    return tuple(
+        key_range for range_id, key_range in enumerate(ring.key_ranges) if ring.primary(range_id) == index
+    )
 
 
 def best_position(
     ring: Ring,
     process: ProcessId,
-    weights: Weights,
+    sizes: RangeSizes,
     *,
-    only_beside: Collection[int] | None = None,
+    partitions: Collection[int] | None = None,
     permits: Callable[[Transformation], bool] = lambda _: True,
 ) -> int:
     """Return the free position for a new or moving process that best relieves the fullest process.
@@ -143,11 +145,11 @@ def best_position(
     `partitions` limits the search to the primary partitions with these indices. `permits` is the placement
     check; if no position passes it, the result is one that fails it.
     """
-    weights = weights.or_widths()
+    sizes = sizes.or_uniform()
     others = [at for at, each in zip(ring.ids, ring.processes, strict=True) if each != process]
-    below = [weights.rows_below(at) for at in others]
+    below = [sizes.rows_below(at) for at in others]
     move = Rebalance if process in ring.processes else Expand
-    free = sorted(set(_candidates(ring, weights, only_beside)) - set(ring.ids))
+    free = sorted(set(_candidates(ring, sizes, partitions)) - set(ring.ids))
     if not free:
         raise ValueError("no position of the ring is free")
     scores = []
@@ -158,50 +160,50 @@ def best_position(
                 after = transformed(ring, move(process, at))
             except SpecError:
                 continue
-            borne = list(loads(after, weights).values())
+            held = list(rows_per_process(after, sizes).values())
             # Restoring a zone's replicas takes precedence over balance.
             missing = sum(circle.promised - circle.replication for circle in after.circles)
         else:
-            place = bisect_left(others, at)
-            borne = _borne(
-                [*below[:place], weights.rows_below(at), *below[place:]], weights.n_rows, ring.replication
+            slot = bisect_left(others, at)
+            held = _rows_held(
+                [*below[:slot], sizes.rows_below(at), *below[slot:]], sizes.n_rows, ring.replication
             )
-        scores.append((missing, max(borne), sum(each * each for each in borne), at))
+        scores.append((missing, max(held), sum(each * each for each in held), at))
     ranked = [at for *_, at in sorted(scores)] or free
     return next((at for at in ranked if permits(move(process, at))), ranked[0])
 
 
-def _borne(below: list[int], n_rows: int, replication: int) -> list[int]:
+def _rows_held(below: list[int], n_rows: int, replication: int) -> list[int]:
     """Return the rows that each process holds, given the cumulative row count at each one's position."""
     parts = [stop - start for start, stop in pairwise(below)]
     parts.append(n_rows - below[-1] + below[0])
-    return [sum(parts[place - r] for r in range(replication)) for place in range(len(parts))]
+    return [sum(parts[index - r] for r in range(replication)) for index in range(len(parts))]
 
 
-def _candidates(ring: Ring, weights: Weights, only_beside: Collection[int] | None) -> Iterator[int]:
+def _candidates(ring: Ring, sizes: RangeSizes, partitions: Collection[int] | None) -> Iterator[int]:
     for index in range(len(ring.ids)):
-        if only_beside is not None and index not in only_beside:
+        if partitions is not None and index not in partitions:
             continue
-        pieces = sorted(partition(ring, index), key=lambda piece: piece.low < ring.ids[index])
-        rows = [weights.rows_in(piece) for piece in pieces]
+        subranges = sorted(partition(ring, index), key=lambda subrange: subrange.low < ring.ids[index])
+        rows = [sizes.rows_in(subrange) for subrange in subranges]
         if len(ring.zones) > 1 and not any(rows):
             # An empty zone can be the only one that accepts the process; split it by width.
-            yield from ((low + high) // 2 for low, high in pieces)
+            yield from ((low + high) // 2 for low, high in subranges)
             continue
         for part in range(1, CANDIDATES):
             wanted = sum(rows) * part // CANDIDATES
-            place = min(bisect_left(list(accumulate(rows)), wanted), len(pieces) - 1)
-            behind = wanted - sum(rows[:place])
-            at = weights.share(pieces[place], behind, max(1, rows[place]))
+            slot = min(bisect_left(list(accumulate(rows)), wanted), len(subranges) - 1)
+            offset = wanted - sum(rows[:slot])
+            at = sizes.quantile(subranges[slot], offset, max(1, rows[slot]))
             # The adjacent position is equally good, in case the first is taken.
             yield from (at, min(at + 1, RING_MAX))
 
 
-MOVERS = 4
+MOVES_MAX = 4
 """Number of candidate moves to evaluate, starting with the emptiest process."""
 
 
-class Lightening(NamedTuple):
+class BalancingMove(NamedTuple):
     """A move of one process, and the rows of the fullest process before and after it."""
 
     change: Rebalance
@@ -214,29 +216,31 @@ class Lightening(NamedTuple):
         return 1 - self.after / self.before if self.before else 0.0
 
 
-def lightening(
+def best_move(
     ring: Ring,
-    weights: Weights,
+    sizes: RangeSizes,
     movable: Collection[ProcessId],
     permits: Callable[[Transformation], bool] = lambda _: True,
-) -> Lightening | None:
+) -> BalancingMove | None:
     """Return the move of one of the emptiest processes that best relieves the fullest one, or None.
 
     Only partitions that the fullest process owns are searched, because a position elsewhere would not take
     rows from it.
     """
-    weights = weights.or_widths()
-    borne = loads(ring, weights)
-    before = max(borne.values())
-    heaviest = max(sorted(borne), key=borne.__getitem__)
-    beside = {ring.primary(arc) for arc in range(len(ring.arcs)) if heaviest in ring.owners(arc)}
+    sizes = sizes.or_uniform()
+    held = rows_per_process(ring, sizes)
+    before = max(held.values())
+    fullest = max(sorted(held), key=held.__getitem__)
+    partitions = {
+        ring.primary(range_id) for range_id in range(len(ring.key_ranges)) if fullest in ring.owners(range_id)
+    }
     moves = (
-        Rebalance(process, best_position(ring, process, weights, only_beside=beside, permits=permits))
-        for process in sorted(set(movable) - {heaviest}, key=lambda process: (borne[process], process))
+        Rebalance(process, best_position(ring, process, sizes, partitions=partitions, permits=permits))
+        for process in sorted(set(movable) - {fullest}, key=lambda process: (held[process], process))
     )
-    best: Lightening | None = None
-    for change in islice(filter(permits, moves), MOVERS):
-        after = max(loads(transformed(ring, change), weights).values())
+    best: BalancingMove | None = None
+    for change in islice(filter(permits, moves), MOVES_MAX):
+        after = max(rows_per_process(transformed(ring, change), sizes).values())
         if best is None or after < best.after:
-            best = Lightening(change, before, after)
+            best = BalancingMove(change, before, after)
     return best

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from itertools import combinations
 
 from crescando.errors import SpecError
-from crescando.routing.rubberband.keyspace import Copy, Difference, Transformation, transformed
+from crescando.routing.rubberband.keyspace import Copy, RingDiff, Transformation, transformed
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import KeyRange, ProcessId, Scope
 
@@ -29,7 +29,7 @@ Risk = tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class TransferPlan:
     """The transfers and deletions that carry out a transformation.
 
     Attributes
@@ -55,11 +55,11 @@ def make_plan(
     transformation: Transformation,
     *,
     failed: frozenset[ProcessId] = frozenset(),
-    silent: frozenset[ProcessId] = frozenset(),
+    unresponsive: frozenset[ProcessId] = frozenset(),
     load: Mapping[ProcessId, int] | None = None,
     weight: Callable[[KeyRange], int] | None = None,
     steps_max: int = STEPS_MAX,
-) -> Plan:
+) -> TransferPlan:
     """Return the best plan for a transformation. RB13 Fig. 7 shows an expansion next to a failed process.
 
     Parameters
@@ -79,21 +79,21 @@ def make_plan(
         If the resulting ring is invalid, a needed range has no responding owner, or an unresponsive process
         would have to receive data.
     """
-    difference = Difference(ring, transformed(ring, transformation))
-    receivers = _receivers(difference, failed, silent)
-    search = _Search(difference, failed | silent, receivers, load or {}, weight or _width, steps_max)
+    diff = RingDiff(ring, transformed(ring, transformation))
+    receivers = _receivers(diff, failed, unresponsive)
+    search = _PlanSearch(diff, failed | unresponsive, receivers, load or {}, weight or _width, steps_max)
     chosen = search.run()
     copies = tuple(
-        Copy(sender, receiver, difference.scope(pieces))
+        Copy(sender, receiver, diff.scope(subranges))
         for (receiver, _), senders in zip(receivers, chosen, strict=True)
-        for sender, pieces in sorted(senders.items())
+        for sender, subranges in sorted(senders.items())
     )
     deletes = tuple(
-        (process, difference.scope(lost))
+        (process, diff.scope(lost))
         for process in sorted(ring.processes)
-        if process not in failed and (lost := difference.lost(process))
+        if process not in failed and (lost := diff.lost(process))
     )
-    return Plan(ring, difference.after, copies, deletes, search.risk, search.is_complete)
+    return TransferPlan(ring, diff.after, copies, deletes, search.risk, search.is_complete)
 
 
 def _width(key_range: KeyRange) -> int:
@@ -101,27 +101,27 @@ def _width(key_range: KeyRange) -> int:
 
 
 def _receivers(
-    difference: Difference, failed: frozenset[ProcessId], silent: frozenset[ProcessId]
+    diff: RingDiff, failed: frozenset[ProcessId], unresponsive: frozenset[ProcessId]
 ) -> list[tuple[ProcessId, list[frozenset[ProcessId]]]]:
     """Return each process that gains data, with its minimal sets of senders."""
     receivers = []
-    live = [process for process in sorted(difference.before.processes) if process not in failed | silent]
-    for process in sorted(difference.after.processes):
-        gained = difference.gained(process)
+    live = [process for process in sorted(diff.before.processes) if process not in failed | unresponsive]
+    for process in sorted(diff.after.processes):
+        gained = diff.gained(process)
         if process in failed or not gained:
             continue
-        if process in silent:
+        if process in unresponsive:
             raise SpecError(
                 f"{process} would have to receive rows but is not responding; wait until it responds, "
                 "or choose another change"
             )
-        held = {sender: difference.held(sender) & gained for sender in live if sender != process}
-        held = {sender: pieces for sender, pieces in held.items() if pieces}
+        held = {sender: diff.owned_before(sender) & gained for sender in live if sender != process}
+        held = {sender: subranges for sender, subranges in held.items() if subranges}
         missing = gained
-        for pieces in held.values():
-            missing &= ~pieces
+        for subranges in held.values():
+            missing &= ~subranges
         if missing:
-            low, high = difference.scope(missing)[0]
+            low, high = diff.scope(missing)[0]
             raise SpecError(
                 f"{process} needs ring range [{low}, {high}], which has no live replica; wait until "
                 "one of its owners responds"
@@ -134,29 +134,31 @@ def minimal_covers(wanted: int, held: Mapping[ProcessId, int]) -> Iterator[froze
     """Yield each minimal set of processes whose masks in `held` together cover `wanted`."""
     found: list[frozenset[ProcessId]] = []
     for size in range(1, len(held) + 1):
-        for some in combinations(sorted(held), size):
-            chosen = frozenset(some)
+        for senders in combinations(sorted(held), size):
+            chosen = frozenset(senders)
             if any(smaller <= chosen for smaller in found):
                 continue
             together = 0
-            for process in some:
+            for process in senders:
                 together |= held[process]
             if together & wanted == wanted:
                 found.append(chosen)
                 yield chosen
 
 
-class _Simulation:
+class _FailureModel:
     """Computes the `Risk` of a solution. Sets of processes are bit masks, as assigned by `bit`."""
 
-    def __init__(self, difference: Difference, failed: frozenset[ProcessId]) -> None:
-        before, after = difference.before, difference.after
+    def __init__(self, diff: RingDiff, failed: frozenset[ProcessId]) -> None:
+        before, after = diff.before, diff.after
         processes = sorted({*before.processes, *after.processes})
-        self.bit = {process: 1 << place for place, process in enumerate(processes)}
+        self.bit = {process: 1 << index for index, process in enumerate(processes)}
         self._failed = self.mask(failed & self.bit.keys())
         self._live = [bit for bit in self.bit.values() if not bit & self._failed]
         self._f = max(circle.replication for circle in after.circles)
-        groups = {after.primary(arc): after.owners(arc) for arc in range(len(after.arcs))}
+        groups = {
+            after.primary(range_id): after.owners(range_id) for range_id in range(len(after.key_ranges))
+        }
         self._groups = list(map(self.mask, groups.values()))
 
     def mask(self, processes: Iterable[ProcessId]) -> int:
@@ -169,49 +171,48 @@ class _Simulation:
         """Score a solution, given as a mapping from each sender's bit to the mask of its receivers."""
         counts = [0] * (self._f + 1)
         for victim in self._live:
-            intact = ~(self._failed | self._flood(victim, receivers_of))
+            intact = ~(self._failed | self._cascade(victim, receivers_of))
             for group in self._groups:
                 counts[self._f - (intact & group).bit_count()] += 1
         return tuple(reversed(counts[1:]))
 
     @staticmethod
-    def _flood(victim: int, receivers_of: Mapping[int, int]) -> int:
+    def _cascade(victim: int, receivers_of: Mapping[int, int]) -> int:
         """Return the mask of the victim and all processes that receive from it, transitively."""
-        fallen = fresh = victim
+        failed = fresh = victim
         while fresh:
             bit = fresh & -fresh
             fresh &= fresh - 1
-            new = receivers_of.get(bit, 0) & ~fallen
-            fallen |= new
+            new = receivers_of.get(bit, 0) & ~failed
+            failed |= new
             fresh |= new
-        return fallen
+        return failed
 
 
 Senders = dict[ProcessId, int]
 """For one receiver, the mask of the sub-ranges that each sender provides."""
 
 
-class _Search:
+class _PlanSearch:
     """A depth-first branch-and-bound search that chooses the senders of one receiver per level."""
 
     def __init__(
         self,
-        difference: Difference,
+        diff: RingDiff,
         failed: frozenset[ProcessId],
         receivers: list[tuple[ProcessId, list[frozenset[ProcessId]]]],
         load: Mapping[ProcessId, int],
         weight: Callable[[KeyRange], int],
         steps_max: int,
     ) -> None:
-        self._simulation = _Simulation(difference, failed)
-        self._weights = [weight(piece) for piece in difference.pieces]
+        self._model = _FailureModel(diff, failed)
+        self._weights = [weight(subrange) for subrange in diff.subranges]
         self._load = load
         self._steps_left = steps_max
         self._best: tuple[Risk, tuple[int, ...]] | None = None
         self._best_choice: list[Senders] = []
         self._choices = [
-            (self._simulation.bit[process], self._ranked(difference, process, covers))
-            for process, covers in receivers
+            (self._model.bit[process], self._ranked(diff, process, covers)) for process, covers in receivers
         ]
         self.is_complete = True
 
@@ -227,15 +228,15 @@ class _Search:
         return self._best_choice
 
     def _ranked(
-        self, difference: Difference, receiver: ProcessId, covers: list[frozenset[ProcessId]]
+        self, diff: RingDiff, receiver: ProcessId, covers: list[frozenset[ProcessId]]
     ) -> list[Senders]:
         """Return a receiver's minimal sets of senders with their sub-ranges, lowest risk first."""
-        gained = difference.gained(receiver)
-        bit = self._simulation.bit
+        gained = diff.gained(receiver)
+        bit = self._model.bit
         options = []
         for cover in covers:
-            senders = self._divided(gained, {sender: difference.held(sender) for sender in cover})
-            risk = self._simulation.risk(dict.fromkeys(map(bit.__getitem__, cover), bit[receiver]))
+            senders = self._divided(gained, {sender: diff.owned_before(sender) for sender in cover})
+            risk = self._model.risk(dict.fromkeys(map(bit.__getitem__, cover), bit[receiver]))
             options.append((risk, sorted(cover), senders))
         return [senders for _, _, senders in sorted(options, key=lambda option: option[:2])]
 
@@ -243,14 +244,14 @@ class _Search:
         """Assign each sub-range to the owner that has least to send so far."""
         senders = dict.fromkeys(sorted(held), 0)
         amount = {sender: self._load.get(sender, 0) for sender in senders}
-        pieces = [place for place in range(len(self._weights)) if gained >> place & 1]
+        subranges = [index for index in range(len(self._weights)) if gained >> index & 1]
         # Assign the sub-ranges with the fewest possible senders first.
-        pieces.sort(key=lambda place: sum(held[sender] >> place & 1 for sender in senders))
-        for place in pieces:
-            able = [sender for sender in senders if held[sender] >> place & 1]
-            sender = min(able, key=lambda each: (amount[each], each))
-            senders[sender] |= 1 << place
-            amount[sender] += self._weights[place]
+        subranges.sort(key=lambda index: sum(held[sender] >> index & 1 for sender in senders))
+        for index in subranges:
+            responding = [sender for sender in senders if held[sender] >> index & 1]
+            sender = min(responding, key=lambda each: (amount[each], each))
+            senders[sender] |= 1 << index
+            amount[sender] += self._weights[index]
         return senders
 
     def _descend(
@@ -261,7 +262,7 @@ class _Search:
             return
         self._steps_left -= 1
         # Adding edges never lowers the score, so a partial solution that is no better can be pruned.
-        score = self._simulation.risk(receivers_of), tuple(sorted(amounts.values(), reverse=True))
+        score = self._model.risk(receivers_of), tuple(sorted(amounts.values(), reverse=True))
         if self._best is not None and score >= self._best:
             return
         if depth == len(self._choices):
@@ -270,11 +271,11 @@ class _Search:
         receiver, options = self._choices[depth]
         for senders in options:
             further, sums = dict(receivers_of), dict(amounts)
-            for sender, pieces in senders.items():
-                bit = self._simulation.bit[sender]
+            for sender, subranges in senders.items():
+                bit = self._model.bit[sender]
                 further[bit] = further.get(bit, 0) | receiver
-                sums[sender] = sums.get(sender, 0) + self._weight(pieces)
+                sums[sender] = sums.get(sender, 0) + self._weight(subranges)
             self._descend(depth + 1, further, sums, [*chosen, senders])
 
-    def _weight(self, pieces: int) -> int:
-        return sum(weight for place, weight in enumerate(self._weights) if pieces >> place & 1)
+    def _weight(self, subranges: int) -> int:
+        return sum(weight for index, weight in enumerate(self._weights) if subranges >> index & 1)

@@ -54,7 +54,7 @@ class Ring:
     replication: int
     promised: int = 0
     zones: tuple[KeyRange, ...] = (FULL_RING,)
-    arcs: tuple[KeyRange, ...] = field(init=False, compare=False, repr=False)
+    key_ranges: tuple[KeyRange, ...] = field(init=False, compare=False, repr=False)
     _starts: tuple[int, ...] = field(init=False, compare=False, repr=False)
     _circles: tuple[Ring, ...] = field(init=False, compare=False, repr=False)
     _owners: tuple[tuple[ProcessId, ...], ...] = field(init=False, compare=False, repr=False)
@@ -68,7 +68,7 @@ class Ring:
         stops = (*(start - 1 for start in starts[1:]), self.zones[-1].high)
         column = np.array(starts, np.uint64)
         column.setflags(write=False)
-        object.__setattr__(self, "arcs", tuple(map(KeyRange, starts, stops)))
+        object.__setattr__(self, "key_ranges", tuple(map(KeyRange, starts, stops)))
         object.__setattr__(self, "_starts", starts)
         object.__setattr__(self, "_start_column", column)
         circles = tuple(map(self._circle, self.zones)) if len(self.zones) > 1 else ()
@@ -123,19 +123,21 @@ class Ring:
         """Whether the last partition consists of two key ranges, the last and the first."""
         return self.ids[0] != self.zones[0].low
 
-    def primary(self, arc: int) -> int:
+    def primary(self, range_id: int) -> int:
         """Return the index of the process whose primary partition contains a key range."""
         if self._circles:
-            return self.processes.index(self._owners[arc][0])
-        return (arc - self.wraps) % len(self.ids)
+            return self.processes.index(self._owners[range_id][0])
+        return (range_id - self.wraps) % len(self.ids)
 
-    def owners(self, arc: int) -> tuple[ProcessId, ...]:
+    def owners(self, range_id: int) -> tuple[ProcessId, ...]:
         """Return the owners of a key range in successor order, starting with the primary."""
-        return self._owners[arc]
+        return self._owners[range_id]
 
-    def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
+    def owned_ranges(self, process: ProcessId) -> tuple[KeyRange, ...]:
         """Return the key ranges that a process owns, ascending; none if it is not on the ring."""
-        return tuple(arc for arc, owners in zip(self.arcs, self._owners, strict=True) if process in owners)
+        return tuple(
+            each for each, owners in zip(self.key_ranges, self._owners, strict=True) if process in owners
+        )
 
     def mask(self, ranges: Sequence[KeyRange]) -> int:
         """Return the mask of the key ranges that intersect any of the given non-empty intervals."""
@@ -146,7 +148,7 @@ class Ring:
             touched |= (2 << last) - (1 << first)
         return touched
 
-    def arcs_touched(self, low: U64, high: U64) -> tuple[I64, I64]:
+    def ranges_touched(self, low: U64, high: U64) -> tuple[I64, I64]:
         """Return new arrays with the first and last key range that each ``[low, high]`` touches.
 
         Entries with ``low > high`` are meaningless.
@@ -155,27 +157,27 @@ class Ring:
         last = np.searchsorted(self._start_column, high, side="right") - 1
         return first, last
 
-    def primaries_of(self, arcs: int) -> int:
+    def primaries_of(self, mask: int) -> int:
         """Convert a mask of key ranges to the mask of their primary partitions."""
         if not self.wraps:
-            return arcs
-        return arcs >> 1 | (arcs & 1) << len(self.ids) - 1
+            return mask
+        return mask >> 1 | (mask & 1) << len(self.ids) - 1
 
-    def arcs_of(self, primaries: int) -> int:
+    def ranges_of(self, primaries: int) -> int:
         """Convert a mask of primary partitions to the mask of their key ranges."""
         if not self.wraps:
             return primaries
         return primaries << 1 | primaries >> len(self.ids) - 1
 
-    def merged(self, arcs: int) -> tuple[KeyRange, ...]:
+    def merged(self, mask: int) -> tuple[KeyRange, ...]:
         """Convert a mask to ascending key ranges, merging adjacent ones."""
         ranges = []
-        while arcs:
-            first = (arcs & -arcs).bit_length() - 1
-            run = arcs >> first
+        while mask:
+            first = (mask & -mask).bit_length() - 1
+            run = mask >> first
             length = (~run & run + 1).bit_length() - 1
-            ranges.append(KeyRange(self.arcs[first].low, self.arcs[first + length - 1].high))
-            arcs &= -1 << first + length
+            ranges.append(KeyRange(self.key_ranges[first].low, self.key_ranges[first + length - 1].high))
+            mask &= -1 << first + length
         return tuple(ranges)
 
 

@@ -42,7 +42,7 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
     """
     unknown = _unknown_tables(catalog, batch.table[start:stop])
     if not unknown:
-        known = cover.recall(batch, start, stop)
+        known = cover.cached_run(batch, start, stop)
         if known is not None:
             return known
     kinds = batch.kind[start:stop]
@@ -50,17 +50,17 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
         raise ValueError("only data messages can be routed in batches")
     if stop - start <= SHORT_RUN and not unknown:
         found = _route_short(cover, batch, start, stop)
-        cover.remember(batch, start, stop, found)
+        cover.cache_run(batch, start, stop, found)
         return found
-    is_point, arc = _points(cover, batch, start, stop)
+    is_point, range_id = _points(cover, batch, start, stop)
     # A single-range message's code combines its range with 0 for a write, or 1 + the replica choice for a
     # read.
     n_codes = cover.ring.promised + 1
-    code = arc * n_codes
+    code = range_id * n_codes
     if _READ in kinds.tobytes():
         offset = batch.replica_offset[start:stop].astype(np.int64)
-        code += (kinds == _READ) * (1 + offset % cover.n_point_choices[arc])
-    first_extra = len(cover.ring.arcs) * n_codes
+        code += (kinds == _READ) * (1 + offset % cover.n_point_choices[range_id])
+    first_extra = len(cover.ring.key_ranges) * n_codes
     extra: list[Route] = []
     if not is_point.all():
         others = np.flatnonzero(~is_point)
@@ -83,7 +83,7 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
         ),
     )
     if not unknown:
-        cover.remember(batch, start, stop, found)
+        cover.cache_run(batch, start, stop, found)
     return found
 
 
@@ -109,8 +109,8 @@ def _route_short(cover: Cover, batch: Submission, start: int, stop: int) -> Rout
     return Routes(np.array(group, np.int64), routes)
 
 
-def _point_route(cover: Cover, arc: int, choice: int) -> Route:
-    return cover.read(1 << arc, choice - 1) if choice else cover.write(1 << arc)
+def _point_route(cover: Cover, range_id: int, choice: int) -> Route:
+    return cover.read(1 << range_id, choice - 1) if choice else cover.write(1 << range_id)
 
 
 def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Bool, I64]:
@@ -118,7 +118,7 @@ def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Boo
     offsets = batch.range_offsets[start : stop + 1]
     here = slice(int(offsets[0]), int(offsets[-1]))
     low, high = batch.range_low[here], batch.range_high[here]
-    first, last = cover.ring.arcs_touched(low, high)
+    first, last = cover.ring.ranges_touched(low, high)
     is_inside = (first == last) & (low <= high)
     has_one = offsets[1:] - offsets[:-1] == 1
     if has_one.all():
@@ -126,9 +126,9 @@ def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Boo
     single = np.flatnonzero(has_one)
     its_range = offsets[single] - offsets[0]
     has_one[single] = is_inside[its_range]
-    arc = np.zeros(stop - start, np.int64)
-    arc[single] = np.where(is_inside[its_range], first[its_range], 0)
-    return has_one, arc
+    range_id = np.zeros(stop - start, np.int64)
+    range_id[single] = np.where(is_inside[its_range], first[its_range], 0)
+    return has_one, range_id
 
 
 def _spans(cover: Cover, batch: Submission, index: I64) -> tuple[I64, list[Route]]:
@@ -136,19 +136,19 @@ def _spans(cover: Cover, batch: Submission, index: I64) -> tuple[I64, list[Route
     rows, is_malformed = _rows(cover, batch, index)
     n_bytes = rows.shape[1]
     keys = rows.view(np.dtype((np.void, n_bytes))).reshape(-1)
-    distinct, which = np.unique(keys, return_inverse=True)
+    distinct, inverse = np.unique(keys, return_inverse=True)
     masks = [int.from_bytes(key.tobytes(), "little") for key in distinct]
     is_read = batch.kind[index] == _READ
     needed = np.zeros(len(masks), np.bool_)
-    needed[which[is_read & ~is_malformed]] = True
+    needed[inverse[is_read & ~is_malformed]] = True
     n_choices = np.array(
         [cover.n_choices(mask) if need else 1 for mask, need in zip(masks, needed, strict=True)], np.int64
     )
     # Choice -1 stands for a write, and -2 for a malformed message.
-    choice = np.where(is_read, batch.replica_offset[index] % n_choices[which], -1)
+    choice = np.where(is_read, batch.replica_offset[index] % n_choices[inverse], -1)
     choice[is_malformed] = -2
     width = int(n_choices.max()) + 2
-    codes, group = np.unique(which * width + choice + 2, return_inverse=True)
+    codes, group = np.unique(inverse * width + choice + 2, return_inverse=True)
     routes = [_span_route(cover, masks[code // width], code % width - 2) for code in codes.tolist()]
     return group, routes
 
@@ -161,7 +161,7 @@ def _span_route(cover: Cover, mask: int, choice: int) -> Route:
 
 def _rows(cover: Cover, batch: Submission, index: I64) -> tuple[NDArray[np.uint8], Bool]:
     """Return each message's touched key ranges as a row of packed bits, and which messages are malformed."""
-    n_arcs = len(cover.ring.arcs)
+    n_ranges = len(cover.ring.key_ranges)
     begin, end = batch.range_offsets[index], batch.range_offsets[index + 1]
     count = end - begin
     message = np.repeat(np.arange(len(index)), count)
@@ -170,11 +170,11 @@ def _rows(cover: Cover, batch: Submission, index: I64) -> tuple[NDArray[np.uint8
     low, high = batch.range_low[at], batch.range_high[at]
     is_malformed = count == 0
     is_malformed[message[low > high]] = True
-    first, last = cover.ring.arcs_touched(low, high)
-    edges = np.zeros((len(index), n_arcs + 1), np.int64)
+    first, last = cover.ring.ranges_touched(low, high)
+    edges = np.zeros((len(index), n_ranges + 1), np.int64)
     np.add.at(edges, (message, first), 1)
     np.add.at(edges, (message, last + 1), -1)
-    touched = np.cumsum(edges[:, :n_arcs], axis=1) > 0
+    touched = np.cumsum(edges[:, :n_ranges], axis=1) > 0
     return np.packbits(touched, axis=1, bitorder="little"), is_malformed
 
 

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import Changes
+from crescando.routing.rubberband.changes import RingChanges
 from crescando.routing.rubberband.ring import Ring
 from crescando.scopes import merged, subtract
 from crescando.types import ProcessId, Scope
 
 
-class Transfer(NamedTuple):
+class RangeTransfer(NamedTuple):
     """One range transfer in progress.
 
     Attributes
@@ -46,30 +46,32 @@ class Transfer(NamedTuple):
     is_ready: bool
 
 
-def transfers(ring: Ring, changes: Changes, process: ProcessId) -> Iterator[Transfer]:
+def transfers(ring: Ring, changes: RingChanges, process: ProcessId) -> Iterator[RangeTransfer]:
     """Yield the transfers that a process sends or receives, in the order of their changes."""
-    for place, change in enumerate(changes):
+    for n_earlier, change in enumerate(changes):
         for index, copy in enumerate(change.copies):
             if process not in (copy.sender, copy.receiver):
                 continue
-            held = ring.owned_arcs(copy.receiver) + _incoming(changes[:place], copy.receiver)
-            missing = tuple(subtract(copy.scope, held))
-            awaited = _incoming(changes[:place], copy.sender, unready=True)
+            owned = ring.owned_ranges(copy.receiver) + _incoming(changes[:n_earlier], copy.receiver)
+            missing = tuple(subtract(copy.scope, owned))
+            awaited = _incoming(changes[:n_earlier], copy.sender, unready=True)
             parties = copy.sender, copy.receiver
-            yield Transfer(change.id, index, *parties, copy.scope, missing, awaited, index in change.ready)
+            yield RangeTransfer(
+                change.id, index, *parties, copy.scope, missing, awaited, index in change.ready
+            )
 
 
-def wanted(ring: Ring, changes: Changes, process: ProcessId) -> Scope:
+def wanted(ring: Ring, changes: RingChanges, process: ProcessId) -> Scope:
     """Return the ranges that a process owns or is receiving."""
-    return merged(ring.owned_arcs(process) + _incoming(changes, process))
+    return merged(ring.owned_ranges(process) + _incoming(changes, process))
 
 
-def borders(ring: Ring, changes: Changes) -> tuple[int, ...]:
+def borders(ring: Ring, changes: RingChanges) -> tuple[int, ...]:
     """Return the range boundaries of the current ring and of the changes in progress, ascending."""
     return tuple(sorted(set(ring.borders).union(*(change.cuts for change in changes))))
 
 
-def _incoming(changes: Changes, receiver: ProcessId, *, unready: bool = False) -> Scope:
+def _incoming(changes: RingChanges, receiver: ProcessId, *, unready: bool = False) -> Scope:
     """Return the ranges that a process receives, which may overlap; `unready` omits completed ones."""
     return tuple(
         key_range

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations_with_replacement
 
 from crescando.errors import PluginError
-from crescando.routing.placement import Labels, Rule
+from crescando.routing.placement import Labels, PlacementRule
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId
 
@@ -21,10 +21,10 @@ STEPS_MAX = 200_000
 _Circle = tuple[Labels, ...]
 
 
-def violation(rule: Rule, ring: Ring, labels: Mapping[ProcessId, Labels]) -> str:
+def violation(rule: PlacementRule, ring: Ring, labels: Mapping[ProcessId, Labels]) -> str:
     """Return why the rule rejects a ring, or an empty string. A rule that fails rejects it."""
     for zone, circle in enumerate(ring.circles):
-        for owners in map(circle.owners, range(len(circle.arcs))):
+        for owners in map(circle.owners, range(len(circle.key_ranges))):
             try:
                 if rule.allows(zone, (labels.get(owner, ()) for owner in owners)):
                     continue
@@ -46,7 +46,7 @@ def describe(processes: Iterable[ProcessId], labels: Mapping[ProcessId, Labels])
 
 
 def initial_ring(
-    rule: Rule,
+    rule: PlacementRule,
     storages: Sequence[ProcessId],
     replication: int,
     labels: Mapping[ProcessId, Labels],
@@ -68,10 +68,10 @@ def initial_ring(
 
 
 def _positions(
-    rule: Rule, storages: Sequence[ProcessId], replication: int, labels: Mapping[ProcessId, Labels]
+    rule: PlacementRule, storages: Sequence[ProcessId], replication: int, labels: Mapping[ProcessId, Labels]
 ) -> list[int]:
     nodes = Counter(labels.get(process, ()) for process in storages)
-    search = _Search(rule, replication, nodes)
+    search = _RingSearch(rule, replication, nodes)
     circles = search.arrange(0, nodes)
     if circles is None:
         empty = [name for name, fits in zip(rule.names, search.eligible, strict=True) if not fits]
@@ -90,15 +90,15 @@ def _positions(
         )
     free: dict[Labels, list[int]] = {kind: [] for kind in nodes}
     for (low, high), circle in zip(rule.zones, circles, strict=True):
-        for place, kind in enumerate(circle):
-            free[kind].append(low + (high - low + 1) * place // len(circle))
+        for index, kind in enumerate(circle):
+            free[kind].append(low + (high - low + 1) * index // len(circle))
     return [free[labels.get(process, ())].pop(0) for process in storages]
 
 
-class _Search:
+class _RingSearch:
     """Backtracking over kinds of node; nodes with equal labels are interchangeable."""
 
-    def __init__(self, rule: Rule, replication: int, nodes: Counter[Labels]) -> None:
+    def __init__(self, rule: PlacementRule, replication: int, nodes: Counter[Labels]) -> None:
         self._rule, self._f = rule, replication
         self._steps = 0
         self.eligible = [self._eligible(zone, nodes) for zone in range(len(rule.zones))]
@@ -132,26 +132,26 @@ class _Search:
             return None
         if not ahead:
             return []
-        pool = Counter({kind: n for kind, n in nodes.items() if kind in ahead[0]})
-        required = set(pool).difference(*ahead[1:])
-        sizes = range(self._f, min(pool.total(), nodes.total() - self._f * (len(ahead) - 1)) + 1)
+        available = Counter({kind: n for kind, n in nodes.items() if kind in ahead[0]})
+        required = set(available).difference(*ahead[1:])
+        sizes = range(self._f, min(available.total(), nodes.total() - self._f * (len(ahead) - 1)) + 1)
         for size in sorted(sizes, key=lambda size: abs(size * len(ahead) - nodes.total())):
-            for circle in self._circles(zone, (), size, pool, required):
+            for circle in self._circles(zone, (), size, available, required):
                 if (rest := self.arrange(zone + 1, nodes - Counter(circle))) is not None:
                     return [circle, *rest]
         return None
 
     def _circles(
-        self, zone: int, prefix: _Circle, size: int, pool: Counter[Labels], required: set[Labels]
+        self, zone: int, prefix: _Circle, size: int, available: Counter[Labels], required: set[Labels]
     ) -> Iterator[_Circle]:
         """Yield the permitted circles that extend a prefix and include every node of a required kind."""
         f, n = self._f, len(prefix)
-        if sum(pool[kind] for kind in required) > size - n or (
+        if sum(available[kind] for kind in required) > size - n or (
             n >= f and not self._allows(zone, prefix[-f:])
         ):
             return
         if n < size:
-            for kind, _ in pool.most_common():
-                yield from self._circles(zone, (*prefix, kind), size, pool - Counter([kind]), required)
+            for kind, _ in available.most_common():
+                yield from self._circles(zone, (*prefix, kind), size, available - Counter([kind]), required)
         elif all(self._allows(zone, prefix[-k:] + prefix[: f - k]) for k in range(1, f)):
             yield prefix

@@ -16,21 +16,21 @@ from crescando.engine.base import Engine
 from crescando.engine.digest import digest_columns
 from crescando.engine.statement.shape import Column, Operation
 from crescando.schema import DataType
-from crescando.testing.checks.checkers import Violations, interpret
-from crescando.testing.checks.judge import Judgement
-from crescando.testing.checks.layouts import Layouts, joined, outside, receiving
-from crescando.testing.checks.workload import Model, Row, Workload
+from crescando.testing.checks.checkers import Violations, step_of
+from crescando.testing.checks.judge import ReferenceLog
+from crescando.testing.checks.layouts import ConfigTimeline, merge_ranges, receiving, subtract_ranges
+from crescando.testing.checks.workload import Row, TableModel, Workload
 from crescando.types import KeyRange, ProcessId
 
 _TYPES = ((DataType.INT64, np.int64), (DataType.INT64, np.int64), (DataType.INT32, np.int32))
 """The column types of `workload.SCHEMA`."""
 
 
-_LOOKER = ProcessId("client", "looker", 1)
+_SAMPLER = ProcessId("client", "looker", 1)
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
+class EngineSample:
     """The contents of one engine.
 
     Attributes
@@ -49,26 +49,26 @@ class Sample:
 
     process: ProcessId
     position: int
-    arcs: tuple[KeyRange, ...]
+    ranges: tuple[KeyRange, ...]
     rows: tuple[Row, ...]
     digests: tuple[bytes, ...]
     n_rows: int
 
 
-def sample(
-    process: ProcessId, position: int, engine: Engine, arcs: Sequence[KeyRange], workload: Workload
-) -> Sample:
+def sample_engine(
+    process: ProcessId, position: int, engine: Engine, ranges: Sequence[KeyRange], workload: Workload
+) -> EngineSample:
     """Read the rows and digests of the given ranges."""
     table = workload.schema.id
-    rows = answered(engine, workload, arcs)
-    digests = tuple(engine.digest(table, arc) for arc in arcs)
+    rows = read_rows(engine, workload, ranges)
+    digests = tuple(engine.digest(table, key_range) for key_range in ranges)
     n_rows = engine.statistics()["rows"]
-    return Sample(process, position, tuple(arcs), rows, digests, n_rows)
+    return EngineSample(process, position, tuple(ranges), rows, digests, n_rows)
 
 
-def answered(engine: Engine, workload: Workload, arcs: Sequence[KeyRange]) -> tuple[Row, ...]:
+def read_rows(engine: Engine, workload: Workload, ranges: Sequence[KeyRange]) -> tuple[Row, ...]:
     """Return an engine's rows in the given ranges, sorted."""
-    operation = Operation(1 << 62, _LOOKER, 1, workload.shapes["read_all"], (), tuple(arcs))
+    operation = Operation(1 << 62, _SAMPLER, 1, workload.shapes["read_all"], (), tuple(ranges))
     rows: list[Row] = []
     for results in engine.execute([operation]):
         for part in results.rows:
@@ -77,44 +77,48 @@ def answered(engine: Engine, workload: Workload, arcs: Sequence[KeyRange]) -> tu
 
 
 def check_samples(
-    q: Judgement, workload: Workload, layouts: Layouts, samples: Sequence[Sample]
+    log: ReferenceLog, workload: Workload, timeline: ConfigTimeline, samples: Sequence[EngineSample]
 ) -> Violations:
     """Replay the log on the model and compare each sample at its position."""
-    found: Violations = []
-    model = Model()
+    violations: Violations = []
+    model = TableModel()
     waiting = sorted(samples, key=lambda each: (each.position, each.process), reverse=True)
-    for appended in q.appended:
-        while waiting and waiting[-1].position < appended.position:
-            found += _check(waiting.pop(), workload, layouts, model)
-        step = interpret(workload, appended)
+    for entry in log.entries:
+        while waiting and waiting[-1].position < entry.position:
+            violations += _check(waiting.pop(), workload, timeline, model)
+        step = step_of(workload, entry)
         if step is not None and not step.is_read:
             model.write(step)
     while waiting:
-        found += _check(waiting.pop(), workload, layouts, model)
-    return found
+        violations += _check(waiting.pop(), workload, timeline, model)
+    return violations
 
 
-def _check(taken: Sample, workload: Workload, layouts: Layouts, model: Model) -> Violations:
-    found: Violations = []
-    config = layouts.at(taken.position)
-    who = f"held: {taken.process} at {taken.position}"
-    owned = config.owned_arcs(taken.process)
-    for low, high in outside(owned, taken.arcs):
-        found.append(f"{who} owns [{low}, {high}] and does not hold it")
-    for low, high in outside(taken.arcs, (*owned, *receiving(config, taken.process))):
-        found.append(f"{who} holds [{low}, {high}], which it neither owns nor is receiving")
-    inside = rows_in(model, workload, taken.arcs)
-    if taken.rows != inside:
-        found.append(f"{who} holds {taken.rows} in {joined(taken.arcs)}, not {inside}")
-    elif taken.n_rows != len(inside):
-        found.append(f"{who} has {taken.n_rows} rows, of which {len(inside)} are in the ranges that it holds")
-    for arc, digest in zip(taken.arcs, taken.digests, strict=True):
-        if digest != digest_of(rows_in(model, workload, (arc,))):
-            found.append(f"{who} has a digest of {arc} that does not match its rows")
-    return found
+def _check(
+    sample: EngineSample, workload: Workload, timeline: ConfigTimeline, model: TableModel
+) -> Violations:
+    violations: Violations = []
+    config = timeline.at(sample.position)
+    prefix = f"held: {sample.process} at {sample.position}"
+    owned = config.owned_arcs(sample.process)
+    for low, high in subtract_ranges(owned, sample.ranges):
+        violations.append(f"{prefix} owns [{low}, {high}] and does not hold it")
+    for low, high in subtract_ranges(sample.ranges, (*owned, *receiving(config, sample.process))):
+        violations.append(f"{prefix} holds [{low}, {high}], which it neither owns nor is receiving")
+    expected = rows_in(model, workload, sample.ranges)
+    if sample.rows != expected:
+        violations.append(f"{prefix} holds {sample.rows} in {merge_ranges(sample.ranges)}, not {expected}")
+    elif sample.n_rows != len(expected):
+        violations.append(
+            f"{prefix} has {sample.n_rows} rows, of which {len(expected)} are in the ranges that it holds"
+        )
+    for key_range, digest in zip(sample.ranges, sample.digests, strict=True):
+        if digest != digest_of(rows_in(model, workload, (key_range,))):
+            violations.append(f"{prefix} has a digest of {key_range} that does not match its rows")
+    return violations
 
 
-def rows_in(model: Model, workload: Workload, ranges: Sequence[KeyRange]) -> tuple[Row, ...]:
+def rows_in(model: TableModel, workload: Workload, ranges: Sequence[KeyRange]) -> tuple[Row, ...]:
     """Return the model's rows in the given ranges, sorted."""
     return tuple(
         sorted(

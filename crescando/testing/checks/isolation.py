@@ -12,10 +12,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from crescando.errors import CountUnknownError
-from crescando.protocol.requests import Isolation, ReadInParts, ReadOutcome, WriteOutcome
-from crescando.testing.checks.checkers import Violations, interpret
-from crescando.testing.checks.judge import Judgement
-from crescando.testing.checks.workload import Model, Row, Step, Workload, rows_of
+from crescando.protocol.requests import Isolation, MultiPartRead, ReadOutcome, WriteOutcome
+from crescando.testing.checks.checkers import Violations, step_of
+from crescando.testing.checks.judge import ReferenceLog
+from crescando.testing.checks.workload import ModelStep, Row, TableModel, Workload, rows_of
 from crescando.types import ProcessId, Scope
 
 Key = tuple[ProcessId, int]
@@ -25,7 +25,7 @@ Outcome = ReadOutcome | WriteOutcome | Exception
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class ReadBounds:
     """Lower bounds on a read's position, recorded when it was submitted.
 
     Attributes
@@ -39,32 +39,32 @@ class Asked:
 
     isolation: Isolation
     seen: int
-    told: int
+    seen_by_any: int
 
 
 @dataclass(slots=True)
-class Told:
+class SeenPositions:
     """The highest position that any client has seen, as a function of time."""
 
     highest: int = -1
     _times_s: list[float] = field(default_factory=list)
     _positions: list[int] = field(default_factory=list)
 
-    def tell(self, position: int, now_s: float) -> None:
+    def record(self, position: int, now_s: float) -> None:
         """Record that a client has seen a position."""
         if position > self.highest:
             self.highest = position
             self._times_s.append(now_s)
             self._positions.append(position)
 
-    def by(self, when_s: float) -> int:
+    def highest_at(self, when_s: float) -> int:
         """Return the highest position seen by a time, or -1."""
         at = bisect_right(self._times_s, when_s) - 1
         return self._positions[at] if at >= 0 else -1
 
 
 @dataclass(frozen=True, slots=True)
-class _Shown:
+class _ResultPart:
     """The part of a result that was read at one position. A `scope` of None means the whole result."""
 
     key: Key
@@ -74,12 +74,12 @@ class _Shown:
 
 
 def check_direct_reads(
-    q: Judgement,
+    log: ReferenceLog,
     workload: Workload,
     *,
     outcomes: Mapping[Key, Outcome],
-    steps: Mapping[Key, Step],
-    asked: Mapping[Key, Asked],
+    steps: Mapping[Key, ModelStep],
+    bounds: Mapping[Key, ReadBounds],
     numbers: Mapping[Key, int],
 ) -> Violations:
     """Check that each part of each read equals the model at its position, and is fresh enough.
@@ -90,41 +90,43 @@ def check_direct_reads(
 
     `numbers` maps each logged operation to its message number.
     """
-    found: Violations = []
-    shown = [
+    violations: Violations = []
+    parts = [
         part
-        for key in asked
+        for key in bounds
         if isinstance(outcome := outcomes.get(key), ReadOutcome)
         for part in _parts_of(key, outcome)
     ]
-    found += _check_rows(q, workload, shown, steps, asked)
-    written = _written(q, steps, numbers)
-    for part in shown:
-        key, at, known = part.key, part.at, asked[part.key]
-        if at < known.seen:
-            found.append(f"{known.isolation}: {key} reads at {at}, but its session had seen {known.seen}")
-        elif at < known.told:
-            found.append(
-                f"{known.isolation}: {key} reads at {at}, but a client had already seen {known.told}"
+    violations += _check_rows(log, workload, parts, steps, bounds)
+    written = _written(log, steps, numbers)
+    for part in parts:
+        key, at, bound = part.key, part.at, bounds[part.key]
+        if at < bound.seen:
+            violations.append(
+                f"{bound.isolation}: {key} reads at {at}, but its session had seen {bound.seen}"
+            )
+        elif at < bound.seen_by_any:
+            violations.append(
+                f"{bound.isolation}: {key} reads at {at}, but a client had already seen {bound.seen_by_any}"
             )
         missed = [
             token
             for token, position in written.get(key[0], ())
             if token < key[1]
             and position > at
-            and not (known.isolation == "basic" and _is_unknown(outcomes.get((key[0], token))))
+            and not (bound.isolation == "basic" and _is_unknown(outcomes.get((key[0], token))))
         ]
         if missed:
-            found.append(f"{known.isolation}: {key} reads at {at}, before its session's writes {missed}")
-    return found
+            violations.append(f"{bound.isolation}: {key} reads at {at}, before its session's writes {missed}")
+    return violations
 
 
-def _parts_of(key: Key, outcome: ReadOutcome) -> Iterator[_Shown]:
-    if not outcome.places:
-        yield _Shown(key, outcome.position, None, rows_of(outcome))
-    for scope, at in outcome.places:
-        pieces = tuple(piece for piece in outcome.pieces if piece.scope == scope)
-        yield _Shown(key, at, scope, rows_of(ReadInParts(at, pieces)))
+def _parts_of(key: Key, outcome: ReadOutcome) -> Iterator[_ResultPart]:
+    if not outcome.positions:
+        yield _ResultPart(key, outcome.position, None, rows_of(outcome))
+    for scope, at in outcome.positions:
+        pages = tuple(page for page in outcome.pages if page.scope == scope)
+        yield _ResultPart(key, at, scope, rows_of(MultiPartRead(at, pages)))
 
 
 def _is_unknown(outcome: Outcome | None) -> bool:
@@ -133,32 +135,32 @@ def _is_unknown(outcome: Outcome | None) -> bool:
 
 
 def _check_rows(
-    q: Judgement,
+    log: ReferenceLog,
     workload: Workload,
-    shown: list[_Shown],
-    steps: Mapping[Key, Step],
-    asked: Mapping[Key, Asked],
+    parts: list[_ResultPart],
+    steps: Mapping[Key, ModelStep],
+    bounds: Mapping[Key, ReadBounds],
 ) -> Violations:
-    found: Violations = []
-    model = Model()
-    waiting = sorted(shown, key=lambda part: (part.at, part.key, part.scope or ()), reverse=True)
+    violations: Violations = []
+    model = TableModel()
+    waiting = sorted(parts, key=lambda part: (part.at, part.key, part.scope or ()), reverse=True)
 
-    def judge(before: int | None) -> None:
+    def check_parts(before: int | None) -> None:
         while waiting and (before is None or waiting[-1].at < before):
             part = waiting.pop()
             key, step = part.key, steps[part.key]
             expected = [row for row in model.matching(step) if _lies_in(workload, row, part.scope)]
             if part.rows != expected:
-                told = f"{key} {step} at {part.at} returns {part.rows} in {part.scope}, not {expected}"
-                found.append(f"{asked[key].isolation}: {told}")
+                mismatch = f"{key} {step} at {part.at} returns {part.rows} in {part.scope}, not {expected}"
+                violations.append(f"{bounds[key].isolation}: {mismatch}")
 
-    for appended in q.appended:
-        judge(before=appended.position)
-        step = interpret(workload, appended)
+    for entry in log.entries:
+        check_parts(before=entry.position)
+        step = step_of(workload, entry)
         if step is not None and not step.is_read:
             model.write(step)
-    judge(before=None)
-    return found
+    check_parts(before=None)
+    return violations
 
 
 def _lies_in(workload: Workload, row: Row, scope: Scope | None) -> bool:
@@ -169,13 +171,13 @@ def _lies_in(workload: Workload, row: Row, scope: Scope | None) -> bool:
 
 
 def _written(
-    q: Judgement, steps: Mapping[Key, Step], numbers: Mapping[Key, int]
+    log: ReferenceLog, steps: Mapping[Key, ModelStep], numbers: Mapping[Key, int]
 ) -> dict[ProcessId, list[tuple[int, int]]]:
     """Return the token and position of each client's routed writes."""
     positions = {
-        (appended.message.sender, appended.message.number): appended.position
-        for appended in q.appended
-        if appended.destinations is not None
+        (entry.message.sender, entry.message.number): entry.position
+        for entry in log.entries
+        if entry.destinations is not None
     }
     written: dict[ProcessId, list[tuple[int, int]]] = {}
     for key, step in steps.items():

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.types import MessageKind, ProcessId, Scope, instance_of, position
 
 
@@ -56,7 +56,7 @@ class ConfigJudge:
 
 
 @dataclass(frozen=True, slots=True)
-class Appended:
+class LogEntry:
     """One message of the reference log."""
 
     position: int
@@ -67,7 +67,7 @@ class Appended:
 
 
 @dataclass(slots=True)
-class Judgement:
+class ReferenceLog:
     """The reference m-seq, with statistics.
 
     Attributes
@@ -84,7 +84,7 @@ class Judgement:
         The judge's view after the last message.
     """
 
-    appended: list[Appended] = field(default_factory=list)
+    entries: list[LogEntry] = field(default_factory=list)
     suspected: dict[ProcessId, int] = field(default_factory=dict)
     mixed_batches: int = 0
     void: int = 0
@@ -94,9 +94,9 @@ class Judgement:
     view: Any = None
 
 
-def judge_order(learned: list[tuple[int, Batch | None]], view: Any, judge: Judge) -> Judgement:
+def build_log(learned: list[tuple[int, InstanceBatch | None]], view: Any, judge: Judge) -> ReferenceLog:
     """Compute the reference log from learned batches, one message at a time."""
-    result = Judgement()
+    result = ReferenceLog()
     high: dict[ProcessId, int] = {}
     for instance, batch in learned:
         index = 0
@@ -115,7 +115,7 @@ def judge_order(learned: list[tuple[int, Batch | None]], view: Any, judge: Judge
 
 
 def _append(
-    result: Judgement,
+    result: ReferenceLog,
     high: dict[ProcessId, int],
     message: Message,
     at: int,
@@ -146,7 +146,7 @@ def _append(
         result.void += 1
         return view
     high[sender] = message.number
-    result.appended.append(Appended(at, message, destinations, shared))
+    result.entries.append(LogEntry(at, message, destinations, shared))
     for process in suspects:
         result.suspected[process] = at
     return after

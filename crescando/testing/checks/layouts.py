@@ -10,17 +10,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.changes import Change
+from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import transformed
 from crescando.routing.rubberband.messages import Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
-from crescando.testing.checks.judge import Judgement
+from crescando.testing.checks.judge import ReferenceLog
 from crescando.types import KeyRange, MessageKind, ProcessId
 
 
 @dataclass(slots=True)
-class Fate:
+class ChangeRecord:
     """The lifetime of one ring change.
 
     Attributes
@@ -31,7 +31,7 @@ class Fate:
         Log positions. `ended` and `dropped` are both None while it is in progress.
     """
 
-    change: Change
+    change: RingChange
     began: int
     ended: int | None = None
     dropped: int | None = None
@@ -48,7 +48,7 @@ class Fate:
 
 
 @dataclass(frozen=True, slots=True)
-class Layouts:
+class ConfigTimeline:
     """The Config at every log position.
 
     Attributes
@@ -63,7 +63,7 @@ class Layouts:
 
     positions: tuple[int, ...]
     configs: tuple[Rubberband, ...]
-    fates: tuple[Fate, ...]
+    changes: tuple[ChangeRecord, ...]
 
     @property
     def last(self) -> Rubberband:
@@ -80,56 +80,56 @@ class Layouts:
         return (*config.owned_arcs(process), *receiving(config, process))
 
 
-def layouts_of(q: Judgement, genesis: Rubberband) -> Layouts:
+def build_timeline(log: ReferenceLog, genesis: Rubberband) -> ConfigTimeline:
     """Apply the log's configuration messages to the initial Config."""
     positions, configs = [-1], [genesis]
-    fates: list[Fate] = []
-    for appended in q.appended:
-        message = appended.message
-        if message.kind is not MessageKind.CONFIG or appended.destinations is None:
+    records: list[ChangeRecord] = []
+    for entry in log.entries:
+        message = entry.message
+        if message.kind is not MessageKind.CONFIG or entry.destinations is None:
             continue
         before = configs[-1]
         after = before.apply(message)
         if after == before:
             continue
-        under_way = [fate for fate in fates if fate.is_open]
+        pending = [record for record in records if record.is_open]
         body = decode_message(message.payload)
         if isinstance(body, Reconfigure):
-            change = Change(MessageId(message.sender, message.number), body.transformation, body.copies)
-            under_way.append(Fate(change, appended.position))
-            fates.append(under_way[-1])
-        _follow(under_way, before.ring, after, appended.position)
-        positions.append(appended.position)
+            change = RingChange(MessageId(message.sender, message.number), body.transformation, body.copies)
+            pending.append(ChangeRecord(change, entry.position))
+            records.append(pending[-1])
+        _close_changes(pending, before.ring, after, entry.position)
+        positions.append(entry.position)
         configs.append(after)
-    return Layouts(tuple(positions), tuple(configs), tuple(fates))
+    return ConfigTimeline(tuple(positions), tuple(configs), tuple(records))
 
 
-def _follow(under_way: Sequence[Fate], ring: Ring, after: Rubberband, position: int) -> None:
+def _close_changes(pending: Sequence[ChangeRecord], ring: Ring, after: Rubberband, position: int) -> None:
     """Mark the changes that a message removed: the first ones, which yield the new ring, have ended."""
     kept = {change.id for change in after.changes}
-    gone = [fate for fate in under_way if fate.change.id not in kept]
+    gone = [record for record in pending if record.change.id not in kept]
     n_ended = 0
     while ring != after.ring:
         ring = transformed(ring, gone[n_ended].change.transformation)
         n_ended += 1
-    for fate in gone[:n_ended]:
-        fate.ended = position
-    for fate in gone[n_ended:]:
-        fate.dropped = position
+    for record in gone[:n_ended]:
+        record.ended = position
+    for record in gone[n_ended:]:
+        record.dropped = position
 
 
 def receiving(config: Rubberband, process: ProcessId) -> tuple[KeyRange, ...]:
     """Return the ranges that are being transferred to a process, whose writes it already receives."""
     return tuple(
-        piece
+        key_range
         for change in config.changes
-        for copy in change.copies
-        if copy.receiver == process
-        for piece in copy.scope
+        for transfer in change.copies
+        if transfer.receiver == process
+        for key_range in transfer.scope
     )
 
 
-def joined(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
+def merge_ranges(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
     """Return the union of ranges as sorted, disjoint ranges."""
     found: list[KeyRange] = []
     for low, high in sorted(ranges):
@@ -140,10 +140,10 @@ def joined(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
     return tuple(found)
 
 
-def outside(ranges: Iterable[KeyRange], covering: Sequence[KeyRange]) -> Iterator[KeyRange]:
+def subtract_ranges(ranges: Iterable[KeyRange], covering: Sequence[KeyRange]) -> Iterator[KeyRange]:
     """Yield the parts of `ranges` that are not in `covering`."""
-    held = joined(covering)
-    for low, high in joined(ranges):
+    held = merge_ranges(covering)
+    for low, high in merge_ranges(ranges):
         for a, b in held:
             if b < low or a > high:
                 continue

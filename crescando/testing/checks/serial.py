@@ -24,7 +24,7 @@ DUPLICATE = "duplicate key"
 UNSEEN = "no result"
 
 
-class Statement(NamedTuple):
+class ModelStatement(NamedTuple):
     """A statement on the rows where `column` equals `equals`; an insert has that key."""
 
     verb: str
@@ -40,7 +40,7 @@ class Attempt:
     """One run of a transaction's function, or one ordinary statement."""
 
     name: str
-    results: list[tuple[Statement, object]] = field(default_factory=list)
+    results: list[tuple[ModelStatement, object]] = field(default_factory=list)
     applied: str = "no"
     """The reported effect: ``yes``, ``no`` or ``unknown``."""
     point: Point | None = None
@@ -53,7 +53,7 @@ class Attempt:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class TableView:
     """The sorted rows of a mirror or a replica, which must be the table's rows that satisfy `where`."""
 
     name: str
@@ -63,7 +63,7 @@ class View:
     rows: list[Row]
 
 
-def execute(state: State, statement: Statement) -> object:
+def execute(state: State, statement: ModelStatement) -> object:
     """Apply a statement and return its result."""
     verb, table, column, equals, v, g = statement
     rows = _rows(state, table, lambda row: row["kvg".index(column)] == equals)
@@ -88,22 +88,22 @@ def execute(state: State, statement: Statement) -> object:
     return len(rows)
 
 
-def check_serial(attempts: Iterable[Attempt], views: Iterable[View]) -> Violations:
+def check_serial(attempts: Iterable[Attempt], views: Iterable[TableView]) -> Violations:
     """Replay attempts in log order from empty tables, comparing every committed result and every view."""
-    found: Violations = []
-    events: list[tuple[Point, bool, Attempt | View]] = [(view.point, True, view) for view in views]
+    violations: Violations = []
+    events: list[tuple[Point, bool, Attempt | TableView]] = [(view.point, True, view) for view in views]
     for each in attempts:
         if each.point is not None and each.applied != "no":
             events.append((each.point, each.is_read_only, each))
         elif each.applied == "yes":
-            found.append(f"outcome: {each.name} was reported as committed, but is not in the log")
+            violations.append(f"outcome: {each.name} was reported as committed, but is not in the log")
     states: list[State] = [{}]
     for point, _, event in sorted(events, key=lambda each: each[:2]):
-        if isinstance(event, View):
+        if isinstance(event, TableView):
             matching = [state for state in states if _rows(state, event.table, event.where) == event.rows]
             if not matching:
                 expected = _rows(states[0], event.table, event.where)
-                found.append(f"{event.name} holds {event.rows} at {point}, not {expected}")
+                violations.append(f"{event.name} holds {event.rows} at {point}, not {expected}")
             states = matching or states
             continue
         runs = [_replay(dict(state), event) for state in states]
@@ -111,10 +111,10 @@ def check_serial(attempts: Iterable[Attempt], views: Iterable[View]) -> Violatio
         if event.applied == "unknown":
             after += states
         if not after:
-            found.append(f"serial: {event.name} committed at {point}, but {runs[0][1]}")
+            violations.append(f"serial: {event.name} committed at {point}, but {runs[0][1]}")
             break  # Later differences would only be consequences.
         states = list({frozenset(state.items()): state for state in after}.values())
-    return found
+    return violations
 
 
 def _replay(state: State, attempt: Attempt) -> tuple[State, str]:

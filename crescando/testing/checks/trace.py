@@ -18,12 +18,12 @@ from crescando.process import Output
 from crescando.protocol import codec as wire
 from crescando.routing.base import ExpelledEvent, Multicast, MulticastEvent, StableEvent
 from crescando.routing.batch import Delivery, Submission
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.types import ProcessId, Scope
 
 
 @dataclass(frozen=True, slots=True)
-class Submitted:
+class SubmissionRecord:
     """A submission, and the highest position that its sender had delivered before it."""
 
     process: ProcessId
@@ -32,7 +32,7 @@ class Submitted:
 
 
 @dataclass(frozen=True, slots=True)
-class Delivered:
+class DeliveryRecord:
     """One message delivered by one process."""
 
     process: ProcessId
@@ -57,11 +57,11 @@ class Trace:
         For each router, the instances of the snapshots that it installed.
     """
 
-    submitted: list[Submitted] = field(default_factory=list)
-    delivered: dict[ProcessId, list[Delivered]] = field(default_factory=dict)
+    submitted: list[SubmissionRecord] = field(default_factory=list)
+    delivered: dict[ProcessId, list[DeliveryRecord]] = field(default_factory=dict)
     stable: dict[ProcessId, dict[int, str]] = field(default_factory=dict)
     expelled: dict[ProcessId, ExpelledEvent] = field(default_factory=dict)
-    learned: dict[ProcessId, list[tuple[int, Batch | None]]] = field(default_factory=dict)
+    learned: dict[ProcessId, list[tuple[int, InstanceBatch | None]]] = field(default_factory=dict)
     installed: dict[ProcessId, list[int]] = field(default_factory=dict)
 
     def digest(self) -> str:
@@ -87,7 +87,7 @@ class RecordedMulticast:
         self.inner = inner
         self.trace = trace
         self._delivered = -1
-        self._told = 0
+        self._reported = 0
 
     @property
     def next_number(self) -> int:
@@ -116,11 +116,11 @@ class RecordedMulticast:
     @property
     def has_events(self) -> bool:
         """Whether there are outcomes that the process has not yet collected with `take_events`."""
-        return self._told < self.inner.acknowledged
+        return self._reported < self.inner.acknowledged
 
     def submit(self, batch: Submission) -> None:
         self.inner.submit(batch)
-        self.trace.submitted.append(Submitted(self.me, batch, self._delivered))
+        self.trace.submitted.append(SubmissionRecord(self.me, batch, self._delivered))
 
     def hold_confirms(self, hold: bool) -> None:
         self.inner.hold_confirms(hold)
@@ -147,15 +147,15 @@ class RecordedMulticast:
         for index in range(len(part)):
             at = int(part.position[index])
             scope, payload = part.scope_of(index), part.payload_of(index)
-            record.append(Delivered(self.me, at, part.sender, int(part.number[index]), scope, payload))
+            record.append(DeliveryRecord(self.me, at, part.sender, int(part.number[index]), scope, payload))
             self._delivered = at
 
     def _record_stable(self, event: StableEvent) -> None:
-        told = self.trace.stable.setdefault(self.me, {})
+        outcomes = self.trace.stable.setdefault(self.me, {})
         excepted = {exception.number: exception.verdict for exception in event.exceptions}
-        for number in range(self._told + 1, event.upto + 1):
-            told[number] = excepted.get(number, "stable")
-        self._told = max(self._told, event.upto)
+        for number in range(self._reported + 1, event.upto + 1):
+            outcomes[number] = excepted.get(number, "stable")
+        self._reported = max(self._reported, event.upto)
 
     def on_start(self, now_s: float) -> None:
         self.inner.on_start(now_s)
@@ -179,7 +179,7 @@ class RecordedMulticast:
 class RecordedBroadcast:
     """An `AtomicBroadcast` that records what another learns."""
 
-    def __init__(self, me: ProcessId, inner: AtomicBroadcast[Batch], trace: Trace) -> None:
+    def __init__(self, me: ProcessId, inner: AtomicBroadcast[InstanceBatch], trace: Trace) -> None:
         self.me = me
         self.inner = inner
         self.trace = trace
@@ -200,7 +200,7 @@ class RecordedBroadcast:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 
-    def flush(self, now_s: float) -> BroadcastOutput[Batch]:
+    def flush(self, now_s: float) -> BroadcastOutput[InstanceBatch]:
         output = self.inner.flush(now_s)
         if output.install is not None:
             self.trace.installed.setdefault(self.me, []).append(output.install[0])

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from crescando.client.transaction import together
+from crescando.client.transaction import combine_writes
 from crescando.engine.statement.partition import position_of, ring_positions
 from crescando.engine.statement.ranges import key_ranges, ranges_of_positions
 from crescando.engine.statement.shape import (
@@ -70,12 +70,12 @@ def _shapes(table: int) -> dict[str, Shape]:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ModelStep:
     """An operation in the model's terms: a shape's name, its parameters, and the rest of its write batch."""
 
     name: str
     arguments: tuple[int, ...]
-    then: tuple[Step, ...] = ()
+    then: tuple[ModelStep, ...] = ()
 
     @property
     def is_read(self) -> bool:
@@ -90,7 +90,7 @@ class Workload:
     shapes: dict[str, Shape] = field(init=False)
     names: dict[bytes, str] = field(init=False)
     _positions: dict[int, int] = field(default_factory=dict, init=False, repr=False, compare=False)
-    shown: dict[tuple[ProcessId, int], Step] = field(default_factory=dict)
+    load_steps: dict[tuple[ProcessId, int], ModelStep] = field(default_factory=dict)
     """The steps of the messages that seal or end loads, by sender and message number."""
 
     def __post_init__(self) -> None:
@@ -104,7 +104,7 @@ class Workload:
         request = self._draw(rng, name, key, group, amount)
         if request.shape.kind is Kind.READ or amount % 4:
             return request
-        return together([request, self._where("add_by_key", (-amount, (key + KEYS // 2) % KEYS))])
+        return combine_writes([request, self._where("add_by_key", (-amount, (key + KEYS // 2) % KEYS))])
 
     def _draw(self, rng: random.Random, name: str, key: int, group: int, amount: int) -> Request:
         match name:
@@ -145,11 +145,11 @@ class Workload:
             position = self._positions[key] = position_of(self.schema, key)
         return position
 
-    def interpret_request(self, request: Request) -> Step:
+    def interpret_request(self, request: Request) -> ModelStep:
         """Return the step of a drawn request."""
         writes = [
             (request.shape, request.parameters),
-            *((each.shape, each.parameters) for each in request.then),
+            *((each.shape, each.parameters) for each in request.steps),
         ]
         step = self.interpret_all(
             [(shape.encode(), encode_parameters(shape, parameters)) for shape, parameters in writes]
@@ -157,37 +157,37 @@ class Workload:
         assert step is not None
         return step
 
-    def interpret_all(self, encoded: Sequence[tuple[bytes, bytes]]) -> Step | None:
+    def interpret_all(self, encoded: Sequence[tuple[bytes, bytes]]) -> ModelStep | None:
         """Return the step of an operation or write batch, given each statement's shape and parameters."""
         first, *then = [self.interpret(body, parameters) for body, parameters in encoded]
         if first is None:
             return None
         return replace(first, then=tuple(step for step in then if step is not None))
 
-    def interpret(self, body: bytes, parameters: bytes) -> Step | None:
+    def interpret(self, body: bytes, parameters: bytes) -> ModelStep | None:
         """Return the step of an encoded statement, or None if its shape is not in the workload."""
         name = self.names.get(body)
         if name is None:
             return None
-        given = decode_parameters(self.shapes[name], parameters)
+        values = decode_parameters(self.shapes[name], parameters)
         if name in ("insert", "upsert"):
-            flat = [int(x) for column in given for x in column.values]
-            return Step(name, tuple(flat))
-        return Step(name, tuple(int(x) for x in given))
+            flat = [int(x) for column in values for x in column.values]
+            return ModelStep(name, tuple(flat))
+        return ModelStep(name, tuple(int(x) for x in values))
 
 
 Row = tuple[int, int, int]
 
 
 @dataclass(slots=True)
-class Model:
+class TableModel:
     """The reference table: a dict from ``k`` to ``(v, g)`` that executes one step at a time."""
 
     rows: dict[int, tuple[int, int]] = field(default_factory=dict)
     reserved: dict[int, set[int]] = field(default_factory=dict)
     """The keys that each sealed load has reserved."""
 
-    def matching(self, step: Step) -> list[Row]:
+    def matching(self, step: ModelStep) -> list[Row]:
         """Return the rows that a step's predicate selects, sorted."""
         last = step.arguments[-1] if step.arguments else -1
         match step.name:
@@ -199,12 +199,12 @@ class Model:
                 keys = [k for k, (_, g) in self.rows.items() if g == last]
         return [(k, *self.rows[k]) for k in sorted(keys)]
 
-    def write(self, step: Step) -> tuple[int, int]:
+    def write(self, step: ModelStep) -> tuple[int, int]:
         """Apply a write or write batch; return the numbers of affected and rejected rows."""
         counts = [self._write(each) for each in (step, *step.then)]
         return sum(affected for affected, _ in counts), sum(rejected for _, rejected in counts)
 
-    def _write(self, step: Step) -> tuple[int, int]:
+    def _write(self, step: ModelStep) -> tuple[int, int]:
         if step.name in ("insert", "upsert"):
             return self._put(step)
         if step.name.startswith("load_"):
@@ -219,7 +219,7 @@ class Model:
                 self.rows[key] = (value + step.arguments[0], group)
         return len(matching), 0
 
-    def _put(self, step: Step) -> tuple[int, int]:
+    def _put(self, step: ModelStep) -> tuple[int, int]:
         n = len(step.arguments) // 3
         keys, values, groups = (step.arguments[i * n : (i + 1) * n] for i in range(3))
         affected = 0
@@ -235,7 +235,7 @@ class Model:
     def _is_reserved(self, key: int) -> bool:
         return any(key in keys for keys in self.reserved.values())
 
-    def _load(self, step: Step) -> tuple[int, int]:
+    def _load(self, step: ModelStep) -> tuple[int, int]:
         """Seal, unseal or commit a load; return the numbers of affected and rejected rows."""
         load, *flat = step.arguments
         n = len(flat) // 3
@@ -282,8 +282,8 @@ class Model:
 def rows_of(outcome: ReadOutcome) -> list[Row]:
     """Return a read's rows, sorted."""
     rows: list[Row] = []
-    for piece in outcome.pieces:
-        columns = [column.values.tolist() for column in piece.columns]
+    for page in outcome.pages:
+        columns = [column.values.tolist() for column in page.columns]
         rows.extend(zip(*columns, strict=True))
     return sorted(rows)
 

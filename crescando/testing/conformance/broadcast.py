@@ -36,9 +36,9 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.plugin import ConsensusContext, create_member
 from crescando.consensus.quorum import Membership
 from crescando.registry import Choice, select
-from crescando.testing.conformance.member import ATTEST_EVERY, MemberProcess
+from crescando.testing.conformance.member import ATTEST_EVERY, BroadcastMember
 from crescando.testing.conformance.rules import ConformanceError
-from crescando.testing.conformance.stage import Stage
+from crescando.testing.conformance.stage import SimulationStage
 from crescando.types import ProcessId
 
 STRANGERS = (ProcessId("router", "nobody", 1), ProcessId("client", "c", 1))
@@ -99,7 +99,7 @@ class BroadcastSubject:
         return cls(make, **{"window": used.window, **capabilities})
 
 
-Law = Callable[[BroadcastSubject, int], None]
+BroadcastTest = Callable[[BroadcastSubject, int], None]
 
 
 class Group:
@@ -108,18 +108,18 @@ class Group:
     def __init__(self, subject: BroadcastSubject, seed: int) -> None:
         self.subject = subject
         self.seed = seed
-        self.stage = Stage(seed)
+        self.stage = SimulationStage(seed)
         self.members = tuple(ProcessId("router", f"r{i}", 1) for i in range(1, subject.members + 1))
-        self.processes: dict[ProcessId, MemberProcess] = {}
+        self.processes: dict[ProcessId, BroadcastMember] = {}
         self.proposed: dict[bytes, int] = {}
         for me in self.members:
             self.start(me)
 
-    def start(self, me: ProcessId) -> MemberProcess:
+    def start(self, me: ProcessId) -> BroadcastMember:
         """Start a member, or a joiner."""
         rng = random.Random(f"{self.seed}/{me}")
         core = self.subject.make(me, Membership(0, self.members), rng)
-        process = self.processes[me] = MemberProcess(me, core)
+        process = self.processes[me] = BroadcastMember(me, core)
         self.stage.add(process)
         return process
 
@@ -127,15 +127,15 @@ class Group:
         """Return the error for a violated rule."""
         return ConformanceError(rule, text, f"seed {self.seed}, {self.stage.now_s():.2f} s")
 
-    def alive(self) -> list[MemberProcess]:
+    def alive(self) -> list[BroadcastMember]:
         """Return the running processes."""
         return [process for me, process in self.processes.items() if self.stage.is_alive(me)]
 
-    def leader(self) -> MemberProcess | None:
+    def leader(self) -> BroadcastMember | None:
         """Return a member that can propose, if any."""
         return next((process for process in self.alive() if process.broadcast.can_propose()), None)
 
-    def await_leader(self) -> MemberProcess:
+    def await_leader(self) -> BroadcastMember:
         """Run until a member can propose, and return it."""
         self.stage.run_until(lambda: self.leader() is not None, self.subject.settle_s)
         leader = self.leader()
@@ -145,7 +145,7 @@ class Group:
             raise self.broken("leader", f"{leader.me} can propose but is not the leader")
         return leader
 
-    def propose(self, process: MemberProcess) -> bytes:
+    def propose(self, process: BroadcastMember) -> bytes:
         """Make a leader propose a new, unique value, and return it."""
         value = f"{process.me.node}/{len(self.proposed)}".encode()
         self.proposed[value] = process.broadcast.propose(value)
@@ -158,7 +158,7 @@ class Group:
             self.propose(self.await_leader())
             self.stage.run(self.stage.rng.uniform(0.0, 0.01))
 
-    def await_learned(self, *processes: MemberProcess) -> None:
+    def await_learned(self, *processes: BroadcastMember) -> None:
         """Run until the processes, by default all, have caught up with a leader without open instances."""
 
         def is_done() -> bool:
@@ -199,7 +199,7 @@ class Group:
             if "Error" in reason:
                 raise self.broken("failure", f"{me} failed: {reason}")
 
-    def check_nobody_stopped(self) -> None:
+    def check_none_stopped(self) -> None:
         """Check that no member stopped itself."""
         for me, reason in self.stage.stopped.items():
             raise self.broken("failure", f"{me} stopped itself: {reason}")
@@ -214,7 +214,7 @@ def order(subject: BroadcastSubject, seed: int) -> None:
     for process in group.alive():
         if process.values != expected:
             raise group.broken("termination", f"{process.me} learned {process.values}, not {expected}")
-    group.check_nobody_stopped()
+    group.check_none_stopped()
 
 
 def window(subject: BroadcastSubject, seed: int) -> None:
@@ -272,7 +272,7 @@ def faults(subject: BroadcastSubject, seed: int) -> None:
     stage.heal(resets=True)
     group.propose_to_all(3)
     group.await_learned()
-    group.check_nobody_stopped()
+    group.check_none_stopped()
 
 
 def noise(subject: BroadcastSubject, seed: int) -> None:
@@ -285,14 +285,14 @@ def noise(subject: BroadcastSubject, seed: int) -> None:
             group.propose(leader)
         stage.run(rng.uniform(0.0, 0.1))
         stage.replay(4, own=True, strangers=STRANGERS)
-        stage.give(rng.choice(group.members), rng.choice((*group.members, *STRANGERS)), rng.choice(GARBAGE))
+        stage.inject(rng.choice(group.members), rng.choice((*group.members, *STRANGERS)), rng.choice(GARBAGE))
         if rng.random() < 0.2:
             stage.reset_some(1)
         group.check()
     stage.run(0.5)
     group.propose_to_all(3)
     group.await_learned()
-    group.check_nobody_stopped()
+    group.check_none_stopped()
 
 
 def leader_change(subject: BroadcastSubject, seed: int) -> None:
@@ -334,7 +334,7 @@ def snapshot(subject: BroadcastSubject, seed: int) -> None:
         raise group.broken("snapshot", f"{follower.me} holds {follower.values}")
 
 
-def _cut_off(group: Group, n: int) -> tuple[int, MemberProcess]:
+def _cut_off(group: Group, n: int) -> tuple[int, BroadcastMember]:
     """Decide `n` values while a follower is partitioned, then heal; return `n` and the follower."""
     group.propose_to_all(3)
     group.await_learned()
@@ -380,7 +380,7 @@ def _change(group: Group, change: Change) -> None:
     """Request a change until it is accepted, since another may still be in flight."""
     reason = ""
 
-    def is_taken() -> bool:
+    def is_accepted() -> bool:
         nonlocal reason
         leader = group.leader()
         if leader is None:
@@ -389,7 +389,7 @@ def _change(group: Group, change: Change) -> None:
         group.stage.need_turn(leader.me)
         return not reason
 
-    if not group.stage.run_until(is_taken, group.subject.settle_s):
+    if not group.stage.run_until(is_accepted, group.subject.settle_s):
         raise group.broken("membership", f"{change} was rejected: {reason}")
 
 
@@ -424,12 +424,12 @@ def attestation(subject: BroadcastSubject, seed: int) -> None:
     group = Group(subject, seed)
     group.propose_to_all(3)
     group.await_learned()
-    liar = group.stage.rng.choice(group.alive())
-    liar.lies = True
+    divergent = group.stage.rng.choice(group.alive())
+    divergent.diverges = True
     group.propose_to_all(2 * ATTEST_EVERY)
-    if not group.stage.run_until(lambda: liar.me in group.stage.stopped, subject.settle_s):
+    if not group.stage.run_until(lambda: divergent.me in group.stage.stopped, subject.settle_s):
         raise group.broken(
-            "attestation", f"{liar.me} keeps running although its state differs from the majority's"
+            "attestation", f"{divergent.me} keeps running although its state differs from the majority's"
         )
     if len(group.stage.stopped) > 1:
         raise group.broken(
@@ -440,21 +440,21 @@ def attestation(subject: BroadcastSubject, seed: int) -> None:
     group.await_learned()
 
 
-def laws_for(subject: BroadcastSubject) -> tuple[Law, ...]:
+def laws_for(subject: BroadcastSubject) -> tuple[BroadcastTest, ...]:
     """Return the tests that apply to a subject."""
-    laws: list[Law] = [order, window, rest, faults, noise]
+    tests: list[BroadcastTest] = [order, window, rest, faults, noise]
     if subject.crashes:
-        laws.append(leader_change)
+        tests.append(leader_change)
     if subject.members > 1:
-        laws.append(tail)
+        tests.append(tail)
         if subject.lag is not None:
-            laws.append(snapshot)
+            tests.append(snapshot)
     if subject.changes and subject.members > 2:
-        laws.append(membership)
-    laws.append(impossible_changes)
+        tests.append(membership)
+    tests.append(impossible_changes)
     if subject.attests and subject.members > 2:
-        laws.append(attestation)
-    return tuple(laws)
+        tests.append(attestation)
+    return tuple(tests)
 
 
 def check_broadcast(subject: BroadcastSubject, *, seeds: int = 5) -> int:
@@ -465,8 +465,8 @@ def check_broadcast(subject: BroadcastSubject, *, seeds: int = 5) -> int:
     ConformanceError
         If a rule is violated. The ``rule`` attribute names it.
     """
-    laws = laws_for(subject)
-    for law in laws:
+    tests = laws_for(subject)
+    for test in tests:
         for seed in range(seeds):
-            law(subject, seed)
-    return len(laws) * seeds
+            test(subject, seed)
+    return len(tests) * seeds

@@ -15,7 +15,7 @@ A, B, C = (ProcessId("client", name) for name in "abc")
 Reply = Callable[[Channel, Any], None]
 
 
-class Recorder(Endpoint):
+class RecordingEndpoint(Endpoint):
     """An endpoint that attaches itself, logs every callback and passes messages to `reply`."""
 
     def __init__(self, transport: Transport, me: ProcessId, reply: Reply | None = None) -> None:
@@ -67,11 +67,11 @@ class Bench:
     step: Callable[[], None]
     steps_max: int
 
-    def attach(self, process: ProcessId, reply: Reply | None = None) -> Recorder:
+    def attach(self, process: ProcessId, reply: Reply | None = None) -> RecordingEndpoint:
         """Attach a new recorder."""
-        return Recorder(self.transport_of(process), process, reply)
+        return RecordingEndpoint(self.transport_of(process), process, reply)
 
-    def pair(self, reply: Reply | None = None) -> tuple[Recorder, Recorder]:
+    def pair(self, reply: Reply | None = None) -> tuple[RecordingEndpoint, RecordingEndpoint]:
         """Return `A` and `B`, connected."""
         a, b = self.attach(A), self.attach(B, reply)
         a.connect(B)

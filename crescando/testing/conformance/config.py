@@ -42,14 +42,14 @@ from crescando.routing.base import Config, Refusal, VectorConfig
 from crescando.routing.batch import Message, submission
 from crescando.routing.control import Command
 from crescando.routing.tables import TableConfig
-from crescando.testing.conformance.decisions import Decision, Target, decide, target_of, told
-from crescando.testing.conformance.elsewhere import Walked, replay_elsewhere
+from crescando.testing.conformance.decisions import Decision, Target, decide, describe_target, target_of
+from crescando.testing.conformance.elsewhere import WalkRecord, replay_in_subprocess
 from crescando.testing.conformance.messages import Draw, draw_message, including
 from crescando.testing.conformance.rules import ConformanceError
-from crescando.testing.conformance.scopes import fault_of_scopes
+from crescando.testing.conformance.scopes import scope_violation
 from crescando.types import MessageKind, ProcessId
 
-MEMORY = 6
+HISTORY_LENGTH = 6
 """The number of earlier Configs that are checked again after each message."""
 
 TRIES = 3
@@ -133,11 +133,11 @@ def check_config(
     report = ConfigReport()
     walks = []
     for seed in range(seeds):
-        walk = _Walk(make_genesis, draw, seed, limit_s, report)
+        walk = _RandomWalk(make_genesis, draw, seed, limit_s, report)
         for _ in range(steps):
             walk.step()
         walk.end()
-        walks.append(walk.walked)
+        walks.append(walk.record)
     if not report.routed or not report.changes:
         raise ValueError(
             f"the check is inconclusive: {report.routed} data messages were routed and "
@@ -146,12 +146,12 @@ def check_config(
         )
     if elsewhere:
         first = make_genesis()
-        replay_elsewhere(first.rules_type if isinstance(first, TableConfig) else type(first), walks)
+        replay_in_subprocess(first.rules_type if isinstance(first, TableConfig) else type(first), walks)
     return report
 
 
 @dataclass(slots=True)
-class _Memory:
+class _PastConfig:
     """An earlier Config, its encoding, and how it routed one message."""
 
     config: Any
@@ -161,7 +161,7 @@ class _Memory:
 
 
 @dataclass(slots=True)
-class _Walk:
+class _RandomWalk:
     """One random sequence of messages applied to a Config, with the checks after each."""
 
     make_genesis: Callable[[], Config]
@@ -170,11 +170,11 @@ class _Walk:
     limit_s: float
     report: ConfigReport
     config: Any = field(init=False)
-    walked: Walked = field(init=False)
+    record: WalkRecord = field(init=False)
     _rng: random.Random = field(init=False)
     _numbers: dict[ProcessId, int] = field(default_factory=dict)
     _gone: set[ProcessId] = field(default_factory=set)
-    _memory: list[_Memory] = field(default_factory=list)
+    _history: list[_PastConfig] = field(default_factory=list)
     _run: list[tuple[Message, Target]] = field(default_factory=list)
     _by_bytes: dict[bytes, bytes] = field(default_factory=dict)
     _message: Message | None = None
@@ -184,10 +184,10 @@ class _Walk:
     def __post_init__(self) -> None:
         self._rng = random.Random(self.seed)
         self.config = self.make_genesis()
-        encoded = self._ask(self.config.encode)
+        encoded = self._call(self.config.encode)
         if self.make_genesis().encode() != encoded:
-            raise self._broken("determinism", "two results of make_genesis encode to different bytes")
-        self.walked = Walked(encoded)
+            raise self._violation("determinism", "two results of make_genesis encode to different bytes")
+        self.record = WalkRecord(encoded)
         self._check_copy(self.config, encoded)
 
     def step(self) -> None:
@@ -202,11 +202,11 @@ class _Walk:
         self._check_target(config, message, decision)
         self._check_defects(config, decision)
         self._check_suspects(config, decision)
-        self._check_again(config, message, decision)
+        self._check_repeatable(config, message, decision)
         self._check_past()
         self._remember(config, message, decision)
         if message.kind is MessageKind.CONFIG:
-            self._check_order_of_two(config, message, decision)
+            self._check_commutation(config, message, decision)
         if config.is_member(sender) or decision.after.is_member(sender):
             self._numbers[sender] = number
         self._advance(decision)
@@ -229,27 +229,27 @@ class _Walk:
 
     # Calls into the plug-in.
 
-    def _broken(self, rule: str, text: str) -> ConformanceError:
+    def _violation(self, rule: str, text: str) -> ConformanceError:
         return ConformanceError(rule, text, f"seed {self.seed}, {self._message}")
 
-    def _ask(self, question: Callable[[], Any]) -> Any:
+    def _call(self, function: Callable[[], Any]) -> Any:
         """Call the plug-in, and report an unexpected exception or a slow call as a violation."""
         for attempt in range(1, TRIES + 1):
             began_s = time.perf_counter()
             try:
-                answer = question()
+                result = function()
             except Refusal:
                 raise
             except Exception as error:
-                raise self._broken(
+                raise self._violation(
                     "refusal", f"the plug-in raised {error!r}; only Refusal is allowed"
                 ) from error
             took_s = time.perf_counter() - began_s
             if took_s <= self.limit_s:
                 self.report.slowest_s = max(self.report.slowest_s, took_s)
-                return answer
+                return result
             if attempt == TRIES:
-                raise self._broken("slow", f"one call took {took_s:.3f} s; the limit is {self.limit_s} s")
+                raise self._violation("slow", f"one call took {took_s:.3f} s; the limit is {self.limit_s} s")
         raise AssertionError("unreachable")
 
     @contextmanager
@@ -257,45 +257,53 @@ class _Walk:
         try:
             yield
         except Refusal as refusal:
-            raise self._broken("refusal", f"{name} refused ({refusal.reason}); only destset may") from refusal
+            raise self._violation(
+                "refusal", f"{name} refused ({refusal.reason}); only destset may"
+            ) from refusal
 
     def _target(self, config: Any, message: Message) -> Target:
-        target: Target = self._ask(lambda: target_of(config, message))
+        target: Target = self._call(lambda: target_of(config, message))
         return target
 
     def _decide(self, config: Any, message: Message) -> Decision:
         """Call `destset`, `suspects` and `apply`, checking that they are repeatable and mutate nothing."""
-        encoded = self._ask(config.encode)
+        encoded = self._call(config.encode)
         target = self._target(config, message)
         # A random choice among few processes often repeats by chance, and would then fail another rule.
         repeats = 1 if message.kind in self._kinds_seen else 32
         self._kinds_seen.add(message.kind)
-        if any(told(self._target(config, message)) != told(target) for _ in range(repeats)):
-            raise self._broken("determinism", "destset returned different results for the same message")
+        if any(
+            describe_target(self._target(config, message)) != describe_target(target) for _ in range(repeats)
+        ):
+            raise self._violation("determinism", "destset returned different results for the same message")
         if isinstance(target, str) or message.kind is not MessageKind.CONFIG:
             self._check_unchanged(config, encoded, "destset")
             return Decision(target, frozenset(), config)
         with self._no_refusal("suspects"):
-            suspects = frozenset(self._ask(lambda: config.suspects(message)))
-            if frozenset(self._ask(lambda: config.suspects(message))) != suspects:
-                raise self._broken("determinism", "suspects returned different results for the same message")
+            suspects = frozenset(self._call(lambda: config.suspects(message)))
+            if frozenset(self._call(lambda: config.suspects(message))) != suspects:
+                raise self._violation(
+                    "determinism", "suspects returned different results for the same message"
+                )
         self._check_unchanged(config, encoded, "destset or suspects")
         with self._no_refusal("apply"):
-            after = self._ask(lambda: config.apply(message))
+            after = self._call(lambda: config.apply(message))
         self._check_unchanged(config, encoded, "apply")
         if type(after) is not type(config):
-            raise self._broken("apply", f"returned a {type(after).__qualname__}")
+            raise self._violation("apply", f"returned a {type(after).__qualname__}")
         if after is not config and after.encode() == encoded:
-            raise self._broken("apply", "returned an equal copy of an unchanged Config; return self instead")
-        if told(self._target(config, message)) != told(target):
-            raise self._broken("prefix", "destset returns a different result after apply was called")
+            raise self._violation(
+                "apply", "returned an equal copy of an unchanged Config; return self instead"
+            )
+        if describe_target(self._target(config, message)) != describe_target(target):
+            raise self._violation("prefix", "destset returns a different result after apply was called")
         return Decision(target, suspects, after)
 
     # Invariants.
 
-    def _check_unchanged(self, config: Any, encoded: bytes, asked: str) -> None:
-        if self._ask(config.encode) != encoded:
-            raise self._broken("immutability", f"the encoding changed when {asked} was called")
+    def _check_unchanged(self, config: Any, encoded: bytes, method: str) -> None:
+        if self._call(config.encode) != encoded:
+            raise self._violation("immutability", f"the encoding changed when {method} was called")
 
     def _check_target(self, config: Any, message: Message, decision: Decision) -> None:
         target = decision.target
@@ -305,12 +313,12 @@ class _Walk:
         known = config.members() | decision.after.members()
         for process in target:
             if process not in known:
-                raise self._broken("unknown process", f"{process} is a destination but not a member")
+                raise self._violation("unknown process", f"{process} is a destination but not a member")
         if not config.is_member(message.sender) and message.kind is not MessageKind.CONFIG:
             return
-        fault = fault_of_scopes(message, target)
+        fault = scope_violation(message, target)
         if fault is not None:
-            raise self._broken(*fault)
+            raise self._violation(*fault)
         if message.kind is not MessageKind.CONFIG:
             self.report.routed += 1
 
@@ -319,65 +327,65 @@ class _Walk:
         if isinstance(config, TableConfig) and isinstance(decision.target, str):
             for start, rule in _DEFECTS.items():
                 if decision.target.startswith(f"{config.plugin} {start}"):
-                    raise self._broken(rule, decision.target)
+                    raise self._violation(rule, decision.target)
 
     def _check_suspects(self, config: Any, decision: Decision) -> None:
         before, after = config.members(), decision.after.members()
         for process in sorted(decision.suspects):
             if process not in before | after:
-                raise self._broken("unknown process", f"{process} is suspected but not a member")
+                raise self._violation("unknown process", f"{process} is suspected but not a member")
         gone = before - after
         if decision.suspects != gone:
-            raise self._broken(
+            raise self._violation(
                 "suspects", f"suspects names {_names(decision.suspects)}, but apply removes {_names(gone)}"
             )
         back = self._gone & after
         if back:
-            raise self._broken("suspects", f"{_names(back)} was declared failed and is a member again")
+            raise self._violation("suspects", f"{_names(back)} was declared failed and is a member again")
         for process in sorted(before | after | self._gone):
             if decision.after.is_member(process) != (process in after):
-                raise self._broken("members", f"members and is_member disagree about {process}")
+                raise self._violation("members", f"members and is_member disagree about {process}")
 
-    def _check_again(self, config: Any, message: Message, decision: Decision) -> None:
+    def _check_repeatable(self, config: Any, message: Message, decision: Decision) -> None:
         """Check that the Config and a decoded copy of it repeat a decision."""
-        encoded = self._ask(config.encode)
-        if self._decide(config, message).text() != decision.text():
-            raise self._broken("determinism", "apply returned different results for the same message")
+        encoded = self._call(config.encode)
+        if self._decide(config, message).describe() != decision.describe():
+            raise self._violation("determinism", "apply returned different results for the same message")
         copy = self._check_copy(config, encoded)
         try:
-            again = decide(copy, message).text()
+            again = decide(copy, message).describe()
         except Exception as error:
-            raise self._broken("encoding", f"a decoded copy raised {error!r}") from error
-        if again != decision.text():
-            raise self._broken("encoding", f"a decoded copy decides {again}, not {decision.text()}")
+            raise self._violation("encoding", f"a decoded copy raised {error!r}") from error
+        if again != decision.describe():
+            raise self._violation("encoding", f"a decoded copy decides {again}, not {decision.describe()}")
 
     def _check_copy(self, config: Any, encoded: bytes) -> Any:
         """Return the decoded Config, after checking that its encoding, members and digest are the same."""
         try:
             copy = type(config).decode(encoded)
         except Exception as error:
-            raise self._broken("encoding", f"decode raised {error!r}") from error
+            raise self._violation("encoding", f"decode raised {error!r}") from error
         if copy.encode() != encoded:
-            raise self._broken("canonical encoding", "a decoded copy encodes to different bytes")
+            raise self._violation("canonical encoding", "a decoded copy encodes to different bytes")
         if copy.members() != config.members():
-            raise self._broken("encoding", "a decoded copy has different members")
-        digest = self._ask(config.digest)
+            raise self._violation("encoding", "a decoded copy has different members")
+        digest = self._call(config.digest)
         if not isinstance(digest, bytes) or len(digest) != 16 or digest != copy.digest():
-            raise self._broken(
+            raise self._violation(
                 "digest", f"digest {digest!r} must be 16 bytes and equal the digest of a decoded copy"
             )
         if self._by_bytes.setdefault(digest, encoded) != encoded:
-            raise self._broken("digest", "two Configs with different encodings have the same digest")
+            raise self._violation("digest", "two Configs with different encodings have the same digest")
         return copy
 
     def _check_past(self) -> None:
-        for memory in self._memory:
-            if memory.config.encode() != memory.encoded:
-                raise self._broken("immutability", "the encoding of an earlier Config changed")
-            if told(self._target(memory.config, memory.message)) != told(memory.target):
-                raise self._broken("prefix", f"an earlier Config now routes {memory.message} differently")
+        for past in self._history:
+            if past.config.encode() != past.encoded:
+                raise self._violation("immutability", "the encoding of an earlier Config changed")
+            if describe_target(self._target(past.config, past.message)) != describe_target(past.target):
+                raise self._violation("prefix", f"an earlier Config now routes {past.message} differently")
 
-    def _check_order_of_two(self, config: Any, message: Message, decision: Decision) -> None:
+    def _check_commutation(self, config: Any, message: Message, decision: Decision) -> None:
         """Apply two changes in both orders. If the Configs are equal, their encodings must be too."""
         members = sorted(config.members() - {message.sender})
         if not members or decision.after is config:
@@ -397,7 +405,7 @@ class _Walk:
             return
         self.report.swapped += 1
         if one.encode() != two.encode():
-            raise self._broken(
+            raise self._violation(
                 "canonical encoding",
                 f"equal Configs reached by different paths encode differently; the other is {other}",
             )
@@ -411,22 +419,26 @@ class _Walk:
         by_sender: dict[ProcessId, list[tuple[Message, Target]]] = {}
         for message, target in run:
             by_sender.setdefault(message.sender, []).append((message, target))
-        for some in by_sender.values():
-            batch = submission([replace(message, number=index) for index, (message, _) in enumerate(some, 1)])
+        for messages in by_sender.values():
+            batch = submission(
+                [replace(message, number=index) for index, (message, _) in enumerate(messages, 1)]
+            )
             with self._no_refusal("route"):
-                routes = self._ask(partial(config.route, batch, 0, len(batch)))
-            for group, (message, target) in zip(routes.group.tolist(), some, strict=True):
+                routes = self._call(partial(config.route, batch, 0, len(batch)))
+            for group, (message, target) in zip(routes.group.tolist(), messages, strict=True):
                 found = routes.routes[group]
-                text = told(found.reason if isinstance(found, Refusal) else found)
-                if text != told(target):
+                text = describe_target(found.reason if isinstance(found, Refusal) else found)
+                if text != describe_target(target):
                     self._message = message
-                    raise self._broken("route", f"returns {text}, but destset returns {told(target)}")
+                    raise self._violation(
+                        "route", f"returns {text}, but destset returns {describe_target(target)}"
+                    )
 
     def _remember(self, config: Any, message: Message, decision: Decision) -> None:
-        self._memory.append(_Memory(config, config.encode(), message, decision.target))
-        del self._memory[:-MEMORY]
-        self.walked.messages.append(message)
-        self.walked.decisions.append(decision.text())
+        self._history.append(_PastConfig(config, config.encode(), message, decision.target))
+        del self._history[:-HISTORY_LENGTH]
+        self.record.messages.append(message)
+        self.record.decisions.append(decision.describe())
         if message.kind is not MessageKind.CONFIG:
             self._run.append((message, decision.target))
 

@@ -22,13 +22,13 @@ class Decision:
     suspects: frozenset[ProcessId]
     after: Any
 
-    def text(self) -> str:
+    def describe(self) -> str:
         """Return a canonical one-line description."""
         gone = ", ".join(map(str, sorted(self.suspects)))
-        return f"{told(self.target)}; suspects {{{gone}}}; then {self.after.digest().hex()}"
+        return f"{describe_target(self.target)}; suspects {{{gone}}}; then {self.after.digest().hex()}"
 
 
-def told(target: Target) -> str:
+def describe_target(target: Target) -> str:
     """Return a canonical description of a target."""
     if isinstance(target, str):
         return f"refused: {target}"

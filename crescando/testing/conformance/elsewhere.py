@@ -25,7 +25,7 @@ LIMIT_S = 300.0
 
 
 @dataclass(slots=True)
-class Walked:
+class WalkRecord:
     """One walk: its encoded initial Config, its messages, and the decision on each."""
 
     genesis: bytes
@@ -33,23 +33,23 @@ class Walked:
     decisions: list[str] = field(default_factory=list)
 
 
-class _Walk(msgspec.Struct, array_like=True):
+class _WalkInput(msgspec.Struct, array_like=True):
     genesis: bytes
     messages: tuple[Message, ...]
 
 
-class _Order(msgspec.Struct, array_like=True):
+class _ReplayRequest(msgspec.Struct, array_like=True):
     module: str
     name: str
-    walks: tuple[_Walk, ...]
+    walks: tuple[_WalkInput, ...]
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_ORDERS = msgspec.msgpack.Decoder(_Order)
-_ANSWERS = msgspec.msgpack.Decoder(list[list[str]])
+_REQUESTS = msgspec.msgpack.Decoder(_ReplayRequest)
+_REPLIES = msgspec.msgpack.Decoder(list[list[str]])
 
 
-def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
+def replay_in_subprocess(kind: type[Any], walks: Sequence[WalkRecord]) -> None:
     """Replay walks in a second process and compare the decisions.
 
     Raises
@@ -64,8 +64,8 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
             f"{kind.__qualname__} cannot be imported by a second process: put it in a module, or pass "
             "elsewhere=False"
         )
-    order = _Order(
-        kind.__module__, kind.__qualname__, tuple(_Walk(w.genesis, tuple(w.messages)) for w in walks)
+    request = _ReplayRequest(
+        kind.__module__, kind.__qualname__, tuple(_WalkInput(w.genesis, tuple(w.messages)) for w in walks)
     )
     # Choose a hash seed that differs from this process's.
     seed = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
@@ -76,7 +76,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
     }
     done = subprocess.run(
         python_command(__name__),
-        input=_ENCODER.encode(order),
+        input=_ENCODER.encode(request),
         capture_output=True,
         timeout=LIMIT_S,
         env=environment,
@@ -85,7 +85,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
     if done.returncode != 0:
         text = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise ConformanceError("second process", f"the random walks failed in the second process: {text}")
-    for seed_of_walk, (walk, found) in enumerate(zip(walks, _ANSWERS.decode(done.stdout), strict=True)):
+    for seed_of_walk, (walk, found) in enumerate(zip(walks, _REPLIES.decode(done.stdout), strict=True)):
         for message, here, there in zip(walk.messages, walk.decisions, found, strict=True):
             if here != there:
                 raise ConformanceError(
@@ -95,20 +95,20 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
 
 def main() -> None:
     """Read walks from standard input and write the decisions to standard output."""
-    order = _ORDERS.decode(sys.stdin.buffer.read())
-    kind: Any = import_module(order.module)
-    for part in order.name.split("."):
+    request = _REQUESTS.decode(sys.stdin.buffer.read())
+    kind: Any = import_module(request.module)
+    for part in request.name.split("."):
         kind = getattr(kind, part)
-    answers = []
-    for walk in order.walks:
+    replies = []
+    for walk in request.walks:
         config = kind.decode(walk.genesis)
-        texts = []
+        decisions = []
         for message in walk.messages:
             decision = decide(config, message)
-            texts.append(decision.text())
+            decisions.append(decision.describe())
             config = decision.after
-        answers.append(texts)
-    sys.stdout.buffer.write(_ENCODER.encode(answers))
+        replies.append(decisions)
+    sys.stdout.buffer.write(_ENCODER.encode(replies))
 
 
 if __name__ == "__main__":

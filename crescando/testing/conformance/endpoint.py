@@ -14,7 +14,7 @@ from crescando.types import ProcessId, Scope
 
 
 @dataclass(frozen=True, slots=True)
-class Delivered:
+class DeliveredMessage:
     """One delivered message, with the encoded Config that accompanies a join."""
 
     position: int
@@ -25,7 +25,7 @@ class Delivered:
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class ScheduledRead:
     """One destination's part of a snapshot read, scheduled after it had delivered `n_delivered` messages."""
 
     position: int
@@ -52,7 +52,7 @@ class ReadWords:
     refused: Callable[[object], Sequence[int]]
 
 
-class EndProcess:
+class EndpointProcess:
     """A `ProcessCore` that records what its multicast endpoint delivers.
 
     `words` is required for snapshot reads.
@@ -69,13 +69,13 @@ class EndProcess:
         self.me = me
         self.multicast = multicast
         self.submitted: dict[int, Message] = {}
-        self.delivered: list[Delivered] = []
+        self.delivered: list[DeliveredMessage] = []
         self.verdicts: dict[int, str] = {}
         self.expelled: ExpelledEvent | None = None
-        self.ran: list[Ran] = []
+        self.reads: list[ScheduledRead] = []
         self.refused_reads: set[tuple[ProcessId, int]] = set()
         self._words = words
-        self._asking: list[tuple[Submission, object]] = []
+        self._read_requests: list[tuple[Submission, object]] = []
         self._upto = 0
 
     def submit(self, messages: Sequence[Message]) -> None:
@@ -84,14 +84,14 @@ class EndProcess:
         self.multicast.submit(batch)
         self.submitted |= {message.number: message for message in messages}
         if self.multicast.next_number != batch.last + 1:
-            raise self._broken(
+            raise self._violation(
                 "numbers", f"the next number after {batch.last} is {self.multicast.next_number}"
             )
 
-    def ask(self, reads: Submission, seen: int, written: int) -> None:
+    def request_reads(self, reads: Submission, seen: int, written: int) -> None:
         """Request snapshot reads from the leader in the next turn."""
         assert self._words is not None
-        self._asking.append((reads, self._words.ask(reads, seen, written)))
+        self._read_requests.append((reads, self._words.ask(reads, seen, written)))
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
@@ -122,19 +122,20 @@ class EndProcess:
             elif isinstance(event, ExpelledEvent):
                 self.expelled = event
             elif isinstance(event, ReadsEvent):
-                self._run(event)
+                self._record_reads(event)
         out = self.multicast.flush(now_s)
-        for reads, message in self._asking:
+        for reads, message in self._read_requests:
             if self.multicast.lead is None:
                 self.refused_reads |= {(self.me, n) for n in range(reads.first, reads.last + 1)}
             else:
                 out.send.append((self.multicast.lead, message))
-        self._asking.clear()
+        self._read_requests.clear()
         return out
 
-    def _run(self, event: ReadsEvent) -> None:
+    def _record_reads(self, event: ReadsEvent) -> None:
         last = max(
-            self.delivered[-1].position if self.delivered else -1, self.ran[-1].position if self.ran else -1
+            self.delivered[-1].position if self.delivered else -1,
+            self.reads[-1].position if self.reads else -1,
         )
         for part in event.parts:
             numbers = part.number.tolist()
@@ -142,14 +143,14 @@ class EndProcess:
                 self.refused_reads |= {(part.sender, number) for number in numbers}
                 continue
             if event.position < last or set(part.position.tolist()) != {event.position}:
-                raise self._broken(
+                raise self._violation(
                     "reads", f"reads {numbers} are scheduled at {event.position}, after {last} was delivered"
                 )
             if self.expelled is not None:
-                raise self._broken("expulsion", f"reads {numbers} are scheduled after the expulsion")
+                raise self._violation("expulsion", f"reads {numbers} are scheduled after the expulsion")
             n = len(self.delivered)
-            self.ran += [
-                Ran(event.position, part.sender, number, part.scope_of(index), n)
+            self.reads += [
+                ScheduledRead(event.position, part.sender, number, part.scope_of(index), n)
                 for index, number in enumerate(numbers)
             ]
 
@@ -158,32 +159,34 @@ class EndProcess:
             zip(part.position.tolist(), part.number.tolist(), strict=True)
         ):
             if self.expelled is not None and position > self.expelled.position:
-                raise self._broken("expulsion", f"{position} was delivered after the expulsion")
+                raise self._violation("expulsion", f"{position} was delivered after the expulsion")
             if self.delivered and position <= self.delivered[-1].position:
-                raise self._broken(
+                raise self._violation(
                     "delivery order", f"{position} was delivered after {self.delivered[-1].position}"
                 )
-            if self.ran and position <= self.ran[-1].position:
-                raise self._broken(
-                    "reads", f"{position} was delivered after a read at {self.ran[-1].position}"
+            if self.reads and position <= self.reads[-1].position:
+                raise self._violation(
+                    "reads", f"{position} was delivered after a read at {self.reads[-1].position}"
                 )
             scope = part.scope_of(index)
-            self.delivered.append(Delivered(position, part.sender, number, scope, part.config))
+            self.delivered.append(DeliveredMessage(position, part.sender, number, scope, part.config))
 
     def _take_verdicts(self, event: StableEvent) -> None:
         if event.upto < self._upto:
-            raise self._broken("stability", f"stable up to {event.upto} after {self._upto}")
-        told = {exception.number: exception.verdict for exception in event.exceptions}
+            raise self._violation("stability", f"stable up to {event.upto} after {self._upto}")
+        verdicts = {exception.number: exception.verdict for exception in event.exceptions}
         # A refusal may be reported early, and again later.
-        told |= {n: "stable" for n in range(self._upto + 1, event.upto + 1) if n not in self.verdicts | told}
+        verdicts |= {
+            n: "stable" for n in range(self._upto + 1, event.upto + 1) if n not in self.verdicts | verdicts
+        }
         self._upto = event.upto
-        for number, verdict in sorted(told.items()):
+        for number, verdict in sorted(verdicts.items()):
             if self.verdicts.setdefault(number, verdict) != verdict:
-                raise self._broken(
+                raise self._violation(
                     "stability", f"message {number} is {verdict}, but was {self.verdicts[number]} before"
                 )
             if number not in self.submitted:
-                raise self._broken("stability", f"message {number} is {verdict}, but was never submitted")
+                raise self._violation("stability", f"message {number} is {verdict}, but was never submitted")
 
-    def _broken(self, rule: str, text: str) -> ConformanceError:
+    def _violation(self, rule: str, text: str) -> ConformanceError:
         return ConformanceError(rule, f"{self.me}: {text}")

@@ -12,7 +12,7 @@ from crescando.engine.base import Engine, Image, Partials, PinnedTables, Results
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Captured
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kv import KvEngine
-from crescando.engine.parallel import IN_TURN
+from crescando.engine.parallel import SERIAL
 from crescando.engine.plugin import capabilities, create_engine
 from crescando.engine.statement.load_steps import (
     NO_EPOCH,
@@ -30,12 +30,12 @@ from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Column
 from crescando.registry import Choice, select
 from crescando.schema import TableSchema
-from crescando.testing.conformance.engine_workload import Workload, select_all
+from crescando.testing.conformance.engine_workload import EngineWorkload, select_all
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.types import FULL_RING, KeyRange, Scope
 
 _QUARTERS = tuple(KeyRange(n << 62, ((n + 1) << 62) - 1) for n in range(4))
-_STRIPS = 3
+_SUBRANGES = 3
 _CALLS_MAX = 10_000
 """Bounds a pinned read that makes no progress."""
 
@@ -63,9 +63,9 @@ def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str =
     plugin = select("engine", engine)
     offered: frozenset[str] = frozenset()
     for seed in seeds:
-        subject = create_engine(plugin, IN_TURN, node)
+        subject = create_engine(plugin, SERIAL, node)
         offered = capabilities(subject)
-        run = _Lockstep(subject, Workload(seed))
+        run = _Lockstep(subject, EngineWorkload(seed))
         required = {"execution": run.execution, "catalog": run.catalog, "key ranges": run.key_ranges}
         optional = {
             "change capture": run.change_capture,
@@ -87,10 +87,10 @@ def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str =
 class _Lockstep:
     """Applies every step to the subject and the reference, and compares what they report."""
 
-    def __init__(self, subject: Engine, workload: Workload) -> None:
+    def __init__(self, subject: Engine, workload: EngineWorkload) -> None:
         self._engines: Sequence[Engine] = subject, KvEngine()
         self._workload = workload
-        self._arcs: Scope = ()
+        self._ranges: Scope = ()
 
     def _call(self, method: str, *arguments: Any) -> list[Any]:
         return [getattr(engine, method)(*arguments) for engine in self._engines]
@@ -98,21 +98,21 @@ class _Lockstep:
     def _agree(self, method: str, *arguments: Any) -> None:
         _compare(f"{method}()", *([each] for each in self._call(method, *arguments)))
 
-    def _set_arcs(self, arcs: Scope) -> None:
-        self._arcs = arcs
+    def _set_ranges(self, ranges: Scope) -> None:
+        self._ranges = ranges
         for engine in self._engines:
-            engine.set_arcs(arcs)
+            engine.set_ranges(ranges)
 
     def _execute(self, entries: Sequence[Entry]) -> None:
-        _compare("execute()", *map(_facts, self._call("execute", entries)))
+        _compare("execute()", *map(_flatten, self._call("execute", entries)))
 
     def _read_all(self) -> None:
         schemas = self._workload.schemas.values()
-        self._execute([self._workload.operation(select_all(each), (), self._arcs) for each in schemas])
+        self._execute([self._workload.operation(select_all(each), (), self._ranges) for each in schemas])
 
     def _churn(self) -> None:
         self._read_all()
-        self._execute(self._workload.batch(self._arcs))
+        self._execute(self._workload.batch(self._ranges))
         self._read_all()
 
     def _alter(self, table: int) -> None:
@@ -120,14 +120,14 @@ class _Lockstep:
             self._call("alter_table", schema)
 
     def execution(self) -> None:
-        self._set_arcs(_QUARTERS)
+        self._set_ranges(_QUARTERS)
         for schema in self._workload.schemas.values():
             self._call("create_table", schema)
         for _ in range(5):
             self._churn()
 
     def catalog(self) -> None:
-        stale = self._workload.batch(self._arcs)
+        stale = self._workload.batch(self._ranges)
         self._alter(1)
         self._call("drop_table", 2)
         self._execute(stale)
@@ -136,8 +136,8 @@ class _Lockstep:
         self._churn()
 
     def key_ranges(self) -> None:
-        for arcs in ((FULL_RING,), _QUARTERS[::2], _QUARTERS):
-            self._set_arcs(arcs)
+        for ranges in ((FULL_RING,), _QUARTERS[::2], _QUARTERS):
+            self._set_ranges(ranges)
             self._churn()
 
     def statistics(self) -> None:
@@ -165,7 +165,7 @@ class _Lockstep:
         _compare("pinned_bytes after close()", *([each["pinned_bytes"]] for each in self._call("statistics")))
 
     def _load(self, *steps: LoadWork) -> None:
-        self._execute([self._workload.load_step(step, self._arcs) for step in steps])
+        self._execute([self._workload.load_step(step, self._ranges) for step in steps])
         self._agree("digest_loads", _QUARTERS[0])
         self._read_all()
 
@@ -195,23 +195,23 @@ class _Lockstep:
             self._stage("moved", LoadWrite.UPSERT)
         moved, mains = _QUARTERS[:2], self._engines
         _compare("weigh()", *([rows] for rows, _ in self._call("weigh", moved)))
-        images: list[Image] = self._call("image", moved)
-        _compare("snapshot row counts", *([image.n_rows] for image in images))
+        snapshots: list[Image] = self._call("image", moved)
+        _compare("snapshot row counts", *([snapshot.n_rows] for snapshot in snapshots))
         self._churn()
-        self._set_arcs(_QUARTERS[2:])
-        shadows = [engine.beside(moved) for engine in mains]
+        self._set_ranges(_QUARTERS[2:])
+        shadows = [engine.shadow(moved) for engine in mains]
         # Each engine imports the other's snapshot, which checks the format in both directions.
-        for shadow, image in zip(shadows, reversed(images), strict=True):
-            for index in range(image.n_pieces):
-                image.piece(index)  # A chunk is requested again after a lost connection.
-                shadow.take_in(image.piece(index))
-            image.close()
+        for shadow, snapshot in zip(shadows, reversed(snapshots), strict=True):
+            for index in range(snapshot.n_chunks):
+                snapshot.chunk(index)  # A chunk is requested again after a lost connection.
+                shadow.import_chunk(snapshot.chunk(index))
+            snapshot.close()
         self._churn()
-        self._engines, self._arcs = shadows, moved
+        self._engines, self._ranges = shadows, moved
         self._churn()
         for main, shadow in zip(mains, shadows, strict=True):
             main.adopt(shadow)
-        self._engines, self._arcs = mains, _QUARTERS
+        self._engines, self._ranges = mains, _QUARTERS
         if has_loads:
             self._load(Commit("moved", "moved", NO_EPOCH, ((0, 0),)))
         self._churn()
@@ -221,10 +221,10 @@ class _Lockstep:
 
 def _compare(what: str, found: Iterable[object], expected: Iterable[object]) -> None:
     # By representation, so that NaN equals itself and 1 differs from True.
-    ours, theirs = Counter(map(repr, found)), Counter(map(repr, expected))
-    if ours != theirs:
+    actual, reference = Counter(map(repr, found)), Counter(map(repr, expected))
+    if actual != reference:
         raise AssertionError(
-            f"{what}: unexpected {sorted(ours - theirs)[:2]}, missing {sorted(theirs - ours)[:2]}"
+            f"{what}: unexpected {sorted(actual - reference)[:2]}, missing {sorted(reference - actual)[:2]}"
         )
 
 
@@ -243,7 +243,7 @@ def _net_changes(captured: Iterable[Captured]) -> list[tuple[Any, ...]]:
     return [(*key, n) for key, n in net.items() if n]
 
 
-def _facts(batch: Iterable[Results]) -> Iterator[tuple[Any, ...]]:
+def _flatten(batch: Iterable[Results]) -> Iterator[tuple[Any, ...]]:
     """Flatten results so that row order, grouping and paging make no difference."""
     for results in batch:
         to = results.to.node
@@ -271,8 +271,8 @@ def _facts(batch: Iterable[Results]) -> Iterator[tuple[Any, ...]]:
 
 def _pinned_rows(pin: PinnedTables, schema: TableSchema) -> Iterator[tuple[Any, ...]]:
     """Read from each sub-range to the end, as a reader that changes replicas does."""
-    for first in range(_STRIPS):
-        read = pin.read(select_all(schema), (), KeyRange(0, _QUARTERS[2].high), _STRIPS)
+    for first in range(_SUBRANGES):
+        read = pin.read(select_all(schema), (), KeyRange(0, _QUARTERS[2].high), _SUBRANGES)
         strip, offset = first, 0
         for _ in range(_CALLS_MAX):
             if read.look():
@@ -281,7 +281,7 @@ def _pinned_rows(pin: PinnedTables, schema: TableSchema) -> Iterator[tuple[Any, 
                     raise AssertionError(f"a pinned read failed: {page.text}")
                 yield from ((first, row) for row in _rows(page.columns))
                 strip, offset = page.strip, page.offset
-                if strip >= _STRIPS:
+                if strip >= _SUBRANGES:
                     break
         else:
             raise AssertionError("a pinned read does not end")

@@ -27,7 +27,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Sort,
 )
-from crescando.engine.validate import with_names
+from crescando.engine.validate import with_name_check
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId, Scope
 
@@ -59,7 +59,7 @@ def _values(column: ColumnDef) -> Sequence[Any]:
     return _COLUMNS[[*_COLUMNS][column.id] if column.id < 2 else column.name][1]
 
 
-class Workload:
+class EngineWorkload:
     """Draws operations in ascending log position. Table 1 has a primary key and table 2 has none."""
 
     def __init__(self, seed: int) -> None:
@@ -107,17 +107,19 @@ class Workload:
         self._position += 1
         return LoadStep(self._position, _SENDERS[0], self._position, scope, work)
 
-    def batch(self, arcs: Scope) -> list[Entry]:
+    def batch(self, ranges: Scope) -> list[Entry]:
         """Draw one batch that has every kind of entry except load steps."""
         entries: list[Entry] = []
         for schema in self.schemas.values():
             statements = [*self._writes(schema), *self._reads(schema)]
             self._random.shuffle(statements)
             for shape, parameters in statements:
-                statement = with_names(shape, schema), parameters
-                entries.append(self.operation(*statement, self._random.choice((arcs, arcs[:1], arcs[-1:]))))
-            entries += self._transaction(schema, arcs)
-            entries.append(self._lookups(schema, arcs))
+                statement = with_name_check(shape, schema), parameters
+                entries.append(
+                    self.operation(*statement, self._random.choice((ranges, ranges[:1], ranges[-1:])))
+                )
+            entries += self._write_batch(schema, ranges)
+            entries.append(self._lookups(schema, ranges))
         return entries
 
     def _filtered(self, shape: Shape, *parameters: Any) -> tuple[Shape, tuple[Any, ...]]:
@@ -162,23 +164,23 @@ class Workload:
             (replace(everything, table=99), ()),
         ]
 
-    def _transaction(self, schema: TableSchema, arcs: Scope) -> list[Operation]:
+    def _write_batch(self, schema: TableSchema, ranges: Scope) -> list[Operation]:
         first, (shape, parameters) = self._random.sample(self._writes(schema), 2)
         if self._random.random() < 0.3:
             shape = replace(shape, table=99)
-        operation = self.operation(*first, arcs)
+        operation = self.operation(*first, ranges)
         return [replace(operation, step=0), replace(operation, shape=shape, parameters=parameters, step=1)]
 
-    def _lookups(self, schema: TableSchema, arcs: Scope) -> Entry:
+    def _lookups(self, schema: TableSchema, ranges: Scope) -> Entry:
         shape = replace(select_all(schema), where=Apply("=", (_KEY, Parameter(0, _INT)), DataType.BOOL))
         first = self._position + 1
         self._position += 4
 
-        def part(places: Any) -> Operations:
-            keys, scope = self.rows(schema.columns[:1], len(places)), np.zeros_like(places)
-            return Operations(first + places, first + places, _SENDERS[0], shape, scope, (arcs,), keys)
+        def part(indexes: Any) -> Operations:
+            keys, scope = self.rows(schema.columns[:1], len(indexes)), np.zeros_like(indexes)
+            return Operations(first + indexes, first + indexes, _SENDERS[0], shape, scope, (ranges,), keys)
 
         if self._random.random() < 0.5:
             return part(np.arange(4))
-        places = np.array([0, 2]), np.array([1, 3])
-        return Interleaved(tuple(map(part, places)), places)
+        indexes = np.array([0, 2]), np.array([1, 3])
+        return Interleaved(tuple(map(part, indexes)), indexes)

@@ -18,7 +18,7 @@ ATTEST_EVERY = 4
 Log = list[tuple[int, bytes | None]]
 
 
-class MemberProcess:
+class BroadcastMember:
     """A `ProcessCore` whose replicated state is the list of learned values.
 
     Setting `diverges` makes it attest a wrong digest.
@@ -29,10 +29,10 @@ class MemberProcess:
         self.broadcast = broadcast
         self.log: Log = []
         self.installed: list[int] = []
-        self.lies = False
-        self._sessions: set[ProcessId] = set()
-        self._asked: set[ProcessId] = set()
-        self._again_s: dict[ProcessId, float] = {}
+        self.diverges = False
+        self._connected: set[ProcessId] = set()
+        self._connecting: set[ProcessId] = set()
+        self._retry_s: dict[ProcessId, float] = {}
 
     @property
     def learned(self) -> int:
@@ -48,17 +48,17 @@ class MemberProcess:
         self.broadcast.on_start(now_s)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        self._asked.discard(peer)
-        self._sessions.add(peer)
+        self._connecting.discard(peer)
+        self._connected.add(peer)
         self.broadcast.on_connected(peer, now_s)
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        self._sessions.discard(peer)
+        self._connected.discard(peer)
         self.broadcast.on_disconnected(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        self._asked.discard(peer)
-        self._again_s[peer] = now_s + RECONNECT_S
+        self._connecting.discard(peer)
+        self._retry_s[peer] = now_s + RECONNECT_S
         self.broadcast.on_refused(peer, now_s)
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
@@ -74,7 +74,7 @@ class MemberProcess:
             self.log = list(state)
             self.installed.append(instance)
             if self.log and self.log[-1][0] != instance:
-                self._broken(
+                self._fail(
                     "snapshot",
                     f"the state of instance {self.log[-1][0]} was installed as instance {instance}",
                 )
@@ -88,37 +88,37 @@ class MemberProcess:
             # Attestations and snapshots may have produced more messages.
             again = self.broadcast.flush(now_s)
             if again.learned or again.install is not None:
-                self._broken("gaps", "the second flush of one turn returned learned values")
+                self._fail("gaps", "the second flush of one turn returned learned values")
             send += again.send
             wake_at_s, stop = again.wake_at_s, stop or again.stop
-        connect = self._wanted(now_s)
+        connect = self._peers_to_connect(now_s)
         return Output(
             connect=connect,
             send=send,
-            wake_at_s=earliest(wake_at_s, min(self._again_s.values(), default=None)),
+            wake_at_s=earliest(wake_at_s, min(self._retry_s.values(), default=None)),
             stop=stop,
         )
 
     def _learn(self, instance: int, value: bytes | None) -> None:
         if instance != self.learned + 1:
-            self._broken("gaps", f"instance {instance} was learned, but {self.learned + 1} was expected")
+            self._fail("gaps", f"instance {instance} was learned, but {self.learned + 1} was expected")
         self.log.append((instance, value))
         if instance % ATTEST_EVERY == 0:
-            state = msgspec.msgpack.encode((self.log, self.lies))
+            state = msgspec.msgpack.encode((self.log, self.diverges))
             self.broadcast.attest(instance, hashlib.blake2b(state, digest_size=16).digest())
 
-    def _wanted(self, now_s: float) -> list[ProcessId]:
+    def _peers_to_connect(self, now_s: float) -> list[ProcessId]:
         """Return the peers to connect to. Either member of a pair may connect."""
         wanted = []
         for peer in self.broadcast.peers:
-            due_s = self._again_s.get(peer, now_s)
-            if peer not in self._sessions | self._asked and now_s >= due_s:
+            due_s = self._retry_s.get(peer, now_s)
+            if peer not in self._connected | self._connecting and now_s >= due_s:
                 wanted.append(peer)
-        for peer in list(self._again_s):
-            if peer in self._sessions or now_s >= self._again_s[peer]:
-                del self._again_s[peer]
-        self._asked.update(wanted)
+        for peer in list(self._retry_s):
+            if peer in self._connected or now_s >= self._retry_s[peer]:
+                del self._retry_s[peer]
+        self._connecting.update(wanted)
         return wanted
 
-    def _broken(self, rule: str, text: str) -> None:
+    def _fail(self, rule: str, text: str) -> None:
         raise ConformanceError(rule, f"{self.me}: {text}")

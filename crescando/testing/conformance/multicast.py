@@ -40,11 +40,11 @@ from crescando.routing.control import CreateTable, Join, Leave, Suspect, encode_
 from crescando.routing.rubberband.config import Rubberband
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.testing.conformance.decisions import target_of
-from crescando.testing.conformance.endpoint import EndProcess, ReadWords
+from crescando.testing.conformance.endpoint import EndpointProcess, ReadWords
 from crescando.testing.conformance.messages import draw_ranges
-from crescando.testing.conformance.reads import AskedRead, judge_reads
+from crescando.testing.conformance.reads import RequestedRead, check_reads
 from crescando.testing.conformance.rules import ConformanceError
-from crescando.testing.conformance.stage import Stage
+from crescando.testing.conformance.stage import SimulationStage
 from crescando.types import MessageKind, ProcessId
 
 STRANGERS = (ProcessId("client", "nobody", 1), ProcessId("storage", "nobody", 1))
@@ -89,23 +89,23 @@ class MulticastSubject:
     reads: ReadWords | None = None
 
 
-Law = Callable[[MulticastSubject, int], None]
+MulticastTest = Callable[[MulticastSubject, int], None]
 
 
-class System:
+class MulticastSystem:
     """Routers, two clients, a supervisor and three storage processes, with two replicas per range."""
 
     def __init__(self, subject: MulticastSubject, seed: int) -> None:
         self.subject = subject
         self.seed = seed
-        self.stage = Stage(seed)
+        self.stage = SimulationStage(seed)
         self.routers = tuple(ProcessId("router", f"r{i}", 1) for i in range(1, subject.routers + 1))
         self.clients = tuple(ProcessId("client", f"c{i}", 1) for i in range(2))
         self.storages = tuple(ProcessId("storage", f"s{i}", 1) for i in range(3))
         self.super_ = ProcessId("super", "u0", 1)
         self.config = self._genesis()
-        self.ends: dict[ProcessId, EndProcess] = {}
-        self.asked: dict[tuple[ProcessId, int], AskedRead] = {}
+        self.ends: dict[ProcessId, EndpointProcess] = {}
+        self.requested: dict[tuple[ProcessId, int], RequestedRead] = {}
         for me in self.routers:
             rng = random.Random(f"{seed}/{me}")
             self.stage.add(subject.make_router(me, self.routers, self.config, rng))
@@ -126,7 +126,7 @@ class System:
 
     def start(self, me: ProcessId) -> None:
         """Start an application process."""
-        self.ends[me] = EndProcess(me, self.subject.make_multicast(me, self.routers), self.subject.reads)
+        self.ends[me] = EndpointProcess(me, self.subject.make_multicast(me, self.routers), self.subject.reads)
         self.stage.add(self.ends[me])
 
     # Submitting.
@@ -140,28 +140,28 @@ class System:
             table = UNKNOWN_TABLE if rng.random() < refused else 0
             payload = rng.randbytes(rng.randrange(20))
             messages.append(Message(me, number, kind, table, draw_ranges(rng), rng.getrandbits(32), payload))
-        self._give(me, messages)
+        self._submit(me, messages)
 
     def configure(self, me: ProcessId, body: Join | Leave | Suspect) -> None:
         """Submit a configuration message."""
         number = self.ends[me].multicast.next_number
-        self._give(me, [Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))])
+        self._submit(me, [Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))])
 
-    def _give(self, me: ProcessId, messages: list[Message]) -> None:
+    def _submit(self, me: ProcessId, messages: list[Message]) -> None:
         self.ends[me].submit(messages)
         self.stage.need_turn(me)
 
-    def ask_reads(self, me: ProcessId, n: int) -> None:
+    def request_reads(self, me: ProcessId, n: int) -> None:
         """Request `n` random snapshot reads, with random bounds from the client's own history."""
         rng, end = self.stage.rng, self.ends[me]
-        first = 1 + sum(client == me for client, _ in self.asked)
-        told = [
+        first = 1 + sum(client == me for client, _ in self.requested)
+        positions = [
             part.position
             for other in self.ends.values()
             for part in other.delivered
             if part.sender == me and end.verdicts.get(part.number) == "stable"
         ]
-        seen = rng.choice((-1, max(told, default=-1)))
+        seen = rng.choice((-1, max(positions, default=-1)))
         written = rng.choice((0, end.multicast.next_number - 1))
         stable = frozenset(
             (other, number)
@@ -173,17 +173,22 @@ class System:
             Message(me, number, MessageKind.READ, 0, draw_ranges(rng), rng.getrandbits(32), b"")
             for number in range(first, first + n)
         ]
-        self.asked |= {(me, read.number): AskedRead(read, seen, written, stable) for read in reads}
-        end.ask(submission(reads), seen, written)
+        self.requested |= {(me, read.number): RequestedRead(read, seen, written, stable) for read in reads}
+        end.request_reads(submission(reads), seen, written)
         self.stage.need_turn(me)
 
-    def judge_reads(self, *, is_calm: bool) -> None:
+    def check_reads(self, *, is_fault_free: bool) -> None:
         """Check all snapshot reads; at least one must have completed."""
-        n_whole = judge_reads(
-            self.asked, self.ends, self.order(), self.config, broken=self.broken, is_calm=is_calm
+        n_complete = check_reads(
+            self.requested,
+            self.ends,
+            self.order(),
+            self.config,
+            broken=self.broken,
+            is_fault_free=is_fault_free,
         )
-        if not n_whole:
-            raise self.broken("reads", f"none of {len(self.asked)} reads completed")
+        if not n_complete:
+            raise self.broken("reads", f"none of {len(self.requested)} reads completed")
 
     # Waiting and checking.
 
@@ -210,7 +215,7 @@ class System:
             )
         # Stability needs only one confirmation per scope, so let the other destinations catch up.
         self.stage.run(2.0)
-        self.judge()
+        self.check()
 
     def check_failures(self) -> None:
         """Check that no process raised."""
@@ -246,7 +251,7 @@ class System:
             ordered.append((position, self.ends[process].submitted[number]))
         return ordered
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Compare the deliveries and verdicts with those that the Config prescribes."""
         self.check_failures()
         deliveries = {me: {part.position: part for part in end.delivered} for me, end in self.ends.items()}
@@ -267,7 +272,7 @@ class System:
             before = config
             if message.kind is MessageKind.CONFIG:
                 config = config.apply(message)
-            self._judge_told(message, position, before, config)
+            self._check_join_config(message, position, before, config)
         for me, position, message in missed:
             # An expelled process may have missed earlier messages.
             if config.is_member(me):
@@ -275,26 +280,28 @@ class System:
         for me, end in self.ends.items():
             if end.expelled is not None and config.is_member(me):
                 raise self.broken("expulsion", f"{me} was notified of its expulsion, but is a member")
-        self._judge_verdicts(any(not config.is_member(me) for me in self.ends))
+        self._check_verdicts(any(not config.is_member(me) for me in self.ends))
 
-    def _judge_told(self, message: Message, position: int, before: Rubberband, after: Rubberband) -> None:
+    def _check_join_config(
+        self, message: Message, position: int, before: Rubberband, after: Rubberband
+    ) -> None:
         """Check that only a joiner receives a Config with a message, and that it is the right one."""
         joiner = None if before.is_member(message.sender) else message.sender
         for me, end in self.ends.items():
             expected = after.encode() if me == joiner else b""
-            told = {part.config for part in end.delivered if part.position == position}
-            if told - {expected}:
+            received = {part.config for part in end.delivered if part.position == position}
+            if received - {expected}:
                 text = "no Config or a wrong one" if expected else "a Config though it did not join"
                 raise self.broken("joining", f"{me} received {text} with {message} at {position}")
 
-    def _judge_verdicts(self, somebody_failed: bool) -> None:
+    def _check_verdicts(self, any_failed: bool) -> None:
         delivered: set[tuple[ProcessId, int]] = {
             (part.sender, part.number) for end in self.ends.values() for part in end.delivered
         }
         for me, end in self.ends.items():
             for number, verdict in end.verdicts.items():
                 is_refused = end.submitted[number].table == UNKNOWN_TABLE
-                allowed = {"refused"} if is_refused else {"stable", "lost"} if somebody_failed else {"stable"}
+                allowed = {"refused"} if is_refused else {"stable", "lost"} if any_failed else {"stable"}
                 if verdict not in allowed:
                     raise self.broken("stability", f"{me}'s {number} is {verdict}, not {sorted(allowed)}")
                 if verdict == "stable" and (me, number) not in delivered:
@@ -303,7 +310,7 @@ class System:
 
 def calm(subject: MulticastSubject, seed: int) -> None:
     """Without faults, every message is delivered to its destset in one order and becomes stable."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     for _ in range(25):
         system.submit(system.stage.rng.choice(system.clients), system.stage.rng.randint(1, 6))
         system.stage.run(system.stage.rng.uniform(0.0, 0.05))
@@ -312,7 +319,7 @@ def calm(subject: MulticastSubject, seed: int) -> None:
 
 def refusals(subject: MulticastSubject, seed: int) -> None:
     """An invalid message is refused, is delivered nowhere, and does not block later ones."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     for _ in range(20):
         system.submit(system.stage.rng.choice(system.clients), system.stage.rng.randint(1, 5), refused=0.4)
         system.stage.run(system.stage.rng.uniform(0.0, 0.05))
@@ -321,7 +328,7 @@ def refusals(subject: MulticastSubject, seed: int) -> None:
 
 def sessions(subject: MulticastSubject, seed: int) -> None:
     """Connection resets and partitions neither lose nor duplicate messages."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     for _ in range(25):
         system.submit(rng.choice(system.clients), rng.randint(1, 5), refused=0.1)
@@ -339,7 +346,7 @@ def sessions(subject: MulticastSubject, seed: int) -> None:
 
 def router_crashes(subject: MulticastSubject, seed: int) -> None:
     """When the leader crashes with messages in flight, its successor completes them."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     for _ in range(subject.crashes):
         for _ in range(8):
             system.submit(system.stage.rng.choice(system.clients), system.stage.rng.randint(1, 5))
@@ -355,7 +362,7 @@ def router_crashes(subject: MulticastSubject, seed: int) -> None:
 
 def holding(subject: MulticastSubject, seed: int) -> None:
     """A message whose destinations all withhold confirmations becomes stable only when they confirm."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     system.submit(system.clients[0], 3)
     system.settle()
     for me in system.storages:
@@ -373,7 +380,7 @@ def holding(subject: MulticastSubject, seed: int) -> None:
 
 def expulsion(subject: MulticastSubject, seed: int) -> None:
     """A process that leaves or is declared failed is notified, and the others continue without it."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     victim = rng.choice(system.storages)
     for burst in range(12):
@@ -387,17 +394,17 @@ def expulsion(subject: MulticastSubject, seed: int) -> None:
     system.settle()
     gone = (victim, system.clients[1])
 
-    def are_told() -> bool:
+    def are_notified() -> bool:
         return all(system.ends[me].expelled is not None for me in gone)
 
-    if not stage.run_until(are_told, subject.settle_s):
-        untold = [str(me) for me in gone if system.ends[me].expelled is None]
-        raise system.broken("expulsion", f"{untold} are no longer members but were not notified")
+    if not stage.run_until(are_notified, subject.settle_s):
+        unnotified = [str(me) for me in gone if system.ends[me].expelled is None]
+        raise system.broken("expulsion", f"{unnotified} are no longer members but were not notified")
 
 
 def joining(subject: MulticastSubject, seed: int) -> None:
     """A joiner receives the Config after its join, despite connection resets and leader changes."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     late = [ProcessId(role, f"late{n}", 1) for n in range(3) for role in ("storage", "super")]
     crashes = subject.crashes
@@ -421,33 +428,33 @@ def joining(subject: MulticastSubject, seed: int) -> None:
         stage.run(rng.choice((0.0, 0.01, 0.1, 0.3)))
     stage.heal(resets=True)
     system.settle()
-    untold = [str(me) for me in late if not any(part.config for part in system.ends[me].delivered)]
-    if untold:
-        raise system.broken("joining", f"{untold} joined but were not notified")
+    unnotified = [str(me) for me in late if not any(part.config for part in system.ends[me].delivered)]
+    if unnotified:
+        raise system.broken("joining", f"{unnotified} joined but were not notified")
 
 
 def snapshot_reads(subject: MulticastSubject, seed: int) -> None:
     """A snapshot read runs at one position, which includes every message known stable at its request."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     for _ in range(25):
         system.submit(rng.choice(system.clients), rng.randint(1, 4))
-        system.ask_reads(rng.choice(system.clients), rng.randint(1, 3))
+        system.request_reads(rng.choice(system.clients), rng.randint(1, 3))
         stage.run(rng.uniform(0.0, 0.05))
     system.settle()
     # Afterwards the routers have refused any read that they could not serve in time.
     stage.run(READS_S)
-    system.judge_reads(is_calm=True)
+    system.check_reads(is_fault_free=True)
 
 
 def snapshot_reads_under_faults(subject: MulticastSubject, seed: int) -> None:
     """Snapshot reads stay correct under resets, partitions, an expulsion and a leader crash."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     victim, crashes = rng.choice(system.storages), subject.crashes
     for burst in range(30):
         system.submit(rng.choice(system.clients), rng.randint(1, 4))
-        system.ask_reads(rng.choice(system.clients), rng.randint(1, 3))
+        system.request_reads(rng.choice(system.clients), rng.randint(1, 3))
         fault = rng.randrange(6)
         if fault == 0:
             stage.reset_some(rng.randint(1, 4))
@@ -464,19 +471,19 @@ def snapshot_reads_under_faults(subject: MulticastSubject, seed: int) -> None:
         stage.run(rng.choice((0.01, 0.1, 0.3)))
     stage.heal(resets=True)
     system.settle()
-    system.judge_reads(is_calm=False)
+    system.check_reads(is_fault_free=False)
 
 
 def noise(subject: MulticastSubject, seed: int) -> None:
     """Malformed messages, and valid ones replayed by strangers, have no effect."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     stage, rng = system.stage, system.stage.rng
     everyone = (*system.routers, *sorted(system.ends))
     for _ in range(25):
         system.submit(rng.choice(system.clients), rng.randint(1, 4), refused=0.1)
         stage.run(rng.uniform(0.0, 0.05))
         stage.replay(4, own=False, strangers=STRANGERS)
-        stage.give(rng.choice(everyone), rng.choice((*everyone, *STRANGERS)), rng.choice(GARBAGE))
+        stage.inject(rng.choice(everyone), rng.choice((*everyone, *STRANGERS)), rng.choice(GARBAGE))
     stage.run(0.5)
     stage.reset_some(4)
     system.settle()
@@ -484,7 +491,7 @@ def noise(subject: MulticastSubject, seed: int) -> None:
 
 def rest(subject: MulticastSubject, seed: int) -> None:
     """Few messages are sent once every submission has an outcome (EC11 §4.6, Quiescence)."""
-    system = System(subject, seed)
+    system = MulticastSystem(subject, seed)
     system.submit(system.clients[0], 10)
     system.settle()
     before = system.stage.network.n_messages
@@ -494,9 +501,9 @@ def rest(subject: MulticastSubject, seed: int) -> None:
         raise system.broken("rest", f"{rate:.0f} messages per second per process while idle")
 
 
-def laws_for(subject: MulticastSubject) -> tuple[Law, ...]:
+def laws_for(subject: MulticastSubject) -> tuple[MulticastTest, ...]:
     """Return the tests that apply to a subject."""
-    always: tuple[Law, ...] = (calm, rest, refusals, sessions, holding, expulsion, joining, noise)
+    always: tuple[MulticastTest, ...] = (calm, rest, refusals, sessions, holding, expulsion, joining, noise)
     if subject.reads is not None:
         always += snapshot_reads, snapshot_reads_under_faults
     return (*always, router_crashes) if subject.crashes else always
@@ -510,8 +517,8 @@ def check_multicast(subject: MulticastSubject, *, seeds: int = 5) -> int:
     ConformanceError
         If a rule is violated. The ``rule`` attribute names it.
     """
-    laws = laws_for(subject)
-    for law in laws:
+    tests = laws_for(subject)
+    for test in tests:
         for seed in range(seeds):
-            law(subject, seed)
-    return len(laws) * seeds
+            test(subject, seed)
+    return len(tests) * seeds

@@ -17,7 +17,7 @@ import numpy as np
 
 from crescando.client.data.columns import take
 from crescando.client.data.inference import schema_from
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.engine.statement.partition import U64, ring_positions
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.ranges import key_interval, number_of
@@ -95,7 +95,7 @@ def check_partitioner(
 def _table(partitioner: Partition | Choice, keys: Any) -> tuple[TableSchema, Column]:
     rows = {"key": keys}
     schema = schema_from("checked", rows, partition_key="key", partition=partitioner).with_ids(0)
-    return schema, take_in(schema, rows, fills_missing=False).columns[0]
+    return schema, convert_rows(schema, rows, fills_missing=False).columns[0]
 
 
 def _intervals(values: list[Any], rng: random.Random, n: int) -> Iterator[tuple[list[tuple[str, int]], Any]]:

@@ -18,7 +18,7 @@ from itertools import pairwise
 from crescando.routing.batch import Message
 from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.conformance.decisions import target_of
-from crescando.testing.conformance.endpoint import EndProcess, Ran
+from crescando.testing.conformance.endpoint import EndpointProcess, ScheduledRead
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.types import KeyRange, MessageKind, ProcessId
 
@@ -26,7 +26,7 @@ Broken = Callable[[str, str], ConformanceError]
 
 
 @dataclass(frozen=True, slots=True)
-class AskedRead:
+class RequestedRead:
     """One snapshot read, and the lower bounds on its position.
 
     Attributes
@@ -44,7 +44,7 @@ class AskedRead:
 
 
 @dataclass(slots=True)
-class _History:
+class _Log:
     """The log and its initial Config."""
 
     order: Sequence[tuple[int, Message]]
@@ -68,14 +68,14 @@ class _History:
         return config, due
 
 
-def judge_reads(
-    asked: Mapping[tuple[ProcessId, int], AskedRead],
-    ends: Mapping[ProcessId, EndProcess],
+def check_reads(
+    requested: Mapping[tuple[ProcessId, int], RequestedRead],
+    ends: Mapping[ProcessId, EndpointProcess],
     order: Sequence[tuple[int, Message]],
     config: Rubberband,
     *,
     broken: Broken,
-    is_calm: bool,
+    is_fault_free: bool,
 ) -> int:
     """Check every read, and return how many completed.
 
@@ -92,36 +92,36 @@ def judge_reads(
     is_fault_free : bool
         Whether every read must have been completed or refused.
     """
-    history = _History(order, config)
+    history = _Log(order, config)
     refused = {name for end in ends.values() for name in end.refused_reads}
-    attempts: dict[tuple[ProcessId, int], list[tuple[ProcessId, Ran]]] = {}
+    attempts: dict[tuple[ProcessId, int], list[tuple[ProcessId, ScheduledRead]]] = {}
     for me, end in ends.items():
-        for ran in end.ran:
-            attempts.setdefault((ran.sender, ran.number), []).append((me, ran))
+        for part in end.reads:
+            attempts.setdefault((part.sender, part.number), []).append((me, part))
     for name in attempts:
-        if name not in asked:
+        if name not in requested:
             raise broken("reads", f"{name} ran but was never requested")
-    n_whole = 0
-    for name, read in asked.items():
+    n_complete = 0
+    for name, read in requested.items():
         parts = attempts.get(name, [])
         if parts:
-            _judge_parts(name, read, parts, ends, history, broken)
-        is_whole = _covers(read.message.ranges, parts)
-        n_whole += is_whole
-        if is_calm and not is_whole and name not in refused:
+            _check_parts(name, read, parts, ends, history, broken)
+        is_complete = _covers(read.message.ranges, parts)
+        n_complete += is_complete
+        if is_fault_free and not is_complete and name not in refused:
             raise broken("reads", f"{name} was neither completed nor refused")
-    return n_whole
+    return n_complete
 
 
-def _judge_parts(
+def _check_parts(
     name: tuple[ProcessId, int],
-    read: AskedRead,
-    parts: Sequence[tuple[ProcessId, Ran]],
-    ends: Mapping[ProcessId, EndProcess],
-    history: _History,
+    read: RequestedRead,
+    parts: Sequence[tuple[ProcessId, ScheduledRead]],
+    ends: Mapping[ProcessId, EndpointProcess],
+    history: _Log,
     broken: Broken,
 ) -> None:
-    positions = {ran.position for _, ran in parts}
+    positions = {part.position for _, part in parts}
     if len(positions) > 1:
         raise broken("reads", f"{name} ran at several positions: {sorted(positions)}")
     (position,) = positions
@@ -134,25 +134,25 @@ def _judge_parts(
     config, due = history.at(position)
     if not config.is_member(name[0]):
         raise broken("reads", f"{name} ran at {position}, where its sender is not a member")
-    pieces = sorted(piece for _, ran in parts for piece in ran.scope)
-    if any(one.high >= other.low for one, other in pairwise(pieces)):
-        raise broken("reads", f"{name} ran twice on a range: {pieces}")
-    for me, ran in parts:
-        arcs = config.owned_arcs(me)
-        if not config.is_member(me) or not all(_within(piece, arcs) for piece in ran.scope):
-            raise broken("reads", f"{name} ran at {position} on {me}, which does not hold {ran.scope} there")
-        before = {part.position for part in ends[me].delivered[: ran.n_delivered]}
+    scopes = sorted(key_range for _, part in parts for key_range in part.scope)
+    if any(one.high >= other.low for one, other in pairwise(scopes)):
+        raise broken("reads", f"{name} ran twice on a range: {scopes}")
+    for me, part in parts:
+        ranges = config.owned_arcs(me)
+        if not config.is_member(me) or not all(_within(key_range, ranges) for key_range in part.scope):
+            raise broken("reads", f"{name} ran at {position} on {me}, which does not hold {part.scope} there")
+        before = {part.position for part in ends[me].delivered[: part.n_delivered]}
         missing = [at for at in due.get(me, ()) if at not in before]
         if missing:
             raise broken("reads", f"{name} ran at {position} on {me}, which lacked {missing}")
 
 
-def _within(piece: KeyRange, arcs: Sequence[KeyRange]) -> bool:
+def _within(key_range: KeyRange, ranges: Sequence[KeyRange]) -> bool:
     """Return whether a range lies in the union of others."""
-    return _span(piece, arcs) > piece.high
+    return _first_uncovered(key_range, ranges) > key_range.high
 
 
-def _span(wanted: KeyRange, held: Sequence[KeyRange]) -> int:
+def _first_uncovered(wanted: KeyRange, held: Sequence[KeyRange]) -> int:
     """Return the first ring position from `wanted.low` on that `held` does not cover."""
     reached = wanted.low
     for low, high in sorted(held):
@@ -161,6 +161,6 @@ def _span(wanted: KeyRange, held: Sequence[KeyRange]) -> int:
     return reached
 
 
-def _covers(ranges: Sequence[KeyRange], parts: Sequence[tuple[ProcessId, Ran]]) -> bool:
-    pieces = [piece for _, ran in parts for piece in ran.scope]
-    return all(_within(wanted, pieces) for wanted in ranges)
+def _covers(ranges: Sequence[KeyRange], parts: Sequence[tuple[ProcessId, ScheduledRead]]) -> bool:
+    scopes = [key_range for _, part in parts for key_range in part.scope]
+    return all(_within(wanted, scopes) for wanted in ranges)

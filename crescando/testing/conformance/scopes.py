@@ -9,11 +9,11 @@ from crescando.routing.batch import Message
 from crescando.types import RING_MAX, KeyRange, MessageKind, ProcessId, Scope
 
 
-def fault_of_scopes(message: Message, destinations: Mapping[ProcessId, Scope]) -> tuple[str, str] | None:
+def scope_violation(message: Message, destinations: Mapping[ProcessId, Scope]) -> tuple[str, str] | None:
     """Return the violated rule and a description, or None. The sender must be a member."""
     if message.kind is MessageKind.CONFIG:
-        told = [str(process) for process, scope in destinations.items() if scope]
-        return ("scopes", f"a configuration message gives {min(told)} a scope") if told else None
+        scoped = [str(process) for process, scope in destinations.items() if scope]
+        return ("scopes", f"a configuration message gives {min(scoped)} a scope") if scoped else None
     for process, scope in sorted(destinations.items()):
         if not _is_scope(scope):
             return "scopes", f"scope {scope!r} of {process} is not a tuple of ascending, disjoint ring ranges"
@@ -29,11 +29,11 @@ def fault_of_scopes(message: Message, destinations: Mapping[ProcessId, Scope]) -
     return None
 
 
-def first_hole(wanted: Iterable[KeyRange], given: list[KeyRange]) -> int | None:
+def first_hole(wanted: Iterable[KeyRange], covering: list[KeyRange]) -> int | None:
     """Return the first position of `wanted` that the sorted, disjoint `covering` ranges omit, or None."""
     for low, high in wanted:
         at = low
-        for start, stop in given:
+        for start, stop in covering:
             if start <= at <= stop:
                 at = stop + 1
         if at <= high:

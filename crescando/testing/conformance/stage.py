@@ -10,7 +10,7 @@ from crescando.process import ProcessCore
 from crescando.runtime.pump import Pump
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.transport.base import Channel, Endpoint, Transport
-from crescando.transport.simulated import Event, SimulatedNetwork, VirtualTime
+from crescando.transport.simulated import SimulatedNetwork, VirtualTime, VirtualTimer
 from crescando.types import ProcessId
 
 STEP_S = 0.05
@@ -23,7 +23,7 @@ KEPT = 12
 """The number of messages retained per link for `SimulationStage.replay`."""
 
 
-class Stage:
+class SimulationStage:
     """A set of processes on a simulated network, determined by one seed."""
 
     def __init__(self, seed: int) -> None:
@@ -41,11 +41,11 @@ class Stage:
     def now_s(self) -> float:
         return self.time.now_s()
 
-    def call_soon(self, callback: Callable[[], None]) -> Event:
+    def call_soon(self, callback: Callable[[], None]) -> VirtualTimer:
         """Call back after a short random delay, so that inputs accumulate into batches."""
         return self.time.call_at(self.now_s() + self.rng.uniform(0.0, 0.0005), callback)
 
-    def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
+    def call_at(self, when_s: float, callback: Callable[[], None]) -> VirtualTimer:
         return self.time.call_at(when_s, callback)
 
     # Processes and faults.
@@ -58,13 +58,13 @@ class Stage:
         def stopped(reason: str) -> None:
             self.stopped[me] = reason
 
-        pump = Pump(core, _Recorder(self, me), self, after_turn=after_turn, stopped=stopped)
+        pump = Pump(core, _RecordingTransport(self, me), self, after_turn=after_turn, stopped=stopped)
         self._pumps[me] = pump
         pump.start()
 
     def need_turn(self, me: ProcessId) -> None:
         """Schedule a turn, after the test has called a core directly."""
-        self._pumps[me].need_turn()
+        self._pumps[me].schedule_turn()
 
     def is_alive(self, me: ProcessId) -> bool:
         return self._pumps[me].is_running
@@ -84,11 +84,11 @@ class Stage:
 
     def reset_some(self, n: int) -> None:
         """Reset up to `n` random connections."""
-        sessions = self.network.sessions()
-        for one, other in self.rng.sample(sessions, min(n, len(sessions))):
+        connections = self.network.connections()
+        for one, other in self.rng.sample(connections, min(n, len(connections))):
             self.network.reset(one, other)
 
-    def give(self, me: ProcessId, peer: ProcessId, message: Any) -> None:
+    def inject(self, me: ProcessId, peer: ProcessId, message: Any) -> None:
         """Pass a message directly to a core, and raise `ConformanceError` if the core raises."""
         if not self.is_alive(me):
             return
@@ -109,7 +109,7 @@ class Stage:
         for _ in range(min(n, len(links))):
             peer, me = self.rng.choice(links)
             senders = (peer, *strangers) if own else strangers
-            self.give(me, self.rng.choice(senders), self.rng.choice(self.arrived[peer, me]))
+            self.inject(me, self.rng.choice(senders), self.rng.choice(self.arrived[peer, me]))
 
     # Time.
 
@@ -133,10 +133,10 @@ class Stage:
         return True
 
 
-class _Recorder(Transport, Endpoint):
+class _RecordingTransport(Transport, Endpoint):
     """One process's view of the network, which records the messages that it receives."""
 
-    def __init__(self, stage: Stage, me: ProcessId) -> None:
+    def __init__(self, stage: SimulationStage, me: ProcessId) -> None:
         self._stage = stage
         self._me = me
         self._inner: Endpoint | None = None

@@ -15,7 +15,7 @@ import msgspec
 
 from crescando.errors import PluginError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Choice, Plugin, select
-from crescando.testing.conformance.channels import CHANNEL_RULES, A, B, Bench, C, Recorder, require
+from crescando.testing.conformance.channels import CHANNEL_RULES, A, B, Bench, C, RecordingEndpoint, require
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.transport.base import Decode, NetworkTransport
 from crescando.transport.credentials import FileCredentials, Tls
@@ -132,7 +132,7 @@ class _Network(Bench):
             require(f"the refusal of {what} is permanent", error and error.is_permanent, True)
             require(f"the reason ({error}) names {naming!r}", naming in str(error), True)
 
-    def _refused(self, what: str, source: Recorder, target: Recorder) -> None:
+    def _refused(self, what: str, source: RecordingEndpoint, target: RecordingEndpoint) -> None:
         source.connect(target.me)
         self.expect("connect() has a result", lambda: bool(source.log), True)
         require(f"callbacks for {what}", source.log + target.log, [("refused", target.me)])
@@ -231,15 +231,15 @@ def _authorization(network: _Network) -> None:
 
 
 def _plugins(network: _Network) -> None:
-    ours = Plugin("routing", "example", "1", f'{{"long": "{"x" * 10_000}"}}')
+    local = Plugin("routing", "example", "1", f'{{"long": "{"x" * 10_000}"}}')
     for field, value in (("name", "other"), ("version", "2"), ("options", "{}")):
-        theirs = msgspec.structs.replace(ours, **{field: value})
+        remote = msgspec.structs.replace(local, **{field: value})
         network.expect_refusal(
-            f"a different {field}", {"plugins": (theirs,)}, {"plugins": (ours,)}, ours.name
+            f"a different {field}", {"plugins": (remote,)}, {"plugins": (local,)}, local.name
         )
-    for plugins in ((), (Plugin("engine", "extra", "1"), ours)):
+    for plugins in ((), (Plugin("engine", "extra", "1"), local)):
         network.start(A, plugins=plugins)
-        network.start(B, plugins=(ours,))
+        network.start(B, plugins=(local,))
         network.pair()
 
 

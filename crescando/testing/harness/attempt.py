@@ -13,21 +13,21 @@ from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
 
 
-class Run(Protocol):
+class RunSeed(Protocol):
     """Runs one seed, under its own fault schedule or the given one."""
 
     def __call__(self, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict: ...
 
 
-Draw = Callable[[int], list[Fault]]
+DrawFaults = Callable[[int], list[Fault]]
 """Returns a seed's own fault schedule."""
 
 
-def attempt(run: Run, draw: Draw, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
+def attempt(run: RunSeed, draw: DrawFaults, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
     """Run a seed and return a verdict, even if the run raises."""
     try:
         return run(seed, faults=faults)
     except Exception as error:  # noqa: BLE001  # Any exception is a violation.
-        where = traceback.extract_tb(error.__traceback__)[-1]
-        broke_down = f"the run failed: {error!r} in {where.name}, {where.filename}:{where.lineno}"
-        return Verdict(seed, [broke_down], draw(seed) if faults is None else list(faults))
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        violation = f"the run failed: {error!r} in {frame.name}, {frame.filename}:{frame.lineno}"
+        return Verdict(seed, [violation], draw(seed) if faults is None else list(faults))

@@ -54,7 +54,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     ) -> Any:
         return self.call_at(0.0, callback, *args)
 
-    call_soon_threadsafe = hand_over = call_soon  # type: ignore[assignment]
+    call_soon_threadsafe = call_threadsafe = call_soon  # type: ignore[assignment]
 
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function at once, since there is only one thread."""

@@ -16,14 +16,14 @@ from typing import Any, Protocol
 from crescando.process import ProcessCore
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Channel, Endpoint, Transport
-from crescando.transport.simulated import Event, SimulatedNetwork, VirtualTime
+from crescando.transport.simulated import SimulatedNetwork, VirtualTime, VirtualTimer
 from crescando.types import ProcessId
 
 ROUNDING_S = 1e-6
 """Exceeds the rounding error of converting between two clocks."""
 
 
-class Surroundings(Protocol):
+class NodeHost(Protocol):
     """The part of a `World` that a node uses.
 
     Attributes
@@ -44,15 +44,15 @@ class Surroundings(Protocol):
         """Called after each turn of a core."""
         ...
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         """Called when a process has stopped itself or raised."""
         ...
 
 
-class Node:
+class SimulatedNode:
     """One simulated process. `engine` runs the work in `Output.execute`; only storage processes have one."""
 
-    def __init__(self, world: Surroundings, core: ProcessCore, engine: Any = None) -> None:
+    def __init__(self, world: NodeHost, core: ProcessCore, engine: Any = None) -> None:
         self.world = world
         self.core = core
         self.engine = engine
@@ -80,19 +80,19 @@ class Node:
             return now_s + self._ahead_s
         return now_s + self._ahead_s + (now_s - self._rate_since_s) * (self._rate - 1.0)
 
-    def call_soon(self, callback: Callable[[], None]) -> Event:
+    def call_soon(self, callback: Callable[[], None]) -> VirtualTimer:
         # Delay the turn, so that inputs accumulate into batches.
         world = self.world
         return self._call_at(world.time.now_s() + world.rng.uniform(0.0, world.turn_s), callback)
 
-    def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
+    def call_at(self, when_s: float, callback: Callable[[], None]) -> VirtualTimer:
         if self._rate == 1.0 and self._ahead_s == 0.0:
             return self._call_at(when_s, callback)
         # Round up: a timer that fired early would be set for the same time again, forever.
         due_s = self.world.time.now_s() + (when_s - self.now_s()) / self._rate
         return self._call_at(due_s + ROUNDING_S, callback)
 
-    def _call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
+    def _call_at(self, when_s: float, callback: Callable[[], None]) -> VirtualTimer:
         event = self.world.time.call_at(when_s, callback)
 
         def due() -> None:
@@ -137,7 +137,7 @@ class Node:
             self._paused = None
             self.pump.stop()
 
-    def run_clock(self, rate: float) -> None:
+    def set_clock_rate(self, rate: float) -> None:
         """Make the clock run at `rate` times the speed of virtual time."""
         self._ahead_s = self.now_s() - self.world.time.now_s()
         self._rate, self._rate_since_s = rate, self.world.time.now_s()
@@ -169,7 +169,7 @@ class Node:
 class _Gate(Transport):
     """One node's view of the network, which holds back callbacks while the node is paused."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: SimulatedNode) -> None:
         self.node = node
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
@@ -184,7 +184,7 @@ class _Gate(Transport):
 
 @dataclass(slots=True)
 class _GatedEndpoint(Endpoint):
-    node: Node
+    node: SimulatedNode
     inner: Endpoint
 
     def opened(self, channel: Channel) -> None:

@@ -30,14 +30,14 @@ def shrink(run: RunFaults, faults: Sequence[Fault]) -> Verdict:
     if best.is_correct:
         raise ValueError(f"seed {best.seed} does not fail under this schedule")
     while True:
-        least = _leave_out(run, best)
-        best = _shorten(run, least)
-        if best is least:
+        reduced = _drop_faults(run, best)
+        best = _shorten(run, reduced)
+        if best is reduced:
             return best
         # Shortening one fault may have made others unnecessary.
 
 
-def _leave_out(run: RunFaults, best: Verdict) -> Verdict:
+def _drop_faults(run: RunFaults, best: Verdict) -> Verdict:
     parts = 2
     while best.faults:
         size = max(1, len(best.faults) // parts)

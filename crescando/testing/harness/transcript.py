@@ -37,8 +37,8 @@ def describe_trace(trace: Trace) -> Iterator[str]:
         yield f"{process} delivered:"
         for record in delivered:
             yield f"  {record.position >> 20:5}.{record.position & 0xFFFFF}  {record.sender}:{record.number}"
-    for process, told in sorted(trace.stable.items()):
-        others = {number: verdict for number, verdict in told.items() if verdict != "stable"}
-        yield f"{process} received outcomes up to {max(told, default=0)}; not stable: {others or 'none'}"
+    for process, outcomes in sorted(trace.stable.items()):
+        others = {number: verdict for number, verdict in outcomes.items() if verdict != "stable"}
+        yield f"{process} received outcomes up to {max(outcomes, default=0)}; not stable: {others or 'none'}"
     for process, event in sorted(trace.expelled.items()):
         yield f"{process} was expelled at {event.position}; void above {event.learned}"

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from crescando.process import ProcessCore
-from crescando.routing.ecast.messages import Hello, Resume, Welcome
+from crescando.routing.ecast.messages import Resume, RouterHello, RouterWelcome
 from crescando.routing.ecast.router import Router
 from crescando.testing.checks.trace import Trace
 from crescando.testing.harness.faults import Fault
-from crescando.testing.harness.node import Node
+from crescando.testing.harness.node import SimulatedNode
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import ProcessId
 
@@ -50,7 +50,7 @@ class World:
         self.cycle_s = cycle_s
         self.election_s = election_s
         self.trace = Trace()
-        self.nodes: dict[ProcessId, Node] = {}
+        self.nodes: dict[ProcessId, SimulatedNode] = {}
         self.counted: dict[str, int] = {}
 
     # Hooks for subclasses.
@@ -58,7 +58,7 @@ class World:
     def after_turn(self, core: ProcessCore) -> None:
         """Called after each turn of a core."""
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         """Called when a process has stopped itself or raised."""
 
     def may_lose_router(self, router: ProcessId) -> bool:
@@ -71,9 +71,9 @@ class World:
 
     # Processes.
 
-    def add(self, core: ProcessCore, engine: Any = None) -> Node:
+    def add(self, core: ProcessCore, engine: Any = None) -> SimulatedNode:
         """Start a process."""
-        node = Node(self, core, engine)
+        node = SimulatedNode(self, core, engine)
         self.nodes[core.me] = node
         node.pump.start()
         return node
@@ -131,9 +131,9 @@ class World:
     def drift_clock(self, victim: ProcessId, rate: float, fault: Fault) -> None:
         """Make a process's clock run fast or slow for the duration of the fault."""
         node = self.nodes[victim]
-        node.run_clock(rate)
+        node.set_clock_rate(rate)
         self.count(fault.kind)
-        self.later(fault.length_s, lambda: node.run_clock(1.0))
+        self.later(fault.length_s, lambda: node.set_clock_rate(1.0))
 
     def jump_clock(self, victim: ProcessId, ahead_s: float, fault: Fault) -> None:
         """Advance a process's clock."""
@@ -162,7 +162,7 @@ class World:
                         pairs.add((b, a))
         self.cut(pairs, fault, resets=rng.random() < 0.7)
 
-    def part_routers(self, rng: random.Random, fault: Fault) -> None:
+    def split_routers(self, rng: random.Random, fault: Fault) -> None:
         """Partition two routers and reset their connection."""
         if len(self.alive("router")) < 2:
             return
@@ -170,19 +170,19 @@ class World:
         self.cut({(one, other), (other, one)}, fault, resets=True)
         self.network.reset(one, other)
 
-    def reset_sessions(self, rng: random.Random, fault: Fault) -> None:
+    def reset_connections(self, rng: random.Random, fault: Fault) -> None:
         """Reset up to four random connections."""
-        sessions = self.network.sessions()
-        for process, peer in rng.sample(sessions, min(len(sessions), rng.randint(1, 4))):
+        connections = self.network.connections()
+        for process, peer in rng.sample(connections, min(len(connections), rng.randint(1, 4))):
             self.network.reset(process, peer)
         self.count(fault.kind)
 
     def half_open(self, rng: random.Random, fault: Fault) -> None:
         """Break a connection while one or both ends still consider it open."""
-        sessions = self.network.sessions()
-        if not sessions:
+        connections = self.network.connections()
+        if not connections:
             return
-        process, peer = rng.choice(sessions)
+        process, peer = rng.choice(connections)
         if rng.random() < 0.5:
             process, peer = peer, process
         end = self.network.half_open(process, peer, both=rng.random() < 0.5)
@@ -193,7 +193,7 @@ class World:
     def repeat(self, rng: random.Random, fault: Fault) -> None:
         """Reset some connections, and deliver their last messages again on the next ones."""
         done = False
-        for process, peer in rng.sample(self.network.sessions(), min(len(self.network.sessions()), 4)):
+        for process, peer in rng.sample(self.network.connections(), min(len(self.network.connections()), 4)):
             if rng.random() < 0.5:
                 process, peer = peer, process
             done |= self.network.repeat(process, peer, may_arrive_twice)
@@ -221,7 +221,7 @@ class World:
         self.network.faults.cut |= pairs
         self.count(fault.kind)
         deadline_s = self.time.now_s() + 3.0 * self.election_s
-        wanted = random.Random(fault.choice).choice((1, 1, 2, 3))
+        n_decisions = random.Random(fault.choice).choice((1, 1, 2, 3))
         seen: dict[ProcessId, int] = {}
 
         def watch() -> None:
@@ -229,8 +229,8 @@ class World:
             if successor is not None and successor != leader:
                 learned = self.trace.learned.get(successor, ())
                 decided = sum(1 for _, value in learned if value is not None)
-                known = seen.setdefault(successor, decided)
-                if self.router(successor).broadcast.ballot > old and decided >= known + wanted:
+                baseline = seen.setdefault(successor, decided)
+                if self.router(successor).broadcast.ballot > old and decided >= baseline + n_decisions:
                     if self.may_lose_router(successor):
                         self.crash(successor, "crash_successor")
                     self.network.heal(resets=True, cut=pairs)
@@ -246,7 +246,7 @@ class World:
         """End all temporary faults."""
         self.network.heal(resets=False)
         for node in self.nodes.values():
-            node.run_clock(1.0)
+            node.set_clock_rate(1.0)
             node.resume()
 
 
@@ -255,7 +255,7 @@ def may_arrive_twice(message: Any) -> bool:
 
     Handshakes may not: a transport that replayed them would let one process resume another's session.
     """
-    return not isinstance(message, Hello | Welcome | Resume)
+    return not isinstance(message, RouterHello | RouterWelcome | Resume)
 
 
 def _forget(slow: dict[tuple[ProcessId, ProcessId], float], touched: Iterable[Any]) -> None:

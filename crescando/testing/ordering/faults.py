@@ -20,7 +20,7 @@ def _crash_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _crash_member(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victims = world.useful_members()
+    victims = world.healthy_members()
     if len(victims) > 1:
         victim = rng.choice(victims)
         world.crash(victim, fault.kind)
@@ -28,16 +28,16 @@ def _crash_member(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _restart_member(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victims = world.useful_members()
+    victims = world.healthy_members()
     if len(victims) > 1:
         victim = rng.choice(victims)
         world.crash(victim, fault.kind)
-        world.return_later(victim, fault.length_s / 4)
+        world.restart_later(victim, fault.length_s / 4)
         world.accuse_later(victim, fault.length_s)
 
 
 def _pause(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.pause(rng.choice(world.living()), fault)
+    world.pause(rng.choice(world.live_processes()), fault)
 
 
 def _pause_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
@@ -47,35 +47,37 @@ def _pause_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _partition(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.partition(rng, fault, world.living())
+    world.partition(rng, fault, world.live_processes())
 
 
 def _reset(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.reset_sessions(rng, fault)
+    world.reset_connections(rng, fault)
 
 
 def _half_open(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.half_open(rng, fault)
 
 
-def _repeat(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
+def _duplicate(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.repeat(rng, fault)
 
 
 def _slow(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.slow(rng.choice(world.living()), fault, lambda: (rng.uniform(5.0, 60.0), rng.uniform(5.0, 60.0)))
+    world.slow(
+        rng.choice(world.live_processes()), fault, lambda: (rng.uniform(5.0, 60.0), rng.uniform(5.0, 60.0))
+    )
 
 
 def _slow_reader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.slow(rng.choice(world.living()), fault, lambda: (rng.uniform(50.0, 200.0), 1.0))
+    world.slow(rng.choice(world.live_processes()), fault, lambda: (rng.uniform(50.0, 200.0), 1.0))
 
 
 def _clock_drift(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.drift_clock(rng.choice(world.living()), rng.choice((0.25, 0.5, 2.0, 4.0)), fault)
+    world.drift_clock(rng.choice(world.live_processes()), rng.choice((0.25, 0.5, 2.0, 4.0)), fault)
 
 
 def _clock_jump(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victim = rng.choice(world.living())
+    victim = rng.choice(world.live_processes())
     if rng.random() < 0.5:
         world.nodes[victim].pause()
         world.later(fault.length_s, world.nodes[victim].resume)
@@ -83,19 +85,19 @@ def _clock_jump(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _hold(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victims = world.useful_members()
+    victims = world.healthy_members()
     if victims:
         world.hold(rng.choice(victims), fault)
 
 
 def _stuck(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victims = world.useful_members()
+    victims = world.healthy_members()
     if len(victims) > 1:
-        world.get_stuck(rng.choice(victims), fault)
+        world.make_stuck(rng.choice(victims), fault)
 
 
 def _suspect(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    victims = world.useful_members()
+    victims = world.healthy_members()
     if len(victims) > 1:
         accuser, victim = rng.sample(victims, 2)
         world.suspect_wrongly(accuser, victim, fault)
@@ -103,24 +105,24 @@ def _suspect(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 def _usurp(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     # Add load, so that the old leader alone votes in several instances.
-    world.press(rng, 0.1)
+    world.add_load(rng, 0.1)
     world.usurp(fault)
 
 
 def _part_routers(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    world.part_routers(rng, fault)
+    world.split_routers(rng, fault)
 
 
 def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Make a deposed leader deliver: it misses that its router connections closed, and members return."""
     leader = world.leader()
-    faithful = [member for member in world.useful_members() if rng.random() < 0.5]
-    if leader is None or not faithful:
+    loyal = [member for member in world.healthy_members() if rng.random() < 0.5]
+    if leader is None or not loyal:
         return
     # Block the leader's messages to these members, so that it has something to retransmit.
-    lost = {(leader, member) for member in faithful}
+    lost = {(leader, member) for member in loyal}
     world.network.faults.cut |= lost
-    world.press(rng, 0.5)
+    world.add_load(rng, 0.5)
     others = [router for router in world.alive("router") if router != leader]
 
     def go_deaf() -> None:
@@ -133,8 +135,8 @@ def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
                 world.later(0.3 + fault.length_s, end)
         # Keep the higher ballot hidden: the loyal members receive nothing from the other routers, and the
         # leader receives nothing from them or from the other members.
-        pairs = {(other, member) for other in others for member in faithful}
-        pairs |= {(member, leader) for member in world.alive(faithful[0].role) if member not in faithful}
+        pairs = {(other, member) for other in others for member in loyal}
+        pairs |= {(member, leader) for member in world.alive(loyal[0].role) if member not in loyal}
         pairs |= {(other, leader) for other in others}
         world.network.faults.cut |= pairs
         world.later(0.5, partial(world.network.heal, resets=False, cut=pairs))
@@ -144,9 +146,9 @@ def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
     def watch() -> None:
         """Once a new leader delivers, reset the loyal members' connections to the old one."""
-        delivering = world.watch.delivering
-        is_overtaken = delivering is not None and delivering > old
-        if is_overtaken or world.time.now_s() >= deadline_s:
+        delivering = world.situations.delivering
+        is_superseded = delivering is not None and delivering > old
+        if is_superseded or world.time.now_s() >= deadline_s:
             world.network.heal(resets=True, cut=lost)
         else:
             world.later(0.002, watch)
@@ -159,7 +161,7 @@ def _restart_router(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
     victim = rng.choice(world.alive("router"))
     if world.may_lose_router(victim):
         world.crash(victim, fault.kind)
-        world.group.return_later(victim, fault.length_s / 2, stale=rng.random() < 0.3)
+        world.group.restart_later(victim, fault.length_s / 2, stale=rng.random() < 0.3)
 
 
 def _add_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
@@ -168,11 +170,11 @@ def _add_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
         return
     me = world.group.start_next(world.group.unused_node(), stale=False)
 
-    def ask() -> bool:
+    def request() -> bool:
         leader = world.leader()
         return leader is not None and world.group.add(leader, me)
 
-    world.try_until(ask, fault, every_s=0.02)
+    world.try_until(request, fault, every_s=0.02)
 
 
 def _remove_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
@@ -185,24 +187,24 @@ def _remove_wrongly(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
 
 
 def _remove(world: OrderSystem, rng: random.Random, fault: Fault, *, resizes: bool) -> None:
-    def ask() -> bool:
+    def request() -> bool:
         leader = world.leader()
         victims = [router for router in world.alive("router") if router != leader]
         if leader is None or not victims:
             return False
         return world.group.remove(leader, rng.choice(victims), resizes=resizes)
 
-    world.try_until(ask, fault, every_s=0.05)
+    world.try_until(request, fault, every_s=0.05)
 
 
 def _remove_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     resizes = rng.random() < 0.3
 
-    def ask() -> bool:
+    def request() -> bool:
         leader = world.leader()
         return leader is not None and world.group.remove(leader, leader, resizes=resizes)
 
-    world.try_until(ask, fault, every_s=0.05)
+    world.try_until(request, fault, every_s=0.05)
 
 
 def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
@@ -221,9 +223,9 @@ def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
         if victims:
             world.crash(victims[0], fault.kind)
             if rng.random() < 0.5:
-                world.group.return_later(victims[0], fault.length_s)
+                world.group.restart_later(victims[0], fault.length_s)
 
-    def ask() -> bool:
+    def request() -> bool:
         leader = world.leader()
         if leader is None:
             return False
@@ -233,11 +235,11 @@ def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
             victims = world.alive("router")
             begun = world.group.remove(leader, rng.choice(victims), resizes=False)
         if begun:
-            world.nodes[leader].pump.need_turn()
+            world.nodes[leader].pump.schedule_turn()
             world.later(rng.choice((0.0, 0.001, 0.005, 0.02, 0.1)), kill)
         return begun
 
-    world.try_until(ask, None, every_s=0.02)
+    world.try_until(request, None, every_s=0.02)
 
 
 def _isolated_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
@@ -246,10 +248,10 @@ def _isolated_change(world: OrderSystem, rng: random.Random, fault: Fault) -> No
     others = [router for router in world.alive("router") if router != leader]
     if leader is None or len(others) < 2:
         return
-    world.press(rng, 0.1)
+    world.add_load(rng, 0.1)
     world.cut({pair for other in others for pair in ((leader, other), (other, leader))}, fault, resets=True)
     if world.group.remove(leader, rng.choice(others), resizes=False):
-        world.nodes[leader].pump.need_turn()
+        world.nodes[leader].pump.schedule_turn()
 
 
 INJECTIONS: dict[str, Injection] = {
@@ -262,7 +264,7 @@ INJECTIONS: dict[str, Injection] = {
     "one_way": _partition,
     "reset": _reset,
     "half_open": _half_open,
-    "repeat": _repeat,
+    "repeat": _duplicate,
     "slow": _slow,
     "slow_reader": _slow_reader,
     "clock_drift": _clock_drift,
@@ -282,10 +284,10 @@ INJECTIONS: dict[str, Injection] = {
     "isolated_change": _isolated_change,
 }
 
-OPERATIONS = ("add_router", "remove_router", "remove_leader", "remove_wrongly")
+OPERATOR_ACTIONS = ("add_router", "remove_router", "remove_leader", "remove_wrongly")
 """The kinds that are operator actions, not failures."""
 
-FAULTS = frozenset(INJECTIONS.keys() - set(OPERATIONS))
+FAULTS = frozenset(INJECTIONS.keys() - set(OPERATOR_ACTIONS))
 
 ORDER_KINDS = (*INJECTIONS, "usurp", *("kill_in_change", "isolated_change") * 2)
 """Kinds of fault in the ordering simulation; repeated entries are drawn more often.

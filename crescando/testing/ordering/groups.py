@@ -16,16 +16,16 @@ import msgspec
 
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
-from crescando.testing.checks.groups_judge import GroupsTwin, View, view_of
+from crescando.testing.checks.groups_judge import GroupsJudge, GroupsView, view_of
 from crescando.testing.harness.scenario import Draft
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId, Scope
 
 
-class Enter(msgspec.Struct, frozen=True, array_like=True, tag="enter"):
+class JoinGroup(msgspec.Struct, frozen=True, array_like=True, tag="enter"):
     """Adds the sender to the smallest group."""
 
 
-class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
+class LeaveGroup(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
     """Removes the sender."""
 
 
@@ -35,19 +35,19 @@ class Accuse(msgspec.Struct, frozen=True, array_like=True, tag="accuse"):
     accused: ProcessId
 
 
-class Move(msgspec.Struct, frozen=True, array_like=True, tag="move"):
+class MoveToGroup(msgspec.Struct, frozen=True, array_like=True, tag="move"):
     """Moves a process to another group."""
 
     process: ProcessId
     group: int
 
 
-_DECODER = msgspec.msgpack.Decoder(Enter | Leave | Accuse | Move)
+_DECODER = msgspec.msgpack.Decoder(JoinGroup | LeaveGroup | Accuse | MoveToGroup)
 _STATE = msgspec.msgpack.Decoder(tuple[tuple[tuple[ProcessId, ...], ...], bool])
 
 
 @dataclass(frozen=True, slots=True)
-class Groups:
+class GroupsConfig:
     """A Config that routes a write to all members of one group, and a read to one of them.
 
     Parameters
@@ -61,15 +61,15 @@ class Groups:
     """
 
     groups: tuple[tuple[ProcessId, ...], ...]
-    tells_all: bool = True
+    notifies_all: bool = True
 
     @classmethod
-    def of(cls, processes: Sequence[ProcessId], n_groups: int, *, tells_all: bool = True) -> Self:
+    def of(cls, processes: Sequence[ProcessId], n_groups: int, *, notifies_all: bool = True) -> Self:
         """Assign processes to groups round-robin."""
-        dealt: list[list[ProcessId]] = [[] for _ in range(n_groups)]
+        groups: list[list[ProcessId]] = [[] for _ in range(n_groups)]
         for index, process in enumerate(sorted(processes)):
-            dealt[index % n_groups].append(process)
-        return cls(tuple(tuple(group) for group in dealt), tells_all)
+            groups[index % n_groups].append(process)
+        return cls(tuple(tuple(group) for group in groups), notifies_all)
 
     def is_member(self, process: ProcessId) -> bool:
         return any(process in group for group in self.groups)
@@ -80,7 +80,7 @@ class Groups:
     def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
         """Return the destinations; raise `Refusal` for an empty or unknown group or an invalid change."""
         if message.kind is MessageKind.CONFIG:
-            return dict.fromkeys(sorted(self._told(self._after(message))), ())
+            return dict.fromkeys(sorted(self._notified(self._after(message))), ())
         if not 0 <= message.table < len(self.groups) or not self.groups[message.table]:
             raise Refusal(f"group {message.table} is empty")
         group = self.groups[message.table]
@@ -98,7 +98,7 @@ class Groups:
         return self.members() - self._after(message).members()
 
     def encode(self) -> bytes:
-        return msgspec.msgpack.encode((self.groups, self.tells_all))
+        return msgspec.msgpack.encode((self.groups, self.notifies_all))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -107,9 +107,9 @@ class Groups:
     def digest(self) -> bytes:
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
-    def _told(self, after: Self) -> set[ProcessId]:
+    def _notified(self, after: Self) -> set[ProcessId]:
         pairs = zip(self.groups, after.groups, strict=True)
-        concerned = [pair for pair in pairs if self.tells_all or pair[0] != pair[1]]
+        concerned = [pair for pair in pairs if self.notifies_all or pair[0] != pair[1]]
         return {process for pair in concerned for group in pair for process in group}
 
     def _after(self, message: Message) -> Self:
@@ -119,16 +119,16 @@ class Groups:
         except msgspec.MsgspecError:
             raise Refusal("the message is not a group change") from None
         match body:
-            case Enter() if sender not in members and message.number == 1:
+            case JoinGroup() if sender not in members and message.number == 1:
                 smallest = min(range(len(self.groups)), key=lambda index: (len(self.groups[index]), index))
                 return self._moved(sender, smallest)
             case _ if sender not in members:
                 return self
-            case Leave() if len(members) > 1:
+            case LeaveGroup() if len(members) > 1:
                 return self._moved(sender, None)
             case Accuse(accused) if accused in members and accused != sender:
                 return self._moved(accused, None)
-            case Move(process, group) if process in members and 0 <= group < len(self.groups):
+            case MoveToGroup(process, group) if process in members and 0 <= group < len(self.groups):
                 return self._moved(process, group)
         raise Refusal(f"{body} is not valid in the current configuration")
 
@@ -143,27 +143,27 @@ def _overlap(ranges: Scope, index: int, n: int) -> Scope:
     """Intersect `ranges` with part `index` of `n` equal parts of the ring."""
     first, last = index * (RING_MAX + 1) // n, (index + 1) * (RING_MAX + 1) // n - 1
     cut = (KeyRange(max(low, first), min(high, last)) for low, high in ranges)
-    return tuple(piece for piece in cut if piece.low <= piece.high)
+    return tuple(part for part in cut if part.low <= part.high)
 
 
 class GroupsScenario:
     """A `Scenario` of small reads, writes and group changes, some of them invalid."""
 
-    judge = GroupsTwin()
+    judge = GroupsJudge()
 
     def founders(self, rng: random.Random) -> tuple[ProcessId, ...]:
         return tuple(ProcessId("member", f"m{n}", 1) for n in range(1, rng.randint(3, 6) + 1))
 
     def genesis(self, rng: random.Random, founders: Sequence[ProcessId]) -> Config:
         n_groups = rng.randint(1, 3)
-        return Groups.of(founders, n_groups, tells_all=n_groups < 3)
+        return GroupsConfig.of(founders, n_groups, notifies_all=n_groups < 3)
 
-    def view(self, config: Config) -> View:
-        assert isinstance(config, Groups)
-        return view_of(config.groups, tells_all=config.tells_all)
+    def view(self, config: Config) -> GroupsView:
+        assert isinstance(config, GroupsConfig)
+        return view_of(config.groups, notifies_all=config.notifies_all)
 
     def join(self, process: ProcessId) -> bytes:
-        return msgspec.msgpack.encode(Enter())
+        return msgspec.msgpack.encode(JoinGroup())
 
     def suspect(self, process: ProcessId) -> bytes:
         return msgspec.msgpack.encode(Accuse(process))
@@ -183,7 +183,7 @@ class GroupsScenario:
         if roll < 0.05:
             return b"\xc1 is no message"
         if roll < 0.09:
-            return msgspec.msgpack.encode(Leave())
+            return msgspec.msgpack.encode(LeaveGroup())
         if roll < 0.12:
-            return msgspec.msgpack.encode(Enter())
-        return msgspec.msgpack.encode(Move(rng.choice(processes), rng.randrange(4)))
+            return msgspec.msgpack.encode(JoinGroup())
+        return msgspec.msgpack.encode(MoveToGroup(rng.choice(processes), rng.randrange(4)))

@@ -14,7 +14,7 @@ from crescando.testing.harness.scenario import Draft
 from crescando.types import ProcessId
 
 
-class Member:
+class SimulatedMember:
     """A `ProcessCore` that only wraps a multicast endpoint.
 
     The world decides what it sends and when it withholds confirmations. `rng` draws its replica offsets.

@@ -17,12 +17,12 @@ from crescando.routing.ecast.router import Router
 from crescando.testing.checks.trace import RecordedBroadcast
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.world import World
-from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.member import SimulatedMember
 from crescando.testing.ordering.spec import OrderSpec
 from crescando.types import ProcessId
 
 ROUTERS_MAX = 7
-LEAST_ROUTERS = 2
+ROUTERS_MIN = 2
 
 
 class RoutedWorld(World):
@@ -31,17 +31,17 @@ class RoutedWorld(World):
     spec: OrderSpec
     factories: Factories
     genesis: Config
-    group: RouterGroup
-    members: dict[ProcessId, Member]
+    group: SimulatedRouters
+    members: dict[ProcessId, SimulatedMember]
 
 
-class RouterGroup:
+class SimulatedRouters:
     """The routers of one `RoutedWorld`. `joiners` holds those that have not learned their membership yet."""
 
     def __init__(self, world: RoutedWorld) -> None:
         self.world = world
         self.founders = tuple(ProcessId("router", f"r{i}", 1) for i in range(1, world.spec.routers + 1))
-        self.uninformed: dict[ProcessId, None] = {}
+        self.joiners: dict[ProcessId, None] = {}
         self._incarnations: dict[str, int] = {}
 
     # Starting.
@@ -59,7 +59,7 @@ class RouterGroup:
         )
         self._incarnations[me.node] = me.incarnation
         if me not in known:
-            self.uninformed[me] = None
+            self.joiners[me] = None
         world.add(core)
 
     def start_next(self, node: str, *, stale: bool) -> ProcessId:
@@ -68,16 +68,16 @@ class RouterGroup:
         self.start(me, self.founders if stale else self.newest().members)
         return me
 
-    def return_later(self, router: ProcessId, length_s: float, *, stale: bool = False) -> None:
+    def restart_later(self, router: ProcessId, length_s: float, *, stale: bool = False) -> None:
         """Restart a stopped router as a new incarnation after a delay."""
 
-        def come_back() -> None:
+        def restart() -> None:
             if self._incarnations[router.node] == router.incarnation:
-                self.start_next(router.node, stale=stale and self.knows_a_founder())
+                self.start_next(router.node, stale=stale and self.has_live_founder())
 
-        self.world.later(length_s, come_back)
+        self.world.later(length_s, restart)
 
-    def return_all(self) -> None:
+    def restart_all(self) -> None:
         """Restart every node that has no live router."""
         alive = {router.node for router in self.world.alive("router")}
         for node in sorted(self._incarnations.keys() - alive):
@@ -87,7 +87,7 @@ class RouterGroup:
         """Return an unused node name."""
         return f"r{len(self._incarnations) + 1}"
 
-    def knows_a_founder(self) -> bool:
+    def has_live_founder(self) -> bool:
         """Return whether a founding router is alive, so that a stale joiner can find the group."""
         return any(self.world.nodes[router].is_alive for router in self.founders)
 
@@ -109,14 +109,14 @@ class RouterGroup:
         known = [router.broadcast.membership for router in self.members()]
         return max(known, key=lambda membership: membership.number, default=Membership(0, self.founders))
 
-    def possible(self) -> list[tuple[ProcessId, ...]]:
+    def possible_memberships(self) -> list[tuple[ProcessId, ...]]:
         """Return the members of every membership that is or may come into effect on some router."""
         found: dict[tuple[ProcessId, ...], None] = {}
         for router in self.members():
             memberships = router.broadcast.memberships  # type: ignore[attr-defined]
             found.update(dict.fromkeys(known.members for known in memberships.governing))
             for change in self._undecided(router):
-                if not memberships.fault_of(change):
+                if not memberships.change_error(change):
                     found[memberships.members_after(change)] = None
         return list(found)
 
@@ -129,7 +129,7 @@ class RouterGroup:
     def is_changing(self) -> bool:
         """Return whether a change is undecided or not in effect everywhere, or a member is still joining."""
         newest = self.newest()
-        if any(member in self.uninformed for member in newest.members):
+        if any(member in self.joiners for member in newest.members):
             return True
         return any(
             router.broadcast.membership.number < newest.number
@@ -141,40 +141,40 @@ class RouterGroup:
 
     def may_lose(self, router: ProcessId) -> bool:
         """Return whether every possible membership keeps a majority without a router."""
-        return all(self._is_able(members, {router}) for members in self.possible())
+        return all(self._has_majority(members, {router}) for members in self.possible_memberships())
 
-    def _is_able(self, members: tuple[ProcessId, ...], gone: set[ProcessId]) -> bool:
-        able = [router.me for router in self.members() if router.me in members and router.me not in gone]
-        return 2 * len(able) > len(members)
+    def _has_majority(self, members: tuple[ProcessId, ...], gone: set[ProcessId]) -> bool:
+        live = [router.me for router in self.members() if router.me in members and router.me not in gone]
+        return 2 * len(live) > len(members)
 
     # Membership changes.
 
-    def ask(self, asked: ProcessId, change: Change) -> bool:
+    def request_change(self, leader: ProcessId, change: Change) -> bool:
         """Request a change from a router; return whether it proposed it."""
-        return self.world.router(asked).broadcast.request_change(change) == ""
+        return self.world.router(leader).broadcast.request_change(change) == ""
 
-    def add(self, asked: ProcessId, router: ProcessId) -> bool:
+    def add(self, leader: ProcessId, router: ProcessId) -> bool:
         """Request the addition of a member, unless the larger group would lack a live majority."""
         members = self.newest().members
-        able = len([known for known in self.members() if known.me in members])
-        if len(members) >= ROUTERS_MAX or 2 * able <= len(members) + 1:
+        live = len([known for known in self.members() if known.me in members])
+        if len(members) >= ROUTERS_MAX or 2 * live <= len(members) + 1:
             return False
-        return self.ask(asked, Change(self.newest().number, add=router, resizes=True))
+        return self.request_change(leader, Change(self.newest().number, add=router, resizes=True))
 
-    def remove(self, asked: ProcessId, router: ProcessId, *, resizes: bool) -> bool:
+    def remove(self, leader: ProcessId, router: ProcessId, *, resizes: bool) -> bool:
         """Request the removal of a member, unless the smaller group would lack a live majority."""
         newest = self.newest()
         after = tuple(member for member in newest.members if member != router)
-        if len(after) < LEAST_ROUTERS or router not in newest.members or not self._is_able(after, set()):
+        if len(after) < ROUTERS_MIN or router not in newest.members or not self._has_majority(after, set()):
             return False
-        return self.ask(asked, Change(newest.number, remove=router, resizes=resizes))
+        return self.request_change(leader, Change(newest.number, remove=router, resizes=resizes))
 
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Return whether no change is in flight and no live joiner is waiting for a vacancy that exists."""
         leader = self.world.leader()
         if leader is None or self.is_changing():
             return False
         memberships: Any = self.world.router(leader).broadcast.memberships  # type: ignore[attr-defined]
-        return len(memberships.newest.members) >= memberships.size or not self.uninformed.keys() & set(
+        return len(memberships.newest.members) >= memberships.size or not self.joiners.keys() & set(
             self.world.alive("router")
         )

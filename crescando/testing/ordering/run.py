@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.testing.checks.checkers import (
     Violations,
@@ -18,14 +18,14 @@ from crescando.testing.checks.checkers import (
     check_scopes,
     check_verdicts,
 )
-from crescando.testing.checks.judge import Judgement, judge_order
+from crescando.testing.checks.judge import ReferenceLog, build_log
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.harness.scenario import Scenario
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.ordering.faults import ORDER_KINDS
 from crescando.testing.ordering.groups import GroupsScenario
-from crescando.testing.ordering.situations import odd_duplicates
+from crescando.testing.ordering.situations import count_misaligned_duplicates
 from crescando.testing.ordering.world import OrderWorld
 from crescando.types import ProcessId
 
@@ -73,7 +73,7 @@ def run_order_seed(
     drawn = draw_order_faults(seed, kinds) if faults is None else list(faults)
     world = OrderWorld(seed, scenario=scenario or GroupsScenario(), factories=factories)
     run_order(world, drawn)
-    return judge_world(world, drawn)
+    return check_world(world, drawn)
 
 
 def run_order(world: OrderWorld, faults: Sequence[Fault]) -> None:
@@ -82,29 +82,29 @@ def run_order(world: OrderWorld, faults: Sequence[Fault]) -> None:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
     world.time.run_until(ORDER_SPAN_S, events_max=ORDER_EVENTS_MAX)
     world.heal()
-    now_s, rested = ORDER_SPAN_S, 0
-    while now_s < ORDER_SPAN_S + ORDER_LIVENESS_S and rested < 3:
-        world.look_after()
+    now_s, n_quiet = ORDER_SPAN_S, 0
+    while now_s < ORDER_SPAN_S + ORDER_LIVENESS_S and n_quiet < 3:
+        world.accuse_dead()
         now_s += 0.25
         world.time.run_until(now_s, events_max=ORDER_EVENTS_MAX)
-        rested = rested + 1 if world.is_at_rest() else 0
+        n_quiet = n_quiet + 1 if world.is_at_rest() else 0
 
 
-def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
+def check_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
     """Run the checkers on a finished world and collect its counters."""
     trace = world.trace
     # Merge all routers' decisions, since snapshots skip instances. Agreement is checked separately.
     by_instance = {instance: batch for known in trace.learned.values() for instance, batch in known}
     learned = sorted(by_instance.items())
-    q = judge_order(learned, world.scenario.view(world.genesis), world.scenario.judge)
+    log = build_log(learned, world.scenario.view(world.genesis), world.scenario.judge)
     alive = {process for process, node in world.nodes.items() if node.is_alive}
-    correct = {process for process in alive if process not in q.suspected}
+    correct = {process for process in alive if process not in log.suspected}
     violations = [
         *check_agreement(trace),
-        *check_order(trace, q),
-        *check_delivery(trace, q, correct=correct),
-        *check_scopes(q),
-        *check_verdicts(trace, q),
+        *check_order(trace, log),
+        *check_delivery(trace, log, correct=correct),
+        *check_scopes(log),
+        *check_verdicts(trace, log),
         *(
             f"{process} failed: {node.stopped}"
             for process, node in world.nodes.items()
@@ -118,9 +118,9 @@ def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
             f"({world.time.now_s():.1f} s)"
         )
     else:
-        violations += check_liveness(trace, q, correct=correct)
+        violations += check_liveness(trace, log, correct=correct)
         violations += _check_rest(world)
-    counted = {**world.counted, **_facts(world, q, learned)}
+    counted = {**world.counted, **_counters(world, log, learned)}
     return Verdict(
         world.seed, violations, list(faults), counted, trace.digest(), virtual_s=world.time.now_s()
     )
@@ -128,35 +128,37 @@ def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
 
 def _check_rest(world: OrderWorld) -> Violations:
     """Check that the membership is complete, routers retain no stable batches, and their Configs agree."""
-    found: Violations = []
+    violations: Violations = []
     configs: dict[bytes, list[ProcessId]] = {}
     leader = world.leader()
-    if world.is_healed_whole and not world.group.is_whole():
-        found.append(f"membership: {world.group.newest()} is not the intended membership")
+    if world.restarts_all and not world.group.is_complete():
+        violations.append(f"membership: {world.group.newest()} is not the intended membership")
     for router in world.group.members():
         process = router.me
         if router.n_pending:
-            found.append(f"memory: {process} retains {router.n_pending} stable batches")
+            violations.append(f"memory: {process} retains {router.n_pending} stable batches")
         if leader is not None and router.mseq.position == world.router(leader).mseq.position:
             configs.setdefault(router.mseq.config.digest(), []).append(process)
     if len(configs) > 1:
-        found.append(f"config: routers differ: {sorted(configs.values())}")
-    return found
+        violations.append(f"config: routers differ: {sorted(configs.values())}")
+    return violations
 
 
-def _facts(world: OrderWorld, q: Judgement, learned: list[tuple[int, Batch | None]]) -> dict[str, int]:
+def _counters(
+    world: OrderWorld, log: ReferenceLog, learned: list[tuple[int, InstanceBatch | None]]
+) -> dict[str, int]:
     routers: list[Router[Any]] = [n.core for n in world.nodes.values() if isinstance(n.core, Router)]
     return {
-        "hole_at_takeover": len(q.gap_instances),
-        "config_inside_batch": q.mixed_batches,
-        "duplicate_at_other_borders": odd_duplicates(learned),
-        "void": q.void,
-        "gaps": q.gaps,
-        "duplicates": q.duplicates,
-        "suspected": len(q.suspected),
+        "hole_at_takeover": len(log.gap_instances),
+        "config_inside_batch": log.mixed_batches,
+        "duplicate_at_other_borders": count_misaligned_duplicates(learned),
+        "void": log.void,
+        "gaps": log.gaps,
+        "duplicates": log.duplicates,
+        "suspected": len(log.suspected),
         "snapshots": sum(map(len, world.trace.installed.values())),
-        "refused": sum(appended.destinations is None for appended in q.appended),
+        "refused": sum(entry.destinations is None for entry in log.entries),
         "lost": sum(len(numbers) for router in routers for numbers in router.window.lost.values()),
-        "appended": len(q.appended),
+        "appended": len(log.entries),
         "events": world.time.n_events,
     }

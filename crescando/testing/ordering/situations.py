@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.consensus.base import Ballot
-from crescando.routing.ecast.messages import Batch, Deliver
+from crescando.routing.ecast.messages import Deliver, InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.testing.ordering.routers import RoutedWorld
 from crescando.types import ProcessId
@@ -35,17 +35,17 @@ SITUATIONS = (
 """
 
 
-class Watch:
+class SituationCounter:
     """Counts the situations of one `RoutedWorld`. `delivering` is the highest ballot of any delivery sent."""
 
     def __init__(self, world: RoutedWorld) -> None:
         self._world = world
         self.delivering: Ballot | None = None
-        self._overtaken: set[Ballot] = set()
+        self._superseded: set[Ballot] = set()
         self._departed: dict[ProcessId, int] = {}
         self._known_departed: set[ProcessId] = set()
         self._trimmed: dict[ProcessId, int] = {}
-        self._trimmed_beside: set[ProcessId] = set()
+        self._counted_joiners: set[ProcessId] = set()
 
     def on_send(self, sender: ProcessId, receiver: ProcessId, message: Any) -> None:
         """Detect a delivery from a superseded leader."""
@@ -54,13 +54,13 @@ class Watch:
         ballot = message.ballot
         if self.delivering is None or ballot > self.delivering:
             self.delivering = ballot
-        elif ballot < self.delivering and ballot not in self._overtaken:
-            self._overtaken.add(ballot)
+        elif ballot < self.delivering and ballot not in self._superseded:
+            self._superseded.add(ballot)
             self._world.count("two_leaders_deliver")
 
     def after_router_turn(self, router: Router[Any]) -> None:
         """Detect log trimming during a join, and the suspicion of a live sender with unlogged messages."""
-        self._look_at_trim(router)
+        self._observe_trim(router)
         departed = router.mseq.departed
         if len(departed) == self._departed.get(router.me):
             return
@@ -76,15 +76,15 @@ class Watch:
             if member.multicast.next_number - 1 > departure.learned:
                 self._world.count("live_sender_suspected")
 
-    def _look_at_trim(self, router: Router[Any]) -> None:
+    def _observe_trim(self, router: Router[Any]) -> None:
         learner: Any = router.broadcast.learner  # type: ignore[attr-defined]
         if learner.trimmed == self._trimmed.get(router.me, 0):
             return
         self._trimmed[router.me] = learner.trimmed
-        for joiner in self._world.group.uninformed:
+        for joiner in self._world.group.joiners:
             # A joiner itself trims only by installing a snapshot.
-            if joiner not in self._trimmed_beside and self._world.nodes[joiner].is_alive:
-                self._trimmed_beside.add(joiner)
+            if joiner not in self._counted_joiners and self._world.nodes[joiner].is_alive:
+                self._counted_joiners.add(joiner)
                 self._world.count("trim_beside_joiner")
 
     def before_suspicion(self, victim: ProcessId) -> None:
@@ -98,15 +98,15 @@ class Watch:
             self._world.count("full_window_at_suspicion")
 
 
-def odd_duplicates(learned: list[tuple[int, Batch | None]]) -> int:
+def count_misaligned_duplicates(learned: list[tuple[int, InstanceBatch | None]]) -> int:
     """Count submissions that overlap an earlier one of their sender but have different boundaries."""
     found = 0
     seen: dict[ProcessId, list[tuple[int, int]]] = {}
     for _, batch in learned:
         for submission in () if batch is None else batch.submissions:
-            borders = (submission.first, submission.last)
+            bounds = (submission.first, submission.last)
             before = seen.setdefault(submission.sender, [])
-            overlaps = [b for b in before if b[0] <= borders[1] and borders[0] <= b[1]]
-            found += bool(overlaps) and borders not in overlaps
-            before.append(borders)
+            overlaps = [b for b in before if b[0] <= bounds[1] and bounds[0] <= b[1]]
+            found += bool(overlaps) and bounds not in overlaps
+            before.append(bounds)
     return found

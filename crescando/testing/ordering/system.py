@@ -20,11 +20,11 @@ from crescando.routing.ecast.router import Router
 from crescando.testing.checks.trace import RecordedMulticast
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import Fault
-from crescando.testing.harness.node import Node
+from crescando.testing.harness.node import SimulatedNode
 from crescando.testing.harness.scenario import Draft, Scenario
-from crescando.testing.ordering.member import Member
-from crescando.testing.ordering.routers import RoutedWorld, RouterGroup
-from crescando.testing.ordering.situations import Watch
+from crescando.testing.ordering.member import SimulatedMember
+from crescando.testing.ordering.routers import RoutedWorld, SimulatedRouters
+from crescando.testing.ordering.situations import SituationCounter
 from crescando.testing.ordering.spec import OrderSpec
 from crescando.transport.base import Decode
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
@@ -82,14 +82,14 @@ class OrderSystem(RoutedWorld):
         self.genesis = scenario.genesis(rng, founders)
         self.members = {}
         self.failing: dict[ProcessId, None] = {}
-        self.wardens = {process.node for process in founders[: 2 if len(founders) > 3 else 1]}
+        self.monitors = {process.node for process in founders[: 2 if len(founders) > 3 else 1]}
         self.is_loaded = True
-        self.is_healed_whole = rng.random() < 0.5
-        self.watch = Watch(self)
-        network.witness = self.watch.on_send
+        self.restarts_all = rng.random() < 0.5
+        self.situations = SituationCounter(self)
+        network.on_send = self.situations.on_send
         self._incarnations: dict[tuple[str, str], int] = {}
         self._accused_s: dict[ProcessId, float] = {}
-        self.group = RouterGroup(self)
+        self.group = SimulatedRouters(self)
         for me in self.group.founders:
             self.group.start(me, self.group.founders)
         for me in founders:
@@ -97,20 +97,20 @@ class OrderSystem(RoutedWorld):
 
     # Building.
 
-    def _start_member(self, me: ProcessId) -> Member:
+    def _start_member(self, me: ProcessId) -> SimulatedMember:
         rng = random.Random(f"{self.seed}/{me}")
         multicast = RecordedMulticast(
             me, self.factories.application(me, self.group.newest().members), self.trace
         )
-        member = Member(me, multicast, rng)
+        member = SimulatedMember(me, multicast, rng)
         self.members[me] = member
         self._incarnations[me.role, me.node] = me.incarnation
         self.add(member)
-        if me.node not in self.wardens:
+        if me.node not in self.monitors:
             self._burst_later(member)
         return member
 
-    def join(self, node: str, role: str) -> Member:
+    def join(self, node: str, role: str) -> SimulatedMember:
         """Start a node's next incarnation and submit its join message."""
         incarnation = self._incarnations.get((role, node), 0) + 1
         member = self._start_member(ProcessId(role, node, incarnation))
@@ -120,79 +120,79 @@ class OrderSystem(RoutedWorld):
 
     # Workload.
 
-    def _burst_later(self, member: Member) -> None:
+    def _burst_later(self, member: SimulatedMember) -> None:
         self.later(member.rng.expovariate(BURSTS_PER_S), lambda: self._burst(member))
 
-    def _burst(self, member: Member) -> None:
+    def _burst(self, member: SimulatedMember) -> None:
         if not self.is_loaded or not self.nodes[member.me].is_alive:
             return
-        self._send_some(member)
+        self._send_burst(member)
         if member.rng.random() < 0.2:
             member.hold(member.rng.random() < 0.5)
         self._burst_later(member)
 
-    def _send_some(self, member: Member) -> None:
+    def _send_burst(self, member: SimulatedMember) -> None:
         processes = sorted(self.members)
         n = member.rng.choice((1, 1, 2, 5))
         self._submit(member, [self.scenario.draw(member.rng, member.me, processes) for _ in range(n)])
 
-    def _submit(self, member: Member, drafts: list[Draft]) -> None:
+    def _submit(self, member: SimulatedMember, drafts: list[Draft]) -> None:
         node = self.nodes[member.me]
 
         def submit() -> None:
             if node.is_alive:
                 member.submit(drafts)
-                node.pump.need_turn()
+                node.pump.schedule_turn()
 
         node.when_running(submit)
 
-    def living(self) -> list[ProcessId]:
+    def live_processes(self) -> list[ProcessId]:
         """Return all live processes, sorted."""
         return sorted(process for process, node in self.nodes.items() if node.is_alive)
 
-    def useful_members(self) -> list[ProcessId]:
+    def healthy_members(self) -> list[ProcessId]:
         """Return the live members that are not due to be accused."""
         return sorted(p for p in self.members if self.nodes[p].is_alive and p not in self.failing)
 
     def after_turn(self, core: ProcessCore) -> None:
         if isinstance(core, Router):
-            if core.me in self.group.uninformed and self.group.is_member(core):
-                del self.group.uninformed[core.me]
-            self.watch.after_router_turn(core)
+            if core.me in self.group.joiners and self.group.is_member(core):
+                del self.group.joiners[core.me]
+            self.situations.after_router_turn(core)
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         me = node.core.me
         if me.role == "router":
-            self.group.return_later(me, self.rng.uniform(0.05, 1.0))
+            self.group.restart_later(me, self.rng.uniform(0.05, 1.0))
         elif self.is_loaded:
-            self.return_later(me, self.rng.uniform(0.05, 1.0))
+            self.restart_later(me, self.rng.uniform(0.05, 1.0))
 
     # Faults.
 
     def may_lose_router(self, router: ProcessId) -> bool:
         return self.group.may_lose(router)
 
-    def return_later(self, process: ProcessId, length_s: float) -> None:
+    def restart_later(self, process: ProcessId, length_s: float) -> None:
         """Restart a stopped member as a new incarnation after a delay."""
 
-        def come_back() -> None:
+        def restart() -> None:
             if self._incarnations[process.role, process.node] == process.incarnation:
                 self.join(process.node, process.role)
 
-        self.later(length_s, come_back)
+        self.later(length_s, restart)
 
     def hold(self, victim: ProcessId, fault: Fault) -> None:
         """Make a member withhold its confirmations for the duration of the fault."""
         self.hold_for(victim, fault.length_s)
         self.count(fault.kind)
 
-    def press(self, rng: random.Random, length_s: float) -> None:
+    def add_load(self, rng: random.Random, length_s: float) -> None:
         """Schedule extra submissions by all members except monitors."""
-        for process in self.useful_members():
+        for process in self.healthy_members():
             member = self.members[process]
-            if process.node not in self.wardens:
+            if process.node not in self.monitors:
                 for _ in range(4):
-                    self.later(rng.uniform(0.0, length_s), partial(self._send_some, member))
+                    self.later(rng.uniform(0.0, length_s), partial(self._send_burst, member))
 
     def hold_for(self, victim: ProcessId, length_s: float) -> None:
         """Make a member withhold its confirmations for a while, without counting a fault."""
@@ -210,7 +210,7 @@ class OrderSystem(RoutedWorld):
                     self.count(fault.kind)
                 leader = self.leader()
                 if leader is not None:
-                    self.nodes[leader].pump.need_turn()
+                    self.nodes[leader].pump.schedule_turn()
             elif left:
                 self.later(every_s, lambda: again(left - 1))
 
@@ -218,9 +218,9 @@ class OrderSystem(RoutedWorld):
 
     def _hold(self, victim: ProcessId, hold: bool) -> None:
         self.members[victim].hold(hold)
-        self.nodes[victim].pump.need_turn()
+        self.nodes[victim].pump.schedule_turn()
 
-    def get_stuck(self, victim: ProcessId, fault: Fault) -> None:
+    def make_stuck(self, victim: ProcessId, fault: Fault) -> None:
         """Make a member withhold its confirmations until it is declared failed."""
         self.members[victim].is_stuck = True
         self._hold(victim, True)
@@ -230,7 +230,7 @@ class OrderSystem(RoutedWorld):
     def suspect_wrongly(self, accuser: ProcessId, victim: ProcessId, fault: Fault) -> None:
         """Make a member accuse a live one that has a message in flight."""
         member = self.members[victim]
-        if victim.node not in self.wardens:
+        if victim.node not in self.monitors:
             # Monitors send no data, so that their accusations never wait behind it.
             self._submit(member, [self.scenario.draw(member.rng, victim, sorted(self.members))])
         self._accuse(accuser, victim)
@@ -247,12 +247,12 @@ class OrderSystem(RoutedWorld):
         for victim in self.failing:
             if victim in suspected or self.time.now_s() < self._accused_s.get(victim, -1.0) + 1.0:
                 continue
-            accusers = [process for process in self.useful_members() if process.node in self.wardens]
+            accusers = [process for process in self.healthy_members() if process.node in self.monitors]
             if accusers:
                 self._accuse(self.rng.choice(accusers), victim)
 
     def _accuse(self, accuser: ProcessId, victim: ProcessId) -> None:
-        self.watch.before_suspicion(victim)
+        self.situations.before_suspicion(victim)
         self._accused_s[victim] = self.time.now_s()
         payload = self.scenario.suspect(victim)
         self._submit(self.members[accuser], [Draft(MessageKind.CONFIG, -1, (), payload)])
@@ -263,29 +263,29 @@ class OrderSystem(RoutedWorld):
         """End temporary faults and the workload. In half of the seeds, also restart crashed routers."""
         super().heal()
         self.is_loaded = False
-        if self.is_healed_whole:
-            self.group.return_all()
-        for process in self.useful_members():
+        if self.restarts_all:
+            self.group.restart_all()
+        for process in self.healthy_members():
             self._hold(process, False)
 
-    def look_after(self) -> None:
+    def accuse_dead(self) -> None:
         """Accuse all dead members, restarting a monitor if none is left."""
         suspected = self.suspected()
         for process in self.members:
             if not self.nodes[process].is_alive and process not in suspected:
                 self.failing.setdefault(process)
-        able = set(self.useful_members()) - suspected
-        if not any(process.node in self.wardens for process in able):
-            role, node = min(key for key in self._incarnations if key[1] in self.wardens)
+        healthy = set(self.healthy_members()) - suspected
+        if not any(process.node in self.monitors for process in healthy):
+            role, node = min(key for key in self._incarnations if key[1] in self.monitors)
             self.join(node, role)
         self.accuse_failing()
 
     def is_at_rest(self) -> bool:
         """Return whether all healthy members have their outcomes and the routers have nothing pending."""
-        for process in self.useful_members():
+        for process in self.healthy_members():
             multicast = self.members[process].multicast
             if multicast.n_unstable or multicast.has_events:
                 return False
         if any(router.n_pending for router in self.group.members()):
             return False
-        return self.group.is_whole() or not self.is_healed_whole
+        return self.group.is_complete() or not self.restarts_all

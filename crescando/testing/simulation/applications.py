@@ -19,9 +19,9 @@ from crescando.client.futures.pending import Pending
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import OperationError, RowsRejectedError
-from crescando.testing.checks.serial import DUPLICATE, READS, UNSEEN, Attempt, Statement, View
+from crescando.testing.checks.serial import DUPLICATE, READS, UNSEEN, Attempt, ModelStatement, TableView
 from crescando.testing.checks.workload import Row
-from crescando.testing.simulation.sessions import Connection, SessionCluster
+from crescando.testing.simulation.sessions import SessionCluster, SimulatedBackend
 
 TABLES = ("accounts", "others")
 KEYS, GROUPS = range(12), range(4)
@@ -37,12 +37,12 @@ FILTERS: dict[str | None, Callable[[Row], bool]] = {
 
 
 @dataclass(slots=True)
-class History:
+class Observations:
     """What the applications of one run observed."""
 
-    attempts: list[tuple[Attempt, Connection, list[Pending]]] = field(default_factory=list)
+    attempts: list[tuple[Attempt, SimulatedBackend, list[Pending]]] = field(default_factory=list)
     """Each attempt with its connection and operations; the last operation determines its log position."""
-    views: list[View] = field(default_factory=list)
+    views: list[TableView] = field(default_factory=list)
     is_ending: bool = False
 
 
@@ -50,11 +50,11 @@ class _RollbackError(Exception):
     """Raised by a transaction's function to force a rollback."""
 
 
-class Writer:
+class WriterApplication:
     """Runs one transaction or ordinary statement at a time, on some keys and groups."""
 
     def __init__(
-        self, connection: Connection, history: History, keys: Sequence[int], groups: Sequence[int]
+        self, connection: SimulatedBackend, history: Observations, keys: Sequence[int], groups: Sequence[int]
     ) -> None:
         self._connection, self._history = connection, history
         self._keys, self._groups = keys, groups
@@ -65,20 +65,20 @@ class Writer:
 
     async def run(self) -> None:
         """Work until the run ends and one more transaction has committed."""
-        await _look_up(self._session)
+        await _wait_for_tables(self._session)
         while not self._history.is_ending:
-            await (self._transaction() if self._rng.random() < 0.6 else self._ordinary())
+            await (self._transaction() if self._rng.random() < 0.6 else self._single_statement())
             await asyncio.sleep(self._rng.choice((0.0, self._rng.expovariate(0.5 / PAUSE_S))))
         while not await self._transaction():
             await asyncio.sleep(PAUSE_S)
 
-    def _draw(self, verbs: Sequence[str], key: int | None = None) -> Statement:
+    def _random_statement(self, kinds: Sequence[str], key: int | None = None) -> ModelStatement:
         rng = self._rng
-        verb, table = rng.choice(verbs), TABLES[rng.random() < 0.15]
+        kind, table = rng.choice(kinds), TABLES[rng.random() < 0.15]
         column, equals = "k", rng.choice(self._keys) if key is None else key
-        if key is None and verb not in ("insert", "upsert", "delete") and rng.random() < 0.35:
+        if key is None and kind not in ("insert", "upsert", "delete") and rng.random() < 0.35:
             column, equals = "g", rng.choice(self._groups)
-        return Statement(verb, table, column, equals, rng.randrange(10_000), rng.choice(self._groups))
+        return ModelStatement(kind, table, column, equals, rng.randrange(10_000), rng.choice(self._groups))
 
     def _begin(self, kind: str) -> Attempt:
         attempt = Attempt(f"{kind} {len(self._history.attempts)} of {self._connection.core.me}")
@@ -86,8 +86,8 @@ class Writer:
         self._history.attempts.append((attempt, self._connection, self._sent))
         return attempt
 
-    async def _ordinary(self) -> None:
-        attempt, statement = self._begin("statement"), self._draw((*WRITES, "select", "select"))
+    async def _single_statement(self) -> None:
+        attempt, statement = self._begin("statement"), self._random_statement((*WRITES, "select", "select"))
         attempt.results, attempt.applied = [(statement, UNSEEN)], "unknown"
         try:
             result = await _execute(self._session, statement, self._rng.choice(("sequential", "snapshot")))
@@ -99,10 +99,12 @@ class Writer:
     async def _transaction(self) -> bool:
         rng = self._rng
         key = rng.choice(self._keys) if rng.random() < 0.3 else None
-        statements = [self._draw(("select", *READS), key) for _ in range(rng.choice((0, 1, 1, 2)))]
-        statements += [self._draw(WRITES, key) for _ in range(rng.choice((0, 1, 1, 2, 2)))]
+        statements = [
+            self._random_statement(("select", *READS), key) for _ in range(rng.choice((0, 1, 1, 2)))
+        ]
+        statements += [self._random_statement(WRITES, key) for _ in range(rng.choice((0, 1, 1, 2, 2)))]
         if not statements or rng.random() < 0.3:
-            statements.append(self._draw(READS, key))
+            statements.append(self._random_statement(READS, key))
         raises, attempts = rng.random() < 0.05, list[Attempt]()
 
         async def function(tx: Any) -> None:
@@ -133,7 +135,7 @@ class Writer:
 WRITES = ("insert", "upsert", "upsert", "set", "add", "add", "move", "delete")
 
 
-async def _look_up(session: Session) -> None:
+async def _wait_for_tables(session: Session) -> None:
     while True:
         with suppress(OperationError):
             if await session.tables_nowait() == TABLES:
@@ -141,11 +143,11 @@ async def _look_up(session: Session) -> None:
         await asyncio.sleep(PAUSE_S)
 
 
-async def _execute(source: Any, statement: Statement, isolation: Any = "sequential") -> object:
-    verb, name, column, equals, v, g = statement
+async def _execute(source: Any, statement: ModelStatement, isolation: Any = "sequential") -> object:
+    kind, name, column, equals, v, g = statement
     table: Table = source.table(name)
     where = col(column) == equals
-    match verb:
+    match kind:
         case "select":
             return sorted((await table.select_nowait(where=where, isolation=isolation)).rows())
         case "count":
@@ -158,17 +160,17 @@ async def _execute(source: Any, statement: Statement, isolation: Any = "sequenti
             return (await table.delete(where)).affected
         case "insert" | "upsert":
             try:
-                return (await getattr(table, verb)([{"k": equals, "v": v, "g": g}])).affected
+                return (await getattr(table, kind)([{"k": equals, "v": v, "g": g}])).affected
             except RowsRejectedError:
                 return DUPLICATE
     changes: dict[str, Any] = {"set": {"v": v}, "add": {"v": col("v") + v}, "move": {"g": g}}
-    return (await table.update(where, changes[verb])).affected
+    return (await table.update(where, changes[kind])).affected
 
 
 class Mirror:
     """A copy of some rows that a feed maintains. It survives its process and resumes in the next one."""
 
-    def __init__(self, world: SessionCluster, history: History, rng: random.Random) -> None:
+    def __init__(self, world: SessionCluster, history: Observations, rng: random.Random) -> None:
         self._world, self._history, self._rng = world, history, rng
         self._table = TABLES[rng.random() < 0.15]
         self._where = rng.choice((None, *FILTERS))
@@ -177,14 +179,14 @@ class Mirror:
         self._rows: dict[int, Row] = {}
         self._token: Any = None
 
-    def view(self, point: tuple[int, int]) -> View:
+    def view(self, point: tuple[int, int]) -> TableView:
         """Return the current rows, to be compared with the table at `point`."""
         name = f"mirror: {self._table} where {self._where} (keep={self._keep})"
-        return View(name, point, self._table, FILTERS[self._where], sorted(self._rows.values()))
+        return TableView(name, point, self._table, FILTERS[self._where], sorted(self._rows.values()))
 
-    async def run(self, connection: Connection, session: Session) -> None:
+    async def run(self, connection: SimulatedBackend, session: Session) -> None:
         """Follow the table for as long as the process lives."""
-        await _look_up(session)
+        await _wait_for_tables(session)
         table = session.table(self._table)
         async for batch in table.subscribe(self._where, keep=self._keep, after=self._token):
             if batch.is_snapshot:

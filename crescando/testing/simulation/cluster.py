@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.composition.assembly import Assembly, Names
+from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.engine.statement.shape import Kind
@@ -40,11 +40,11 @@ from crescando.routing.rubberband.messages import decode_message
 from crescando.routing.rubberband.ring import Ring
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.held import Sample, sample
-from crescando.testing.checks.isolation import Asked, Told
-from crescando.testing.checks.judge import Judgement
+from crescando.testing.checks.held import EngineSample, sample_engine
+from crescando.testing.checks.isolation import ReadBounds, SeenPositions
+from crescando.testing.checks.judge import ReferenceLog
 from crescando.testing.checks.trace import RecordedBroadcast, RecordedMulticast
-from crescando.testing.checks.workload import SCHEMA, Step, Workload
+from crescando.testing.checks.workload import SCHEMA, ModelStep, Workload
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.world import Pairs, World
@@ -52,7 +52,7 @@ from crescando.testing.ordering.spec import with_small_slices
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import KeyRange, MessageKind, ProcessId
 
-SAMPLED = 0.1
+SAMPLE_RATE = 0.1
 """The probability of sampling an engine after a turn, if it has executed anything since its last sample."""
 
 Outcome = ReadOutcome | WriteOutcome | Exception
@@ -65,10 +65,10 @@ class ClientScript:
     core: Client
     rng: random.Random
     next_token: int = 1
-    steps: dict[int, Step] = field(default_factory=dict)
+    steps: dict[int, ModelStep] = field(default_factory=dict)
     numbers: dict[int, int] = field(default_factory=dict)
     """The message number of each operation; the latest if it was resubmitted."""
-    asked: dict[int, Asked] = field(default_factory=dict)
+    read_bounds: dict[int, ReadBounds] = field(default_factory=dict)
     """The freshness bounds of each snapshot or basic read."""
     seen: int = -1
     """The highest position that the client has seen."""
@@ -123,13 +123,13 @@ class SimulatedCluster(World):
         )
         self.clients: dict[ProcessId, ClientScript] = {}
         self.outcomes: dict[tuple[ProcessId, int], Outcome] = {}
-        self.told_s: dict[tuple[ProcessId, int], float] = {}
+        self.completed_s: dict[tuple[ProcessId, int], float] = {}
         self.stable: set[tuple[ProcessId, int]] = set()
-        self.told = Told()
-        self.samples: list[Sample] = []
+        self.seen = SeenPositions()
+        self.samples: list[EngineSample] = []
         self._executed: dict[ProcessId, int] = {}
         # A separate generator, so that sampling does not change the run.
-        self._looking = random.Random(f"{seed}/looking")
+        self._sampling_rng = random.Random(f"{seed}/looking")
         self.workload = Workload(SCHEMA.with_ids(0))
         self._engine = engine
         self._start()
@@ -143,7 +143,7 @@ class SimulatedCluster(World):
     # Building.
 
     def _genesis(self) -> Rubberband:
-        names = Names.of(self.spec)
+        names = InitialProcesses.of(self.spec)
         ids = None
         if self.rng.random() < 0.5:
             ids = sorted({self.rng.getrandbits(64) for _ in range(self.spec.storages)})
@@ -155,7 +155,7 @@ class SimulatedCluster(World):
         )
 
     def _draw_config(self) -> Rubberband:
-        empty, names = self._genesis(), Names.of(self.spec)
+        empty, names = self._genesis(), InitialProcesses.of(self.spec)
         create = encode_message(CreateTable(SCHEMA))
         return empty.apply(Message(names.supers[0], 0, MessageKind.CONFIG, -1, (), 0, create))
 
@@ -177,10 +177,10 @@ class SimulatedCluster(World):
     def start(self, me: ProcessId) -> None:
         """Start a storage process or supervisor, either a founder or a joiner."""
         if me.role == "super":
-            self.add(self.assembly.super_(me))
+            self.add(self.assembly.supervisor(me))
             return
         engine = self.make_engine(me)
-        engine.set_arcs(self.assembly.config.owned_arcs(me))
+        engine.set_ranges(self.assembly.config.owned_arcs(me))
         self.add(self.assembly.storage(me), engine)
 
     def make_engine(self, me: ProcessId) -> Engine:
@@ -200,9 +200,9 @@ class SimulatedCluster(World):
 
     def configure(self, script: ClientScript, message: Any) -> int | None:
         """Submit a configuration message; return its number, or None if the client did not send it."""
-        number = script.core.configure(script.next_token, encode_message(message))
+        number = script.core.submit_config(script.next_token, encode_message(message))
         script.next_token += 1
-        self.nodes[script.core.me].pump.need_turn()
+        self.nodes[script.core.me].pump.schedule_turn()
         return number
 
     def burst(self, script: ClientScript, n: int) -> None:
@@ -213,25 +213,25 @@ class SimulatedCluster(World):
             request = self.workload.draw(script.rng)
             is_read = request.shape.kind is Kind.READ
             if is_read or not script.only_reads:
-                self.ask(script, request, self._isolation(script) if is_read else "sequential")
-        self.nodes[script.core.me].pump.need_turn()
+                self.submit(script, request, self._isolation(script) if is_read else "sequential")
+        self.nodes[script.core.me].pump.schedule_turn()
 
     def _isolation(self, script: ClientScript) -> Isolation:
         """Draw a read's isolation level."""
         drawn = script.rng.random()
         return "snapshot" if drawn < 0.4 else "basic" if drawn < 0.65 else "sequential"
 
-    def ask(self, script: ClientScript, request: Request, isolation: Isolation = "sequential") -> int:
+    def submit(self, script: ClientScript, request: Request, isolation: Isolation = "sequential") -> int:
         """Submit one operation and return its token."""
         token, script.next_token = script.next_token, script.next_token + 1
         script.steps[token] = self.workload.interpret_request(request)
         if isolation != "sequential":
             request = msgspec.structs.replace(request, isolation=isolation)
             lease_s = self.spec.super_.suspicion_s / 2 if isolation == "basic" else 0.0
-            told = self.told.by(self.time.now_s() - lease_s)
-            script.asked[token] = Asked(isolation, script.seen, told)
+            seen_by_any = self.seen.highest_at(self.time.now_s() - lease_s)
+            script.read_bounds[token] = ReadBounds(isolation, script.seen, seen_by_any)
         script.core.request(token, request)
-        self.nodes[script.core.me].pump.need_turn()
+        self.nodes[script.core.me].pump.schedule_turn()
         return token
 
     def _scratch_message(self, script: ClientScript) -> Any:
@@ -251,11 +251,11 @@ class SimulatedCluster(World):
     def after_turn(self, core: ProcessCore) -> None:
         """Sample a storage process's engine, or collect a client's completions."""
         if isinstance(core, Storage):
-            self._look_at(core)
+            self._maybe_sample(core)
         if isinstance(core, Client):
             self.clients[core.me].numbers.update(core.numbers())
-            for completion in one_by_one(core.take_told()):
-                self.hear(core, completion)
+            for completion in one_by_one(core.take_events()):
+                self.observe_completion(core, completion)
                 key = (core.me, completion.token)
                 if self.on_completion(key, completion):
                     continue
@@ -265,33 +265,33 @@ class SimulatedCluster(World):
                     self.outcomes[key] = completion.error
                 elif isinstance(completion.outcome, ReadOutcome | WriteOutcome):
                     self.outcomes[key] = completion.outcome
-                    self.told_s[key] = self.time.now_s()
+                    self.completed_s[key] = self.time.now_s()
                     script = self.clients[core.me]
                     script.seen = max(script.seen, completion.outcome.latest)
-                    self.told.tell(script.seen, self.time.now_s())
+                    self.seen.record(script.seen, self.time.now_s())
 
-    def hear(self, core: Client, completion: Completion) -> None:
+    def observe_completion(self, core: Client, completion: Completion) -> None:
         """Hook that observes every completion."""
 
     def on_completion(self, key: tuple[ProcessId, int], completion: Completion) -> bool:
         """Hook for completions outside the workload; return True if it handled this one."""
         return False
 
-    def before_judging(self, q: Judgement) -> None:
+    def before_checks(self, log: ReferenceLog) -> None:
         """Hook that registers model steps for log entries outside the workload."""
 
-    def _look_at(self, core: Storage) -> None:
+    def _maybe_sample(self, core: Storage) -> None:
         """Occasionally sample an engine that has executed something since its last sample."""
         known = self._executed.get(core.me, -1)
-        if core.executed <= known or self._looking.random() >= SAMPLED:
+        if core.executed <= known or self._sampling_rng.random() >= SAMPLE_RATE:
             return
         self._executed[core.me] = core.executed
         engine = self.nodes[core.me].engine
-        arcs = self.arcs_of(core.me)
-        if engine is not None and arcs:
-            self.samples.append(sample(core.me, core.executed, engine, arcs, self.workload))
+        ranges = self.ranges_of(core.me)
+        if engine is not None and ranges:
+            self.samples.append(sample_engine(core.me, core.executed, engine, ranges, self.workload))
 
-    def arcs_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
+    def ranges_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
         """Return the key ranges that a storage process's engine is configured to hold."""
         return self.assembly.config.owned_arcs(process)
 
@@ -325,14 +325,14 @@ class SimulatedCluster(World):
             case "partition" | "one_way":
                 self.partition(rng, fault, sorted(self.nodes))
             case "reset":
-                self.reset_sessions(rng, fault)
+                self.reset_connections(rng, fault)
             case "slow":
                 victim = rng.choice(sorted(self.nodes))
                 self.slow(victim, fault, lambda: (rng.uniform(5.0, 80.0), rng.uniform(5.0, 80.0)))
             case "usurp":
                 self.usurp(fault)
             case "part_routers":
-                self.part_routers(rng, fault)
+                self.split_routers(rng, fault)
             case "isolate":
                 self._isolate(rng, fault)
 
@@ -350,7 +350,7 @@ class SimulatedCluster(World):
         pairs = {(a, b) for a in inside for b in outside}
         self.cut(pairs | {(b, a) for a, b in pairs}, fault, resets=True)
         if rng.random() < 0.5:
-            self._forsake(pairs, fault)
+            self._half_open_links(pairs, fault)
         reader.only_reads = True
 
         def write_again() -> None:
@@ -358,7 +358,7 @@ class SimulatedCluster(World):
 
         self.later(fault.length_s, write_again)
 
-    def _forsake(self, pairs: Pairs, fault: Fault) -> None:
+    def _half_open_links(self, pairs: Pairs, fault: Fault) -> None:
         """Make each connection half-open: its second process notices the loss at once, its first does not.
 
         The isolated process can then be replaced within milliseconds, while it still relies on the last
@@ -383,12 +383,12 @@ class SimulatedCluster(World):
 
     def is_expendable(self, process: ProcessId) -> bool:
         """Return whether its ranges keep another live replica that is unlikely to be declared failed."""
-        suspects = {process, *self.suspected(), *self._accused(), *self._out_of_reach()}
-        able = {other for other in self.alive("storage") if other not in suspects}
+        suspects = {process, *self.suspected(), *self._accused(), *self._unreachable()}
+        healthy = {other for other in self.alive("storage") if other not in suspects}
         return all(
-            process not in owners or not able.isdisjoint(owners)
+            process not in owners or not healthy.isdisjoint(owners)
             for ring in self.rings()
-            for owners in map(ring.owners, range(len(ring.arcs)))
+            for owners in map(ring.owners, range(len(ring.key_ranges)))
         )
 
     def rings(self) -> tuple[Ring, ...]:
@@ -405,7 +405,7 @@ class SimulatedCluster(World):
         )
         return {vote.accused for vote in votes if isinstance(vote, Suspect)}
 
-    def _out_of_reach(self) -> set[ProcessId]:
+    def _unreachable(self) -> set[ProcessId]:
         """Return the processes that may be accused soon: paused, or partitioned from a supervisor."""
         with_supers = [pair for pair in self.network.faults.cut if "super" in (pair[0].role, pair[1].role)]
         cut = {process for pair in with_supers for process in pair}

@@ -29,12 +29,12 @@ from crescando.testing.simulation.cluster import ClientScript
 from crescando.testing.simulation.elastic import (
     TRANSFORMATIONS,
     VICTIMS,
-    Aim,
+    CrashPoint,
     ElasticCluster,
+    check_elastic,
     draw_transformation,
-    judge_elastic,
 )
-from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
+from crescando.testing.simulation.run import EVENTS_MAX, run_to_rest, schedule_load
 from crescando.testing.simulation.stages import STEPS
 
 SUSPICION_S = 1.0
@@ -61,13 +61,13 @@ SPAN_S = 8.0
 LEVELS: tuple[Isolation, ...] = ("sequential", "snapshot", "basic")
 
 PROBE_S = 0.05
-PRESS_S = 0.01
+WRITE_EVERY_S = 0.01
 
 TASK_ROUNDS = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Round:
+class MatrixRound:
     """The result of one round.
 
     Attributes
@@ -81,25 +81,25 @@ class Round:
     """
 
     number: int
-    aim: Aim
-    struck: bool
-    fate: str
+    point: CrashPoint
+    crashed: bool
+    outcome: str
     outage_s: float
     violations: Violations
 
 
-def aims(n: int) -> list[Aim]:
+def crash_points(n: int) -> list[CrashPoint]:
     """Return the crash points of `n` rounds, covering every change and step before repeating any."""
     pairs = [(kind, step) for step in STEPS for kind in TRANSFORMATIONS]
     found = []
     for number in range(n):
-        turn, place = divmod(number, len(pairs))
-        kind, step = pairs[place]
-        found.append(Aim(step, VICTIMS[(turn + place) % len(VICTIMS)], kind))
+        turn, index = divmod(number, len(pairs))
+        kind, step = pairs[index]
+        found.append(CrashPoint(step, VICTIMS[(turn + index) % len(VICTIMS)], kind))
     return found
 
 
-def run_round(number: int, aim: Aim, *, engine: Callable[[], Engine]) -> Round:
+def run_round(number: int, point: CrashPoint, *, engine: Callable[[], Engine]) -> MatrixRound:
     """Run one round, with `number` as its seed."""
     world = ElasticCluster(number, engine=engine, spec=SPEC, n_standbys=2)
     rng = random.Random(f"{number}/matrix")
@@ -110,48 +110,50 @@ def run_round(number: int, aim: Aim, *, engine: Callable[[], Engine]) -> Round:
     probes: dict[int, tuple[int, float]] = {}
     world.time.run_until(0.3)
     _fill(world)
-    load(world, 0.4, SPAN_S)
+    schedule_load(world, 0.4, SPAN_S)
     when_s = 0.5
     while when_s < SPAN_S:
         world.time.call_at(when_s, partial(_probe, world, prober, probes, rng))
         when_s += PROBE_S
-    _press(world)
-    world.aims.append(aim)
+    _keep_writing(world)
+    world.crash_points.append(point)
     for at_s in range(int(LOADED_S), int(SPAN_S)):
-        world.time.call_at(float(at_s), partial(_attempt, world, aim, rng))
+        world.time.call_at(float(at_s), partial(_begin_change, world, point, rng))
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
-    world.aims.clear()
+    world.crash_points.clear()
     world.heal()
     world.later(2.0, world.administer)
     run_to_rest(world)
-    verdict = judge_elastic(world, [], ConfigJudge(), lambda config: config)
+    verdict = check_elastic(world, [], ConfigJudge(), lambda config: config)
     outage_s = longest_outage_s(world, prober, probes)
     if outage_s > OUTAGE_MAX_S:
         verdict.violations.append(f"availability: a row could not be read for {outage_s:.2f} s")
     ended, dropped = (verdict.counted.get(f"changes_{fate}", 0) for fate in ("ended", "dropped"))
-    struck = any(name.startswith("crash_") and "_at_" in name for name in world.counted)
-    return Round(number, aim, struck, f"{ended} ended, {dropped} dropped", outage_s, verdict.violations)
+    crashed = any(name.startswith("crash_") and "_at_" in name for name in world.counted)
+    return MatrixRound(
+        number, point, crashed, f"{ended} ended, {dropped} dropped", outage_s, verdict.violations
+    )
 
 
 def _fill(world: ElasticCluster) -> None:
     script = next(iter(world.clients.values()))
     for key in range(KEYS):
-        world.ask(script, world.workload._put("upsert", [key], [key], key % 4))
+        world.submit(script, world.workload._put("upsert", [key], [key], key % 4))
 
 
-def _press(world: ElasticCluster) -> None:
+def _keep_writing(world: ElasticCluster) -> None:
     """Write continuously until the crash, so that a receiver has writes to catch up with."""
     writer = next(iter(world.clients.values()))
-    if world.time.now_s() < SPAN_S and (world.aims or world.time.now_s() < LOADED_S):
-        world.ask(writer, world.workload._where("add_by_group", (1, 1)))
-        world.later(PRESS_S, partial(_press, world))
+    if world.time.now_s() < SPAN_S and (world.crash_points or world.time.now_s() < LOADED_S):
+        world.submit(writer, world.workload._where("add_by_group", (1, 1)))
+        world.later(WRITE_EVERY_S, partial(_keep_writing, world))
 
 
-def _attempt(world: ElasticCluster, aim: Aim, rng: random.Random) -> None:
+def _begin_change(world: ElasticCluster, point: CrashPoint, rng: random.Random) -> None:
     """Begin the ring change, unless the crash has happened or a change is in progress."""
     config = world.newest()
-    if aim in world.aims and not config.changes:
-        transformation = draw_transformation(rng, config, aim.kind)
+    if point in world.crash_points and not config.changes:
+        transformation = draw_transformation(rng, config, point.kind)
         if transformation is not None:
             writers = [client for client in world.alive("client") if not world.clients[client].only_reads]
             world.begin(world.clients[rng.choice(writers)], config, transformation)
@@ -162,7 +164,7 @@ def _probe(
 ) -> None:
     """Read a random row at a random isolation level."""
     key = rng.randrange(KEYS)
-    token = world.ask(prober, world.workload._where("read_by_key", (key,)), rng.choice(LEVELS))
+    token = world.submit(prober, world.workload._where("read_by_key", (key,)), rng.choice(LEVELS))
     probes[token] = key, world.time.now_s()
 
 
@@ -170,16 +172,16 @@ def longest_outage_s(
     world: ElasticCluster, prober: ClientScript, probes: dict[int, tuple[int, float]]
 ) -> float:
     """Return the longest time from a probe until it, or a later probe of the same row, succeeded."""
-    told: dict[int, list[tuple[float, float]]] = defaultdict(list)
-    for token, (key, asked_s) in probes.items():
+    answered: dict[int, list[tuple[float, float]]] = defaultdict(list)
+    for token, (key, sent_s) in probes.items():
         if isinstance(world.outcomes.get((prober.core.me, token)), ReadOutcome):
-            told[key].append((asked_s, world.told_s[prober.core.me, token]))
+            answered[key].append((sent_s, world.completed_s[prober.core.me, token]))
     longest_s = 0.0
-    for key, asked_s in probes.values():
-        answers_s = [told_s for since_s, told_s in told[key] if since_s >= asked_s]
+    for key, sent_s in probes.values():
+        answers_s = [done_s for since_s, done_s in answered[key] if since_s >= sent_s]
         # Ignore failures at the very end, which have no later probe.
-        if answers_s or asked_s < SPAN_S - OUTAGE_MAX_S:
-            longest_s = max(longest_s, min(answers_s, default=float("inf")) - asked_s)
+        if answers_s or sent_s < SPAN_S - OUTAGE_MAX_S:
+            longest_s = max(longest_s, min(answers_s, default=float("inf")) - sent_s)
     return longest_s
 
 
@@ -187,42 +189,42 @@ def longest_outage_s(
 class Matrix:
     """The results of many rounds."""
 
-    rounds: list[Round] = field(default_factory=list)
+    rounds: list[MatrixRound] = field(default_factory=list)
 
     @property
-    def failing(self) -> list[Round]:
+    def failing(self) -> list[MatrixRound]:
         """The rounds with a violation."""
         return [each for each in self.rounds if each.violations]
 
     @property
-    def bare(self) -> list[str]:
+    def uncovered(self) -> list[str]:
         """The combinations of change and step at which no process crashed."""
-        struck = {(each.aim.kind, each.aim.step) for each in self.rounds if each.struck}
+        crashed = {(each.point.kind, each.point.step) for each in self.rounds if each.crashed}
         return [
-            f"{kind} at {step}" for kind in TRANSFORMATIONS for step in STEPS if (kind, step) not in struck
+            f"{kind} at {step}" for kind in TRANSFORMATIONS for step in STEPS if (kind, step) not in crashed
         ]
 
     def table(self) -> str:
         """Format the crashes by change, step and victim, followed by the violations."""
-        struck = Counter((r.aim.kind, r.aim.step, r.aim.victim) for r in self.rounds if r.struck)
+        crashed = Counter((r.point.kind, r.point.step, r.point.victim) for r in self.rounds if r.crashed)
         lines = [f"{'transformation':14} {'step':12} " + " ".join(f"{victim:>9}" for victim in VICTIMS)]
         for kind in TRANSFORMATIONS:
             for step in STEPS:
-                cells = " ".join(f"{struck[kind, step, victim]:9}" for victim in VICTIMS)
+                cells = " ".join(f"{crashed[kind, step, victim]:9}" for victim in VICTIMS)
                 lines.append(f"{kind:14} {step:12} {cells}")
         longest_s = max((each.outage_s for each in self.rounds), default=0.0)
-        lines.append(f"{len(self.rounds)} rounds, {sum(struck.values())} crashes")
-        lines.append(f"without a crash: {', '.join(self.bare) or 'none'}")
+        lines.append(f"{len(self.rounds)} rounds, {sum(crashed.values())} crashes")
+        lines.append(f"without a crash: {', '.join(self.uncovered) or 'none'}")
         lines.append(f"longest read outage of any row: {longest_s:.2f} s")
         lines.append(f"rounds with a violation, such as a lost write: {len(self.failing)}")
         for each in self.failing:
-            lines.append(f"  round {each.number}, {each.aim}: {'; '.join(each.violations)[:400]}")
+            lines.append(f"  round {each.number}, {each.point}: {'; '.join(each.violations)[:400]}")
         return "\n".join(lines)
 
 
-def run_rounds(numbered: Sequence[tuple[int, Aim]], engine: Callable[[], Engine]) -> list[Round]:
+def run_rounds(numbered: Sequence[tuple[int, CrashPoint]], engine: Callable[[], Engine]) -> list[MatrixRound]:
     """Run rounds sequentially in this process."""
-    return [run_round(number, aim, engine=engine) for number, aim in numbered]
+    return [run_round(number, point, engine=engine) for number, point in numbered]
 
 
 def soak_matrix(
@@ -231,7 +233,7 @@ def soak_matrix(
     """Run rounds in worker processes, reporting progress on standard error."""
     progress = progress or sys.stderr
     matrix, begun_s = Matrix(), time.monotonic()
-    numbered = list(enumerate(aims(n)))
+    numbered = list(enumerate(crash_points(n)))
     parts = [numbered[first : first + TASK_ROUNDS] for first in range(0, n, TASK_ROUNDS)]
     with ProcessPoolExecutor(max_workers=workers) as pool:
         pending = [pool.submit(run_rounds, part, engine) for part in parts]

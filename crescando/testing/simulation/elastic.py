@@ -26,7 +26,7 @@ from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.batch import Message
 from crescando.routing.control import DropChange, encode_message
 from crescando.routing.ecast.router import Router
-from crescando.routing.rubberband.changes import Change
+from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (
     Contract,
@@ -42,22 +42,22 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.judge import ConfigJudge, Judge
-from crescando.testing.checks.layouts import outside
+from crescando.testing.checks.layouts import subtract_ranges
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, Fault, draw_faults
-from crescando.testing.harness.node import Node
+from crescando.testing.harness.node import SimulatedNode
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster, draw_spec
 from crescando.testing.simulation.run import (
     EVENTS_MAX,
     SPAN_S,
     Check,
-    Facts,
-    judge_cluster,
-    load,
+    Reference,
+    check_cluster,
     run_to_rest,
+    schedule_load,
 )
-from crescando.testing.simulation.stages import STEPS, Stages, WatchedEngine
+from crescando.testing.simulation.stages import STEPS, StepTracker, WatchedEngine
 from crescando.types import KeyRange, MessageKind, ProcessId
 
 TRANSFORMATIONS = ("expand", "contract", "replace", "rebalance")
@@ -67,10 +67,17 @@ VICTIMS = ("sender", "receiver", "bystander", "leader", "super", "admin")
 the acting supervisor, and ``admin`` the client or supervisor that submitted the change.
 """
 
-AIMED = ("crash_party", "pause_party", "part_parties", "drop_change", "crash_at_step", "another_standby")
+CHANGE_FAULTS = (
+    "crash_party",
+    "pause_party",
+    "part_parties",
+    "drop_change",
+    "crash_at_step",
+    "another_standby",
+)
 """The kinds of fault that concern ring changes, in addition to `KINDS`."""
 
-ELASTIC_KINDS = (*KINDS, *AIMED)
+ELASTIC_KINDS = (*KINDS, *CHANGE_FAULTS)
 
 QUEUED_MAX = 4
 """No change is begun while this many are pending."""
@@ -80,7 +87,7 @@ RING_MAX_SIZE = 7
 
 
 @dataclass(frozen=True, slots=True)
-class Aim:
+class CrashPoint:
     """A crash that is triggered when a ring change reaches a step.
 
     Attributes
@@ -115,11 +122,11 @@ class ElasticCluster(SimulatedCluster):
         codec: bool | None = None,
         n_standbys: int | None = None,
     ) -> None:
-        self.stages = Stages()
+        self.stages = StepTracker()
         self.stages.on_step = self._on_step
-        self.aims: list[Aim] = []
-        self._administration = random.Random(f"{seed}/administration")
-        drawn = self._administration.randint(1, 3)
+        self.crash_points: list[CrashPoint] = []
+        self._admin_rng = random.Random(f"{seed}/administration")
+        drawn = self._admin_rng.randint(1, 3)
         self._n_standbys = drawn if n_standbys is None else n_standbys
         if spec is None:
             spec = draw_elastic_spec(random.Random(f"{seed}/elastic"))
@@ -143,18 +150,18 @@ class ElasticCluster(SimulatedCluster):
         # The wrapper forwards the methods that it does not observe.
         return cast("Engine", WatchedEngine(super().make_engine(me), me, self.stages))
 
-    def arcs_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
+    def ranges_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
         engine = self.nodes[process].engine
-        return engine.arcs if isinstance(engine, WatchedEngine) else ()
+        return engine.ranges if isinstance(engine, WatchedEngine) else ()
 
     def after_turn(self, core: ProcessCore) -> None:
         super().after_turn(core)
         self.stages.after_turn(core)
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         # Replace an expelled process with a new standby after a while.
         if isinstance(node.core, Storage) and node.stopped.startswith("expelled"):
-            self.later(self._administration.uniform(0.1, 3.0), self._replenish)
+            self.later(self._admin_rng.uniform(0.1, 3.0), self._replenish)
 
     def _replenish(self) -> None:
         self.count("replenished")
@@ -173,7 +180,7 @@ class ElasticCluster(SimulatedCluster):
         assert isinstance(config, Rubberband)
         return config
 
-    def wounds(self, config: Rubberband) -> frozenset[ProcessId]:
+    def repairable(self, config: Rubberband) -> frozenset[ProcessId]:
         """Return the failed ring members, or nothing if the supervisors have no means of repair."""
         healing = self.spec.healing.action
         supers = config.supers.intersection(self.alive("super"))
@@ -186,7 +193,7 @@ class ElasticCluster(SimulatedCluster):
     @property
     def is_at_rest(self) -> bool:
         config = self.newest()
-        return super().is_at_rest and not config.changes and not self.wounds(config)
+        return super().is_at_rest and not config.changes and not self.repairable(config)
 
     def rings(self) -> tuple[Ring, ...]:
         config = self.newest()
@@ -199,12 +206,12 @@ class ElasticCluster(SimulatedCluster):
 
     def administer(self) -> None:
         """Make a random client submit up to three random ring changes."""
-        rng = self._administration
+        rng = self._admin_rng
         admins = [client for client in self.alive("client") if not self.clients[client].only_reads]
         if not admins:
             return
         admin = self.clients[rng.choice(admins)]
-        config: Rubberband | None = self._known_to_somebody(rng)
+        config: Rubberband | None = self._planning_config(rng)
         for _ in range(rng.choice((1, 1, 2, 3))):
             if config is None or len(config.changes) >= QUEUED_MAX:
                 return
@@ -234,9 +241,9 @@ class ElasticCluster(SimulatedCluster):
         me, payload = admin.core.me, encode_message(body)
         return config.apply(Message(me, number, MessageKind.CONFIG, -1, (), 0, payload))
 
-    def _known_to_somebody(self, rng: random.Random) -> Rubberband:
+    def _planning_config(self, rng: random.Random) -> Rubberband:
         """Return the newest Config, or occasionally a storage process's, which may be outdated."""
-        storages = {me: core for me, core in self.storages().items() if core.following.is_joined}
+        storages = {me: core for me, core in self.storages().items() if core.follower.is_joined}
         if rng.random() < 0.8 or not storages:
             return self.newest()
         config = storages[rng.choice(sorted(storages))].config
@@ -247,21 +254,21 @@ class ElasticCluster(SimulatedCluster):
     def inject(self, fault: Fault) -> None:
         """Inject a fault. One that targets a participant is skipped if no change is in progress."""
         rng = random.Random(fault.choice)
-        if fault.kind not in AIMED:
+        if fault.kind not in CHANGE_FAULTS:
             super().inject(fault)
         elif fault.kind == "another_standby":
             self.start_standby()
             self.count(fault.kind)
         elif fault.kind == "crash_at_step":
-            self.aims.append(Aim(rng.choice(STEPS), rng.choice(VICTIMS)))
+            self.crash_points.append(CrashPoint(rng.choice(STEPS), rng.choice(VICTIMS)))
             self.count(fault.kind)
         else:
             changes = self.newest().changes
             if changes:
-                self._aim(fault, rng.choice(changes), rng)
+                self._inject_into_change(fault, rng.choice(changes), rng)
 
-    def _aim(self, fault: Fault, change: Change, rng: random.Random) -> None:
-        parties = [p for p in sorted(change.parties()) if p in self.nodes and self.nodes[p].is_alive]
+    def _inject_into_change(self, fault: Fault, change: RingChange, rng: random.Random) -> None:
+        parties = [p for p in sorted(change.participants()) if p in self.nodes and self.nodes[p].is_alive]
         match fault.kind:
             case "crash_party":
                 victims = [party for party in parties if self.is_expendable(party)]
@@ -272,54 +279,54 @@ class ElasticCluster(SimulatedCluster):
                     self.pause(rng.choice(parties), fault)
             case "part_parties":
                 if change.copies:
-                    copy = rng.choice(change.copies)
-                    pairs = {(copy.sender, copy.receiver), (copy.receiver, copy.sender)}
+                    transfer = rng.choice(change.copies)
+                    pairs = {(transfer.sender, transfer.receiver), (transfer.receiver, transfer.sender)}
                     self.cut(pairs, fault, resets=rng.random() < 0.5)
-                    self.network.reset(copy.sender, copy.receiver)
+                    self.network.reset(transfer.sender, transfer.receiver)
             case "drop_change":
                 if self.alive("client"):
                     script = self.clients[rng.choice(self.alive("client"))]
                     self.configure(script, DropChange(change.id, "the administrator thinks better of it"))
                     self.count(fault.kind)
 
-    def _on_step(self, step: str, change: Change, process: ProcessId) -> None:
+    def _on_step(self, step: str, change: RingChange, process: ProcessId) -> None:
         kind = type(change.transformation).__name__.lower()
-        for aim in self.aims:
-            if aim.step == step and aim.kind in ("", kind):
-                self.aims.remove(aim)
+        for point in self.crash_points:
+            if point.step == step and point.kind in ("", kind):
+                self.crash_points.remove(point)
                 # Crash after the current turn, but before virtual time advances.
-                self.time.call_soon(lambda aim=aim: self._strike(aim, change, process))  # type: ignore[misc]
+                self.time.call_soon(lambda point=point: self._crash_at(point, change, process))  # type: ignore[misc]
                 return
 
-    def _strike(self, aim: Aim, change: Change, seen_at: ProcessId) -> None:
-        victim = self._victim(aim.victim, change, seen_at)
+    def _crash_at(self, point: CrashPoint, change: RingChange, seen_at: ProcessId) -> None:
+        victim = self._victim(point.victim, change, seen_at)
         if victim is not None:
-            self.crash(victim, f"crash_{aim.victim}_at_{aim.step}")
+            self.crash(victim, f"crash_{point.victim}_at_{point.step}")
 
-    def _victim(self, part: str, change: Change, seen_at: ProcessId) -> ProcessId | None:
+    def _victim(self, role: str, change: RingChange, seen_at: ProcessId) -> ProcessId | None:
         """Return a live, expendable process with the given role in a change, preferring `seen_at`."""
-        senders = {copy.sender for copy in change.copies}
-        receivers = {copy.receiver for copy in change.copies}
-        match part:
+        senders = {transfer.sender for transfer in change.copies}
+        receivers = {transfer.receiver for transfer in change.copies}
+        match role:
             case "sender":
-                found = senders
+                candidates = senders
             case "receiver":
-                found = receivers
+                candidates = receivers
             case "bystander":
-                found = set(self.newest().ring.processes) - senders - receivers
+                candidates = set(self.newest().ring.processes) - senders - receivers
             case "leader":
                 leader = self.leader()
                 return leader if leader is not None and self.may_lose_router(leader) else None
             case "super":
-                found = set(self.alive("super")[:1])
+                candidates = set(self.alive("super")[:1])
             case _:
-                found = {change.id.sender}
-        able = [
+                candidates = {change.id.sender}
+        expendable = [
             process
-            for process in sorted(found, key=lambda each: (each != seen_at, each))
+            for process in sorted(candidates, key=lambda each: (each != seen_at, each))
             if process in self.nodes and self.nodes[process].is_alive and self._may_lose(process)
         ]
-        return able[0] if able else None
+        return expendable[0] if expendable else None
 
     def _may_lose(self, process: ProcessId) -> bool:
         """Return whether enough processes of its role would remain."""
@@ -358,7 +365,7 @@ def _kind_of(transformation: Transformation) -> str:
 def _free_position(rng: random.Random, ring: Ring) -> int:
     """Draw an unused ring position: the middle of a key range, or anywhere."""
     if rng.random() < 0.5:
-        low, high = rng.choice(ring.arcs)
+        low, high = rng.choice(ring.key_ranges)
         at = (low + high) // 2
     else:
         at = rng.getrandbits(64)
@@ -369,7 +376,7 @@ def draw_elastic_spec(rng: random.Random) -> ClusterSpec:
     """Draw a spec with short suspicion timeouts, so that repairs happen within a run."""
     spec = draw_spec(rng)
     # Small windows prolong transfers, so that faults hit them; small budgets abort them.
-    copies = replace(
+    storage = replace(
         spec.storage,
         copy_window_bytes=rng.choice((1, 1, 200, 8 << 20)),
         copy_bytes=rng.choice((2_000, 1 << 30, 1 << 30)),
@@ -380,7 +387,7 @@ def draw_elastic_spec(rng: random.Random) -> ClusterSpec:
         storages=rng.randint(3, 5),
         supers=rng.choice((1, 3, 3)),
         replication=rng.choice((1, 2, 2, 3)),
-        storage=copies,
+        storage=storage,
         super_=SuperTiming(suspicion_s=rng.choice((0.8, 1.5, 3.0)), ping_s=rng.choice((0.1, 0.3))),
         healing=HealingPolicy(
             action=rng.choice(("replace", "replace", "shrink", "wait")),
@@ -392,9 +399,12 @@ def draw_elastic_spec(rng: random.Random) -> ClusterSpec:
 
 def draw_elastic_faults(rng: random.Random, *, span_s: float, kinds: tuple[str, ...]) -> list[Fault]:
     """Draw a schedule with about as many faults that concern ring changes as others."""
-    parts = [tuple(kind for kind in kinds if (kind in AIMED) == is_aimed) for is_aimed in (False, True)]
+    parts = [
+        tuple(kind for kind in kinds if (kind in CHANGE_FAULTS) == targets_change)
+        for targets_change in (False, True)
+    ]
     drawn = [draw_faults(rng, span_s=span_s, kinds=part, n_max=6) for part in parts if part]
-    return sorted((fault for some in drawn for fault in some), key=lambda fault: fault.when_s)
+    return sorted((fault for schedule in drawn for fault in schedule), key=lambda fault: fault.when_s)
 
 
 CHANGES_MIN = 3
@@ -427,12 +437,12 @@ def run_elastic_seed(
         world.add_client(f"c{number}")
     for fault in drawn:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
-    load(world, 0.05, SPAN_S)
-    _administer(world, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
+    _schedule_changes(world, SPAN_S)
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
     _run_longer(world, SPAN_S + LONGER_S)
     world.counted["under_faults"] = len(world.stages.known)
-    world.aims.clear()
+    world.crash_points.clear()
     world.heal()
     # The faults may have prevented enough changes from beginning.
     _run_longer(world, world.time.now_s() + LONGER_S)
@@ -440,10 +450,10 @@ def run_elastic_seed(
     # One last change without faults, which must complete.
     world.later(2.0, world.administer)
     run_to_rest(world)
-    return judge_elastic(world, drawn, judge or ConfigJudge(), view, further)
+    return check_elastic(world, drawn, judge or ConfigJudge(), view, further)
 
 
-def _administer(world: ElasticCluster, until_s: float) -> None:
+def _schedule_changes(world: ElasticCluster, until_s: float) -> None:
     """Schedule ring changes at random times."""
     rng = random.Random(f"{world.seed}/begins")
     when_s = rng.uniform(0.2, 1.0)
@@ -459,12 +469,12 @@ def _run_longer(world: ElasticCluster, end_s: float) -> None:
         if not any(map(world.newest().is_member, world.alive("client"))):
             # All clients were partitioned for so long that they were expelled.
             world.add_client(f"c{len(world.clients) + 1}")
-        load(world, now_s, now_s + 0.5)
+        schedule_load(world, now_s, now_s + 0.5)
         world.administer()
         world.time.run_until(now_s + 0.5, events_max=EVENTS_MAX)
 
 
-def judge_elastic(
+def check_elastic(
     world: ElasticCluster,
     faults: list[Fault],
     judge: Judge,
@@ -472,48 +482,48 @@ def judge_elastic(
     further: Sequence[Check] = (),
 ) -> Verdict:
     """Run the cluster checkers and those for ring changes on a finished world."""
-    verdict = judge_cluster(world, faults, judge, view, further=(check_changes, check_rest, *further))
+    verdict = check_cluster(world, faults, judge, view, further=(check_changes, check_rest, *further))
     verdict.counted.update({f"step_{step}": n for step, n in world.stages.counted.items()})
     return verdict
 
 
-def check_changes(world: ElasticCluster, facts: Facts) -> Violations:
+def check_changes(world: ElasticCluster, facts: Reference) -> Violations:
     """Check that every change has ended or was dropped after healing, and count the outcomes."""
-    found: Violations = []
-    for fate in facts.layouts.fates:
+    violations: Violations = []
+    for record in facts.timeline.changes:
         world.count("changes")
-        became = "open" if fate.is_open else "ended" if fate.ended is not None else "dropped"
-        world.count(f"{became}_{fate.kind}")
-        world.count(f"changes_{became}")
-        if fate.is_open:
-            ready = next(each.ready for each in facts.layouts.last.changes if each.id == fate.change.id)
-            found.append(
-                f"moves: the {fate.kind} that began at {fate.began} never completes; of its transfers "
-                f"{fate.change.copies}, {ready} are ready"
+        status = "open" if record.is_open else "ended" if record.ended is not None else "dropped"
+        world.count(f"{status}_{record.kind}")
+        world.count(f"changes_{status}")
+        if record.is_open:
+            ready = next(each.ready for each in facts.timeline.last.changes if each.id == record.change.id)
+            violations.append(
+                f"moves: the {record.kind} that began at {record.began} never completes; of its transfers "
+                f"{record.change.copies}, {ready} are ready"
             )
-    return found
+    return violations
 
 
-def check_rest(world: ElasticCluster, facts: Facts) -> Violations:
+def check_rest(world: ElasticCluster, facts: Reference) -> Violations:
     """Check that engines hold exactly their final ranges, and that no change leaked a resource."""
-    config = facts.layouts.last
-    found = [f"healing: {process} is still on the ring" for process in sorted(world.wounds(config))]
+    config = facts.timeline.last
+    violations = [f"healing: {process} is still on the ring" for process in sorted(world.repairable(config))]
     gc.collect()
     for process in sorted(world.storages()):
         engine = world.nodes[process].engine
         if process not in facts.correct or not isinstance(engine, WatchedEngine) or config.changes:
             continue
         owned = config.owned_arcs(process)
-        wrong = [*outside(engine.arcs, owned), *outside(owned, engine.arcs)]
+        wrong = [*subtract_ranges(engine.ranges, owned), *subtract_ranges(owned, engine.ranges)]
         if wrong:
-            found.append(f"rest: {process} holds {engine.arcs}, not {owned}")
-        if engine.images:
-            found.append(f"rest: {process} has {len(engine.images)} range snapshots open")
-        if len(engine.areas):
-            found.append(f"rest: {process} still has {len(engine.areas)} shadow engines")
+            violations.append(f"rest: {process} holds {engine.ranges}, not {owned}")
+        if engine.snapshots:
+            violations.append(f"rest: {process} has {len(engine.snapshots)} range snapshots open")
+        if len(engine.shadows):
+            violations.append(f"rest: {process} still has {len(engine.shadows)} shadow engines")
         if not owned and engine.statistics()["rows"]:
-            found.append(f"rest: {process} owns no range but has {engine.statistics()['rows']} rows")
-    for process, peer in world.network.sessions():
+            violations.append(f"rest: {process} owns no range but has {engine.statistics()['rows']} rows")
+    for process, peer in world.network.connections():
         if process.role == peer.role == "storage" and not config.changes:
-            found.append(f"rest: {process} and {peer} are still connected")
-    return found
+            violations.append(f"rest: {process} and {peer} are still connected")
+    return violations

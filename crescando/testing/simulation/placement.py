@@ -20,7 +20,7 @@ from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.rubberband.config import Rubberband
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.held import answered
+from crescando.testing.checks.held import read_rows
 from crescando.testing.checks.judge import ConfigJudge
 from crescando.testing.checks.workload import KEYS
 from crescando.testing.harness.faults import Fault, draw_faults
@@ -28,11 +28,11 @@ from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import (
     QUEUED_MAX,
     ElasticCluster,
+    check_elastic,
     draw_elastic_spec,
     draw_transformation,
-    judge_elastic,
 )
-from crescando.testing.simulation.run import EVENTS_MAX, LIVENESS_S, load
+from crescando.testing.simulation.run import EVENTS_MAX, LIVENESS_S, schedule_load
 from crescando.testing.simulation.stages import WatchedEngine
 from crescando.types import ProcessId
 
@@ -80,7 +80,7 @@ class _PlacedCluster(ElasticCluster):
         self._seen: dict[ProcessId, object] = {}
         self._keys: dict[ProcessId, set[int]] = {}
         self.is_loaded = False
-        self.findings: dict[int, str] = {}
+        self.violations: dict[int, str] = {}
         super().__init__(seed, engine=ScanEngine, spec=spec, n_standbys=standbys)
 
     def _genesis(self) -> Rubberband:
@@ -91,16 +91,16 @@ class _PlacedCluster(ElasticCluster):
     def _labels(self, processes: Iterable[ProcessId]) -> tuple[Mapping[str, str], ...]:
         return tuple(self.spec.labels.get(process.node, {}) for process in processes)
 
-    def wounds(self, config: Rubberband) -> frozenset[ProcessId]:
+    def repairable(self, config: Rubberband) -> frozenset[ProcessId]:
         # Any rule accepts a standby with the same labels, so healing must at least use those.
         spare = self._labels(set(config.standbys).intersection(self.alive("storage")))
-        return frozenset(each for each in super().wounds(config) if self._labels([each])[0] in spare)
+        return frozenset(each for each in super().repairable(config) if self._labels([each])[0] in spare)
 
     def administer(self) -> None:
         """Submit random changes until one is permitted; admission has to stop the others."""
         for _ in range(4):
             config, admins = self.newest(), self.alive("client")
-            change = draw_transformation(self._administration, config)
+            change = draw_transformation(self._admin_rng, config)
             if change is None or len(config.changes) >= QUEUED_MAX:
                 return
             expected = self.begin(self.clients[admins[0]], config, change)
@@ -111,7 +111,11 @@ class _PlacedCluster(ElasticCluster):
 
     def after_turn(self, core: ProcessCore) -> None:
         super().after_turn(core)
-        if self.is_loaded and isinstance(core, Storage) and self._seen.get(core.me) != self.arcs_of(core.me):
+        if (
+            self.is_loaded
+            and isinstance(core, Storage)
+            and self._seen.get(core.me) != self.ranges_of(core.me)
+        ):
             self.inspect([core.me])
 
     def crash(self, victim: ProcessId, kind: str) -> None:
@@ -139,10 +143,10 @@ class _PlacedCluster(ElasticCluster):
         for process in changed:
             engine = self.nodes[process].engine
             assert isinstance(engine, WatchedEngine)
-            rows = answered(engine.inner, self.workload, engine.arcs) if engine.arcs else ()
+            rows = read_rows(engine.inner, self.workload, engine.ranges) if engine.ranges else ()
             if len(rows) != engine.statistics()["rows"]:
-                self.findings.setdefault(-1, f"{when}, {process} stores rows outside its key ranges")
-            self._seen[process], self._keys[process] = engine.arcs, {row[0] for row in rows}
+                self.violations.setdefault(-1, f"{when}, {process} stores rows outside its key ranges")
+            self._seen[process], self._keys[process] = engine.ranges, {row[0] for row in rows}
         alive, config = self.alive("storage"), self.newest()
         down = self._labels(
             each for each in config.ring.processes if each not in alive or each in config.failed
@@ -151,7 +155,7 @@ class _PlacedCluster(ElasticCluster):
             holders = self._labels(each for each in alive if key in self._keys.get(each, ()))
             row = StoredRow(self.workload.ring_position(key), holders, down)
             if not holders or not self._is_valid(row):
-                self.findings.setdefault(key, f"{when}, {row}")
+                self.violations.setdefault(key, f"{when}, {row}")
 
 
 def run_placement_seed(
@@ -189,7 +193,7 @@ def run_placement_seed(
     )
     world = _PlacedCluster(seed, spec, is_valid, standbys=rng.randint(2, 3))
     client = world.add_client("c1")
-    token = world.ask(client, world.workload._put("insert", list(_PROBES), list(_PROBES), 0))
+    token = world.submit(client, world.workload._put("insert", list(_PROBES), list(_PROBES), 0))
     while (client.core.me, token) not in world.stable and world.time.n_events < EVENTS_MAX:
         world.time.run_until(world.time.now_s() + 0.1, events_max=EVENTS_MAX)
     start_s = world.time.now_s() + _LOADED_S
@@ -208,12 +212,12 @@ def run_placement_seed(
         world.time.call_at(fault.when_s, partial(world.inject, fault))
     for _ in range(4):
         world.later(rng.uniform(0, _SPAN_S), world.administer)
-    load(world, start_s, start_s + _SPAN_S)
+    schedule_load(world, start_s, start_s + _SPAN_S)
     world.time.run_until(start_s + _SPAN_S, events_max=EVENTS_MAX)
-    world.aims.clear()
+    world.crash_points.clear()
     world.heal()
     world.settle()
     world.inspect(world.alive("storage"))
-    return judge_elastic(
-        world, faults, ConfigJudge(), lambda config: config, [lambda *_: list(world.findings.values())]
+    return check_elastic(
+        world, faults, ConfigJudge(), lambda config: config, [lambda *_: list(world.violations.values())]
     )

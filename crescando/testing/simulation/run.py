@@ -22,11 +22,11 @@ from crescando.testing.checks.checkers import (
     check_scopes,
     check_verdicts,
 )
-from crescando.testing.checks.held import answered, check_samples, rows_in
-from crescando.testing.checks.isolation import Asked, Key, check_direct_reads
-from crescando.testing.checks.judge import ConfigJudge, Judge, Judgement, judge_order
-from crescando.testing.checks.layouts import Layouts, layouts_of
-from crescando.testing.checks.workload import Model
+from crescando.testing.checks.held import check_samples, read_rows, rows_in
+from crescando.testing.checks.isolation import Key, ReadBounds, check_direct_reads
+from crescando.testing.checks.judge import ConfigJudge, Judge, ReferenceLog, build_log
+from crescando.testing.checks.layouts import ConfigTimeline, build_timeline
+from crescando.testing.checks.workload import TableModel
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, Fault, draw_faults
 from crescando.testing.harness.verdict import Verdict
@@ -80,14 +80,14 @@ def run_seed(
         world.add_client(f"c{number}")
     for fault in drawn:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
     world.heal()
     run_to_rest(world)
-    return judge_cluster(world, drawn, judge or ConfigJudge(), view)
+    return check_cluster(world, drawn, judge or ConfigJudge(), view)
 
 
-def load(world: SimulatedCluster, from_s: float, until_s: float) -> None:
+def schedule_load(world: SimulatedCluster, from_s: float, until_s: float) -> None:
     """Schedule random bursts of operations for each client."""
     for script in world.clients.values():
         when_s = from_s
@@ -109,7 +109,7 @@ def run_to_rest(world: SimulatedCluster) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class Reference:
     """The reference results that checkers compare a cluster with.
 
     Attributes
@@ -120,17 +120,17 @@ class Facts:
         The processes that are alive and were never declared failed.
     """
 
-    q: Judgement
-    layouts: Layouts
-    model: Model
+    log: ReferenceLog
+    timeline: ConfigTimeline
+    model: TableModel
     correct: set[ProcessId]
 
 
-Check = Callable[[Any, Facts], Violations]
+Check = Callable[[Any, Reference], Violations]
 """An additional checker for one kind of world, which it receives as its first argument."""
 
 
-def judge_cluster(
+def check_cluster(
     world: SimulatedCluster,
     faults: list[Fault],
     judge: Judge,
@@ -143,26 +143,26 @@ def judge_cluster(
     learned = sorted(
         {instance: batch for known in trace.learned.values() for instance, batch in known}.items()
     )
-    q = judge_order(learned, view(world.assembly.config), judge)
-    world.before_judging(q)
-    layouts = layouts_of(q, world.first_config)
+    log = build_log(learned, view(world.assembly.config), judge)
+    world.before_checks(log)
+    timeline = build_timeline(log, world.first_config)
     correct = {
-        process for process, node in world.nodes.items() if node.is_alive and process not in q.suspected
+        process for process, node in world.nodes.items() if node.is_alive and process not in log.suspected
     }
     violations = [
         *check_agreement(trace),
-        *check_order(trace, q),
-        *check_delivery(trace, q, correct=correct),
-        *check_scopes(q),
-        *check_verdicts(trace, q),
+        *check_order(trace, log),
+        *check_delivery(trace, log, correct=correct),
+        *check_scopes(log),
+        *check_verdicts(trace, log),
     ]
     if world.time.n_events >= EVENTS_MAX:
         # The remaining checks do not apply to a truncated run.
-        circles = (
+        livelock = (
             f"rest: the simulation did not finish within {EVENTS_MAX} events ({world.time.now_s():.1f} s)"
         )
-        return Verdict(world.seed, [*violations, circles], faults, dict(world.counted))
-    violations += check_liveness(trace, q, correct=correct)
+        return Verdict(world.seed, [*violations, livelock], faults, dict(world.counted))
+    violations += check_liveness(trace, log, correct=correct)
     steps = {
         (process, token): step
         for process, script in world.clients.items()
@@ -173,94 +173,96 @@ def judge_cluster(
         for process, script in world.clients.items()
         for token, number in script.numbers.items()
     }
-    asked = {
+    bounds = {
         (process, token): known
         for process, script in world.clients.items()
-        for token, known in script.asked.items()
+        for token, known in script.read_bounds.items()
     }
     violations += check_acknowledgements(
         trace,
-        q,
+        log,
         numbers=numbers,
         stable=world.stable,
         outcomes=world.outcomes,
-        held=layouts.held,
+        held=timeline.held,
     )
     violations += [
         f"memory: {process} retains {node.core.n_pending} stable batches"
         for process, node in world.nodes.items()
         if node.is_alive and isinstance(node.core, Router) and node.core.n_pending
     ]
-    ordered = {key: outcome for key, outcome in world.outcomes.items() if key not in asked}
-    found, model = check_outcomes(q, world.workload, ordered, steps)
-    violations += found
+    ordered = {key: outcome for key, outcome in world.outcomes.items() if key not in bounds}
+    mismatches, model = check_outcomes(log, world.workload, ordered, steps)
+    violations += mismatches
     violations += check_direct_reads(
-        q, world.workload, outcomes=world.outcomes, steps=steps, asked=asked, numbers=numbers
+        log, world.workload, outcomes=world.outcomes, steps=steps, bounds=bounds, numbers=numbers
     )
     violations += [
         f"{process} failed: {node.stopped}"
         for process, node in world.nodes.items()
         if node.stopped and not node.stopped.startswith(("expelled", "removed from the routers"))
     ]
-    violations += _check_answers(world, correct)
-    violations += _check_replicas(world, model, q, layouts.last)
-    violations += check_samples(q, world.workload, layouts, world.samples)
-    facts = Facts(q, layouts, model, correct)
+    violations += _check_completion(world, correct)
+    violations += _check_replicas(world, model, log, timeline.last)
+    violations += check_samples(log, world.workload, timeline, world.samples)
+    reference = Reference(log, timeline, model, correct)
     for check in further:
-        violations += check(world, facts)
+        violations += check(world, reference)
     counted = {
         **world.counted,
-        "mixed_batches": q.mixed_batches,
-        "void": q.void,
-        "gaps": q.gaps,
-        "duplicates": q.duplicates,
-        "suspected": len(q.suspected),
+        "mixed_batches": log.mixed_batches,
+        "void": log.void,
+        "gaps": log.gaps,
+        "duplicates": log.duplicates,
+        "suspected": len(log.suspected),
         "snapshots": sum(map(len, trace.installed.values())),
         "events": world.time.n_events,
-        "appended": len(q.appended),
+        "appended": len(log.entries),
         "outcomes": len(world.outcomes),
         "errors": sum(isinstance(outcome, Exception) for outcome in world.outcomes.values()),
-        "snapshot_reads": _n_answered(world, asked, "snapshot"),
-        "basic_reads": _n_answered(world, asked, "basic"),
+        "snapshot_reads": _n_reads(world, bounds, "snapshot"),
+        "basic_reads": _n_reads(world, bounds, "basic"),
         "resubmitted": sum(script.core.resubmitted for script in world.clients.values()),
     }
     return Verdict(world.seed, violations, faults, counted, trace.digest(), world.time.now_s())
 
 
-def _n_answered(world: SimulatedCluster, asked: Mapping[Key, Asked], isolation: Isolation) -> int:
+def _n_reads(world: SimulatedCluster, bounds: Mapping[Key, ReadBounds], isolation: Isolation) -> int:
     """Count the successful reads at an isolation level."""
     return sum(
         known.isolation == isolation and isinstance(world.outcomes.get(key), ReadOutcome)
-        for key, known in asked.items()
+        for key, known in bounds.items()
     )
 
 
-def _check_answers(world: SimulatedCluster, correct: set[ProcessId]) -> Violations:
+def _check_completion(world: SimulatedCluster, correct: set[ProcessId]) -> Violations:
     """Check that every operation of a correct client has an outcome."""
-    found: Violations = []
+    violations: Violations = []
     for process, script in world.clients.items():
         if process not in correct:
             continue
         for token, step in script.steps.items():
             if (process, token) not in world.outcomes:
-                found.append(f"answered: {process} never receives the outcome of token {token}, {step}")
-    return found
+                violations.append(f"answered: {process} never receives the outcome of token {token}, {step}")
+    return violations
 
 
-def _check_replicas(world: SimulatedCluster, model: Model, q: Judgement, config: Rubberband) -> Violations:
+def _check_replicas(
+    world: SimulatedCluster, model: TableModel, log: ReferenceLog, config: Rubberband
+) -> Violations:
     """Check that the live replicas of each range hold the model's rows and have equal digests."""
-    found: Violations = []
+    violations: Violations = []
     workload = world.workload
-    for arc in config.ring.arcs:
+    for key_range in config.ring.key_ranges:
         digests: dict[bytes, list[ProcessId]] = {}
         for process in sorted(world.storages()):
             engine = world.nodes[process].engine
-            if process in q.suspected or engine is None or arc not in config.owned_arcs(process):
+            if process in log.suspected or engine is None or key_range not in config.owned_arcs(process):
                 continue
-            digests.setdefault(engine.digest(workload.schema.id, arc), []).append(process)
-            held, wanted = answered(engine, workload, (arc,)), rows_in(model, workload, (arc,))
-            if held != wanted:
-                found.append(f"replica: {process} returns {held} for {arc}, not {wanted}")
+            digests.setdefault(engine.digest(workload.schema.id, key_range), []).append(process)
+            held, expected = read_rows(engine, workload, (key_range,)), rows_in(model, workload, (key_range,))
+            if held != expected:
+                violations.append(f"replica: {process} returns {held} for {key_range}, not {expected}")
         if len(digests) > 1:
-            found.append(f"replica: digests of {arc} differ: {digests}")
-    return found
+            violations.append(f"replica: digests of {key_range} differ: {digests}")
+    return violations

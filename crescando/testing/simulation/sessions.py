@@ -30,21 +30,21 @@ from crescando.roles.client.fenced import FencedClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
-from crescando.testing.checks.layouts import layouts_of
+from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
+from crescando.testing.checks.layouts import build_timeline
 from crescando.testing.checks.serial import Point
 from crescando.testing.checks.trace import RecordedBroadcast, Trace
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.loop import VirtualLoop
-from crescando.testing.harness.node import Node
+from crescando.testing.harness.node import SimulatedNode
 from crescando.testing.simulation.cluster import ClientScript
 from crescando.testing.simulation.elastic import ElasticCluster
-from crescando.testing.simulation.stages import Stages, WatchedEngine
+from crescando.testing.simulation.stages import StepTracker, WatchedEngine
 from crescando.types import ProcessId
 
 
-class Connection(ReconnectingBackend):
+class SimulatedBackend(ReconnectingBackend):
     """The backend of one simulated application process."""
 
     def __init__(self, world: SessionCluster, name: str) -> None:
@@ -65,9 +65,9 @@ class Connection(ReconnectingBackend):
 
     def session(self, on_sent: Callable[[Pending], None], timeout_s: float) -> Session:
         """Open a session on this connection that passes its operations to `on_sent`."""
-        session = Session(cast("Any", _Recorder(self, on_sent)), self.name, timeout_s)
-        session._desk.nonce = partial(self.rng.randbytes, 16)  # type: ignore[method-assign]
-        session._desk.spawn = self._spawn  # type: ignore[method-assign]
+        session = Session(cast("Any", _RecordingBackend(self, on_sent)), self.name, timeout_s)
+        session._dispatcher.nonce = partial(self.rng.randbytes, 16)  # type: ignore[method-assign]
+        session._dispatcher.spawn = self._spawn  # type: ignore[method-assign]
         return session
 
     def _spawn(self, steps: Steps[None], name: str) -> None:
@@ -103,7 +103,7 @@ class Connection(ReconnectingBackend):
         world.connections[core.me] = self
         # Ring changes bypass the backend, so their tokens must not collide with its own.
         world.clients[core.me] = ClientScript(core, self.rng, next_token=-(1 << 30))
-        node = world.nodes[core.me] = Node(world, core)
+        node = world.nodes[core.me] = SimulatedNode(world, core)
         return node.pump
 
     def after_turn(self, core: Client) -> None:
@@ -116,8 +116,8 @@ class Connection(ReconnectingBackend):
         node.is_alive = node.pump.is_running
 
 
-class _Recorder:
-    def __init__(self, inner: Connection, on_sent: Callable[[Pending], None]) -> None:
+class _RecordingBackend:
+    def __init__(self, inner: SimulatedBackend, on_sent: Callable[[Pending], None]) -> None:
         self._inner, self._on_sent = inner, on_sent
 
     def __getattr__(self, name: str) -> Any:
@@ -152,13 +152,13 @@ class SessionCluster(ElasticCluster):
     def __init__(
         self, seed: int, *, engine: Callable[[], Engine], spec: ClusterSpec, is_durable: bool
     ) -> None:
-        self.connections: dict[ProcessId, Connection] = {}
-        self.logs: list[Judgement] = []
+        self.connections: dict[ProcessId, SimulatedBackend] = {}
+        self.logs: list[ReferenceLog] = []
         self.failures: list[str] = []
         self.on_client_crash: Callable[[str], None] = lambda _: None
         self._disk = SimulatedDisk() if is_durable else None
         self._store: LocalStore | None = None
-        self._failure_in = 0
+        self._failure_countdown = 0
         super().__init__(seed, engine=engine, spec=spec, n_standbys=1)
 
     def _start(self) -> None:
@@ -178,7 +178,7 @@ class SessionCluster(ElasticCluster):
         super()._start()
 
     def _broadcast(self, me: ProcessId, membership: Any, rng: random.Random) -> Any:
-        return RecordedBroadcast(me, self.assembly._consensus(me, membership, rng), self.trace)
+        return RecordedBroadcast(me, self.assembly._make_broadcast(me, membership, rng), self.trace)
 
     def start(self, me: ProcessId) -> None:
         if me.role != "storage" or self._store is None:
@@ -186,7 +186,7 @@ class SessionCluster(ElasticCluster):
             return
         engine, journal = self._store.storage(me)
         watched = WatchedEngine(engine, me, self.stages)
-        watched.set_arcs(self.assembly.config.owned_arcs(me))
+        watched.set_ranges(self.assembly.config.owned_arcs(me))
         self.add(self.assembly.storage(me, journal=journal), watched)
 
     def after_turn(self, core: ProcessCore) -> None:
@@ -195,7 +195,7 @@ class SessionCluster(ElasticCluster):
         else:
             self.stages.after_turn(core)
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         if not node.stopped.startswith(("expelled", "removed")):
             self.failures.append(f"{node.core.me} failed: {node.stopped}")
         super().after_stop(node)
@@ -216,18 +216,18 @@ class SessionCluster(ElasticCluster):
         if fault.kind != "power_failure":
             super().inject(fault)
         elif self._disk is not None:
-            self._failure_in = fault.choice % 4
-            if not self._failure_in:
+            self._failure_countdown = fault.choice % 4
+            if not self._failure_countdown:
                 self._fail_power()
 
     def heal(self) -> None:
-        self._failure_in = 0
-        self.aims.clear()
+        self._failure_countdown = 0
+        self.crash_points.clear()
         super().heal()
 
     def _interrupt(self) -> None:
-        self._failure_in -= 1
-        if self._failure_in == 0:
+        self._failure_countdown -= 1
+        if self._failure_countdown == 0:
             self._fail_power()
             raise DiskError("disk", "the power has failed")
 
@@ -237,7 +237,7 @@ class SessionCluster(ElasticCluster):
         self.end_generation()
         for me in [me for me in self.nodes if me.role != "client"]:
             self.nodes.pop(me).crash()
-        self._disk, self.trace, self.stages = SimulatedDisk(), Trace(), Stages()
+        self._disk, self.trace, self.stages = SimulatedDisk(), Trace(), StepTracker()
         self._disk.durable, self.stages.on_step = files, self._on_step
         if self.rng.random() < 0.3:
             self.spec = replace(self.spec, storages=self.rng.randint(max(2, self.spec.replication), 4))
@@ -247,6 +247,6 @@ class SessionCluster(ElasticCluster):
     def end_generation(self) -> None:
         """Append the current log to `logs`, and count its completed ring changes."""
         learned = {instance: batch for known in self.trace.learned.values() for instance, batch in known}
-        self.logs.append(judge_order(sorted(learned.items()), self.assembly.config, ConfigJudge()))
-        for fate in layouts_of(self.logs[-1], self.first_config).fates:
-            self.count("moves" if fate.ended is not None else "moves_unfinished")
+        self.logs.append(build_log(sorted(learned.items()), self.assembly.config, ConfigJudge()))
+        for move in build_timeline(self.logs[-1], self.first_config).changes:
+            self.count("moves" if move.ended is not None else "moves_unfinished")

@@ -13,14 +13,14 @@ from typing import Any, cast
 
 import msgspec
 
-from crescando.engine.base import DeferredScan, Deferring, Engine, Image, Piece
+from crescando.engine.base import DeferredScan, DeferringEngine, Engine, Image, TransferChunk
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.routing.control import MessageId
 from crescando.routing.ecast.router import Router
-from crescando.routing.rubberband.changes import Change
+from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
-from crescando.testing.checks.layouts import outside
+from crescando.testing.checks.layouts import subtract_ranges
 from crescando.types import KeyRange, ProcessId, Scope
 
 STEPS = (
@@ -48,13 +48,13 @@ STEPS = (
 - ``deleted``: a former replica has dropped its rows.
 """
 
-PIECE_ROWS = 2
+CHUNK_ROWS = 2
 """The number of rows per chunk; a real engine sends about a megabyte."""
 
-OnStep = Callable[[str, Change, ProcessId], None]
+OnStep = Callable[[str, RingChange, ProcessId], None]
 
 
-class Stages:
+class StepTracker:
     """The steps that each ring change has reached.
 
     Attributes
@@ -68,15 +68,15 @@ class Stages:
     """
 
     def __init__(self) -> None:
-        self.known: dict[MessageId, Change] = {}
+        self.known: dict[MessageId, RingChange] = {}
         self.counted: Counter[str] = Counter()
         self.on_step: OnStep | None = None
         self._reached: set[tuple[MessageId, str]] = set()
         self._followed: dict[ProcessId, Rubberband] = {}
-        self._ended_at: dict[ProcessId, Change] = {}
-        self._n_pieces: dict[tuple[MessageId, int], int] = {}
+        self._ended_at: dict[ProcessId, RingChange] = {}
+        self._n_chunks: dict[tuple[MessageId, int], int] = {}
 
-    def note(self, step: str, change: Change | None, process: ProcessId) -> None:
+    def note(self, step: str, change: RingChange | None, process: ProcessId) -> None:
         """Record that a change has reached a step."""
         if change is None or (change.id, step) in self._reached:
             return
@@ -85,37 +85,39 @@ class Stages:
         if self.on_step is not None:
             self.on_step(step, change, process)
 
-    def copy_of(self, scope: Sequence[KeyRange], *, at: ProcessId, sends: bool) -> tuple[Change, int] | None:
+    def transfer_of(
+        self, scope: Sequence[KeyRange], *, at: ProcessId, sends: bool
+    ) -> tuple[RingChange, int] | None:
         """Return the newest change and the index of its transfer that covers `scope` and involves `at`.
 
         The transfer can be larger than `scope`, because a receiver may already hold part of it.
         """
         for change in reversed(self.known.values()):
-            for index, copy in enumerate(change.copies):
-                party = copy.sender if sends else copy.receiver
-                if party == at and not any(outside(scope, copy.scope)):
+            for index, transfer in enumerate(change.copies):
+                party = transfer.sender if sends else transfer.receiver
+                if party == at and not any(subtract_ranges(scope, transfer.scope)):
                     return change, index
         return None
 
     def after_turn(self, core: ProcessCore) -> None:
         """Detect steps from a change in the Config of a router or storage process."""
         if isinstance(core, Router):
-            self._follow(core.me, core.mseq.config, self._look_at_order)
-        elif isinstance(core, Storage) and core.following.is_joined:
-            self._follow(core.me, core.config, self._look_at_delivery)
+            self._follow(core.me, core.mseq.config, self._observe_router)
+        elif isinstance(core, Storage) and core.follower.is_joined:
+            self._follow(core.me, core.config, self._observe_storage)
 
     def _follow(
         self,
         process: ProcessId,
         config: object,
-        look: Callable[[ProcessId, Rubberband | None, Rubberband], None],
+        observe: Callable[[ProcessId, Rubberband | None, Rubberband], None],
     ) -> None:
         before = self._followed.get(process)
         if config is not before and isinstance(config, Rubberband):
             self._followed[process] = config
-            look(process, before, config)
+            observe(process, before, config)
 
-    def _look_at_order(self, router: ProcessId, before: Rubberband | None, after: Rubberband) -> None:
+    def _observe_router(self, router: ProcessId, before: Rubberband | None, after: Rubberband) -> None:
         was_ready = {change.id: change.ready for change in before.changes} if before is not None else {}
         for change in after.changes:
             if change.id not in self.known:
@@ -124,7 +126,7 @@ class Stages:
             if len(change.ready) > len(was_ready.get(change.id, ())):
                 self.note("ready", change, router)
 
-    def _look_at_delivery(self, storage: ProcessId, before: Rubberband | None, after: Rubberband) -> None:
+    def _observe_storage(self, storage: ProcessId, before: Rubberband | None, after: Rubberband) -> None:
         if before is None or before.ring == after.ring:
             return
         for change in before.changes[:1]:
@@ -132,15 +134,15 @@ class Stages:
             self.note("ready", change, storage)
             self.note("ended", change, storage)
 
-    def expect_pieces(self, change: Change, copy: int, n_pieces: int) -> None:
+    def expect_chunks(self, change: RingChange, transfer: int, n_chunks: int) -> None:
         """Record a transfer's number of chunks."""
-        self._n_pieces[change.id, copy] = n_pieces
+        self._n_chunks[change.id, transfer] = n_chunks
 
-    def pieces_of(self, change: Change, copy: int) -> int | None:
+    def n_chunks_of(self, change: RingChange, transfer: int) -> int | None:
         """Return a transfer's number of chunks, or None before its snapshot is taken."""
-        return self._n_pieces.get((change.id, copy))
+        return self._n_chunks.get((change.id, transfer))
 
-    def gave_up(self, storage: ProcessId) -> None:
+    def on_ranges_dropped(self, storage: ProcessId) -> None:
         """Record that an engine has dropped ranges."""
         self.note("deleted", self._ended_at.get(storage), storage)
 
@@ -162,91 +164,95 @@ class WatchedEngine:
         self,
         inner: Engine,
         owner: ProcessId,
-        stages: Stages,
-        copy: tuple[Change, int] | None = None,
+        stages: StepTracker,
+        transfer: tuple[RingChange, int] | None = None,
     ) -> None:
         self.inner = inner
         self.owner = owner
-        self.arcs: tuple[KeyRange, ...] = ()
-        self.images: dict[int, WatchedImage] = {}
-        self.areas: weakref.WeakSet[WatchedEngine] = weakref.WeakSet()
+        self.ranges: tuple[KeyRange, ...] = ()
+        self.snapshots: dict[int, WatchedSnapshot] = {}
+        self.shadows: weakref.WeakSet[WatchedEngine] = weakref.WeakSet()
         self._stages = stages
-        self._copy = copy
-        self._n_pieces = 0
-        self._is_main = copy is None
+        self._transfer = transfer
+        self._n_chunks = 0
+        self._is_main = transfer is None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 
-    def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        before, self.arcs = self.arcs, tuple(KeyRange(*arc) for arc in arcs)
-        self.inner.set_arcs(arcs)
-        if any(outside(before, self.arcs)):
-            self._stages.gave_up(self.owner)
+    def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
+        before, self.ranges = self.ranges, tuple(KeyRange(*key_range) for key_range in ranges)
+        self.inner.set_ranges(ranges)
+        if any(subtract_ranges(before, self.ranges)):
+            self._stages.on_ranges_dropped(self.owner)
 
-    def beside(self, arcs: Sequence[KeyRange]) -> WatchedEngine:
-        copy = self._stages.copy_of(arcs, at=self.owner, sends=False)
-        area = WatchedEngine(self.inner.beside(arcs), self.owner, self._stages, copy)
-        area.arcs, area._is_main = tuple(KeyRange(*arc) for arc in arcs), False
-        self.areas.add(area)
-        return area
+    def shadow(self, ranges: Sequence[KeyRange]) -> WatchedEngine:
+        transfer = self._stages.transfer_of(ranges, at=self.owner, sends=False)
+        shadow = WatchedEngine(self.inner.shadow(ranges), self.owner, self._stages, transfer)
+        shadow.ranges, shadow._is_main = tuple(KeyRange(*key_range) for key_range in ranges), False
+        self.shadows.add(shadow)
+        return shadow
 
-    def take_in(self, piece: Piece) -> None:
-        self.inner.take_in(piece)
-        self._n_pieces += 1
-        if self._copy is not None and self._n_pieces == self._stages.pieces_of(*self._copy):
-            self._stages.note("taken_in", self._copy[0], self.owner)
+    def import_chunk(self, chunk: TransferChunk) -> None:
+        self.inner.import_chunk(chunk)
+        self._n_chunks += 1
+        if self._transfer is not None and self._n_chunks == self._stages.n_chunks_of(*self._transfer):
+            self._stages.note("taken_in", self._transfer[0], self.owner)
 
     def adopt(self, other: Any) -> None:
         self.inner.adopt(other.inner)
-        self.arcs = tuple(sorted((*self.arcs, *other.arcs)))
-        if other._copy is not None:
-            self._stages.note("caught_up", other._copy[0], self.owner)
+        self.ranges = tuple(sorted((*self.ranges, *other.ranges)))
+        if other._transfer is not None:
+            self._stages.note("caught_up", other._transfer[0], self.owner)
 
-    def image(self, scope: Scope) -> WatchedImage:
-        copy = self._stages.copy_of(scope, at=self.owner, sends=True)
-        image = WatchedImage(self.inner.image(scope), self, copy, self._stages)
-        self.images[id(image)] = image
-        if copy is not None:
-            self._stages.note("image", copy[0], self.owner)
+    def image(self, scope: Scope) -> WatchedSnapshot:
+        transfer = self._stages.transfer_of(scope, at=self.owner, sends=True)
+        image = WatchedSnapshot(self.inner.image(scope), self, transfer, self._stages)
+        self.snapshots[id(image)] = image
+        if transfer is not None:
+            self._stages.note("image", transfer[0], self.owner)
         return image
 
     def execute(self, *arguments: Any) -> Any:
-        if not self._is_main and self._copy is not None:
-            self._stages.note("catching_up", self._copy[0], self.owner)
+        if not self._is_main and self._transfer is not None:
+            self._stages.note("catching_up", self._transfer[0], self.owner)
         return self.inner.execute(*arguments)
 
     def execute_or_defer(self, *arguments: Any) -> Any:
-        """See `Deferring`; an engine without that capability defers nothing."""
+        """See `DeferringEngine`; an engine without that capability defers nothing."""
         can_defer = hasattr(type(self.inner), "execute_or_defer")
         return (
-            cast("Deferring", self.inner).execute_or_defer(*arguments)
+            cast("DeferringEngine", self.inner).execute_or_defer(*arguments)
             if can_defer
             else self.execute(*arguments)
         )
 
     def deferred(self) -> Sequence[DeferredScan]:
-        """See `Deferring`."""
-        return cast("Deferring", self.inner).deferred() if hasattr(type(self.inner), "deferred") else ()
+        """See `DeferringEngine`."""
+        return cast("DeferringEngine", self.inner).deferred() if hasattr(type(self.inner), "deferred") else ()
 
 
-class WatchedImage:
+class WatchedSnapshot:
     """A range snapshot wrapper that reports steps and splits chunks, so that a transfer has many."""
 
     def __init__(
-        self, inner: Image, engine: WatchedEngine, copy: tuple[Change, int] | None, stages: Stages
+        self,
+        inner: Image,
+        engine: WatchedEngine,
+        transfer: tuple[RingChange, int] | None,
+        stages: StepTracker,
     ) -> None:
         self.inner = inner
         self._engine = engine
-        self._change = None if copy is None else copy[0]
+        self._change = None if transfer is None else transfer[0]
         self._stages = stages
         self._cuts = [
             (index, start)
-            for index in range(inner.n_pieces)
-            for start in range(0, max(len(inner.piece(index).position), 1), PIECE_ROWS)
+            for index in range(inner.n_chunks)
+            for start in range(0, max(len(inner.chunk(index).position), 1), CHUNK_ROWS)
         ]
-        if copy is not None:
-            stages.expect_pieces(*copy, self.n_pieces)
+        if transfer is not None:
+            stages.expect_chunks(*transfer, self.n_chunks)
 
     @property
     def n_rows(self) -> int:
@@ -257,26 +263,26 @@ class WatchedImage:
         return self.inner.n_bytes
 
     @property
-    def n_pieces(self) -> int:
+    def n_chunks(self) -> int:
         return len(self._cuts)
 
-    def piece(self, index: int) -> Piece:
+    def chunk(self, index: int) -> TransferChunk:
         inner, start = self._cuts[index]
-        piece = self.inner.piece(inner)
+        chunk = self.inner.chunk(inner)
         self._stages.note("first_piece", self._change, self._engine.owner)
-        if 2 * (index + 1) >= self.n_pieces:
+        if 2 * (index + 1) >= self.n_chunks:
             self._stages.note("half", self._change, self._engine.owner)
-        rows = slice(start, start + PIECE_ROWS)
+        rows = slice(start, start + CHUNK_ROWS)
         columns = tuple(
             msgspec.structs.replace(
                 column,
                 values=column.values[rows],
                 valid=None if column.valid is None else column.valid[rows],
             )
-            for column in piece.columns
+            for column in chunk.columns
         )
-        return msgspec.structs.replace(piece, position=piece.position[rows], columns=columns)
+        return msgspec.structs.replace(chunk, position=chunk.position[rows], columns=columns)
 
     def close(self) -> None:
         self.inner.close()
-        del self._engine.images[id(self)]
+        del self._engine.snapshots[id(self)]

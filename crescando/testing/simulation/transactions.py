@@ -14,16 +14,24 @@ from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.spec import ClusterSpec, Durability, StorageLimits
 from crescando.testing.checks.checkers import Violations
-from crescando.testing.checks.held import answered
-from crescando.testing.checks.serial import Attempt, Point, View, check_serial
+from crescando.testing.checks.held import read_rows
+from crescando.testing.checks.serial import Attempt, Point, TableView, check_serial
 from crescando.testing.checks.workload import SCHEMA, Row, Workload
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.harness.loop import client_clock
 from crescando.testing.harness.verdict import Verdict
-from crescando.testing.simulation.applications import GROUPS, KEYS, TABLES, TIMEOUT_S, History, Mirror, Writer
+from crescando.testing.simulation.applications import (
+    GROUPS,
+    KEYS,
+    TABLES,
+    TIMEOUT_S,
+    Mirror,
+    Observations,
+    WriterApplication,
+)
 from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_spec
 from crescando.testing.simulation.run import EVENTS_MAX, LIVENESS_S
-from crescando.testing.simulation.sessions import Connection, SessionCluster
+from crescando.testing.simulation.sessions import SessionCluster, SimulatedBackend
 from crescando.types import ProcessId, Scope
 
 SPAN_S = 2.0
@@ -72,19 +80,19 @@ def _draw_spec(seed: int, rng: random.Random) -> ClusterSpec:
 def run_transaction_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
     """Run one seed, under its own fault schedule or the given one."""
     faults = draw_transaction_faults(seed) if faults is None else list(faults)
-    run = _Run(seed)
+    run = _TransactionRun(seed)
     world = run.world
     with client_clock(world.time):
         try:
-            found = run.execute(faults)
+            violations = run.execute(faults)
         finally:
             for connection in dict.fromkeys(world.connections.values()):
                 connection.loop.close()
-    counted = {**world.counted, "appended": sum(len(q.appended) for q in world.logs)}
-    return Verdict(seed, found, faults, counted, world.trace.digest(), world.time.now_s())
+    counted = {**world.counted, "appended": sum(len(log.entries) for log in world.logs)}
+    return Verdict(seed, violations, faults, counted, world.trace.digest(), world.time.now_s())
 
 
-class _Run:
+class _TransactionRun:
     def __init__(self, seed: int) -> None:
         self._rng = rng = random.Random(f"{seed}/transactions")
         engine: Callable[[], Engine] = partial(ScanEngine, block_rows=8) if seed % 3 == 0 else KvEngine
@@ -93,22 +101,22 @@ class _Run:
             seed, engine=engine, spec=_draw_spec(seed, rng), is_durable=rng.random() < 0.2 or restarts
         )
         world.on_client_crash = lambda name: world.later(0.1, partial(self._launch, name))
-        self._history = History()
-        self._running: dict[str, Connection] = {}
+        self._history = Observations()
+        self._running: dict[str, SimulatedBackend] = {}
         self._mirrors = {
             name: [Mirror(world, self._history, rng) for _ in range(1 + n)]
             for n, name in enumerate(APPLICATIONS)
         }
 
     def _launch(self, name: str) -> None:
-        connection = self._running[name] = Connection(self.world, name)
+        connection = self._running[name] = SimulatedBackend(self.world, name)
         for n in range(2):
             own = (
                 slice(2 * APPLICATIONS.index(name) + n, None, 4)
                 if is_disjoint(self.world.seed)
                 else slice(None)
             )
-            connection.loop.spawn(Writer(connection, self._history, KEYS[own], GROUPS[own]).run())
+            connection.loop.spawn(WriterApplication(connection, self._history, KEYS[own], GROUPS[own]).run())
         session = connection.session(lambda _: None, TIMEOUT_S)
         for mirror in self._mirrors[name]:
             connection.loop.spawn(mirror.run(connection, session))
@@ -128,7 +136,7 @@ class _Run:
             self._launch(name)
         create = self._running[APPLICATIONS[0]].create_table
         tables = [create(msgspec.structs.replace(SCHEMA, name=name)) for name in TABLES]
-        found = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
+        violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         for fault in faults:
             world.later(fault.when_s, partial(world.inject, fault))
         for _ in range(2):
@@ -139,9 +147,9 @@ class _Run:
         for storage in world.storages().values():
             storage.certifier.vote_s = StorageLimits().vote_s
         history.is_ending = True
-        found += self._wait(self._is_finished, "a transaction or a ring change is still pending")
-        if not found:
-            found += self._wait(self._have_converged, "mirrors and replicas still differ")
+        violations += self._wait(self._is_finished, "a transaction or a ring change is still pending")
+        if not violations:
+            violations += self._wait(self._have_converged, "mirrors and replicas still differ")
             history.views += self._final_views()
         world.end_generation()
         for connection in dict.fromkeys(world.connections.values()):
@@ -151,8 +159,8 @@ class _Run:
         if is_disjoint(world.seed) and not faults:
             world.count("disjoint_runs")
             if world.counted.keys() & {"aborts", "failed_transactions", "unknown_outcomes"}:
-                found.append("disjoint: a transaction failed without a conflict or a fault")
-        return [*world.failures, *check_serial(self._located(), history.views), *found]
+                violations.append("disjoint: a transaction failed without a conflict or a fault")
+        return [*world.failures, *check_serial(self._located(), history.views), *violations]
 
     def _is_finished(self) -> bool:
         loops = [each.loop for each in self._running.values()]
@@ -160,16 +168,16 @@ class _Run:
         config = self.world.newest()
         return is_done and not config.changes and config.storages <= self.world.storages().keys()
 
-    def _final_views(self) -> list[View]:
+    def _final_views(self) -> list[TableView]:
         world, config = self.world, self.world.newest()
         end = (len(world.logs) + 1, 0)
         views = [mirror.view(end) for mirrors in self._mirrors.values() for mirror in mirrors]
         for workload in map(Workload, config.tables):
             for me in sorted(config.storages & world.storages().keys()):
-                if arcs := config.owned_arcs(me):
-                    rows = list(answered(world.nodes[me].engine, workload, arcs))
-                    where = partial(_is_in, workload, arcs)
-                    views.append(View(f"replica: {me}", end, workload.schema.name, where, rows))
+                if ranges := config.owned_arcs(me):
+                    rows = list(read_rows(world.nodes[me].engine, workload, ranges))
+                    where = partial(_is_in, workload, ranges)
+                    views.append(TableView(f"replica: {me}", end, workload.schema.name, where, rows))
         return views
 
     def _have_converged(self) -> bool:
@@ -181,8 +189,8 @@ class _Run:
         """Return the attempts with their log positions."""
         points: dict[tuple[ProcessId, int] | None, Point] = {
             (each.message.sender, each.message.number): (generation, each.position)
-            for generation, q in enumerate(self.world.logs)
-            for each in q.appended
+            for generation, log in enumerate(self.world.logs)
+            for each in log.entries
             if each.destinations is not None
         }
         for attempt, connection, sent in self._history.attempts:
@@ -192,5 +200,5 @@ class _Run:
         return [attempt for attempt, _, _ in self._history.attempts]
 
 
-def _is_in(workload: Workload, arcs: Scope, row: Row) -> bool:
-    return any(low <= workload.ring_position(row[0]) <= high for low, high in arcs)
+def _is_in(workload: Workload, ranges: Scope, row: Row) -> bool:
+    return any(low <= workload.ring_position(row[0]) <= high for low, high in ranges)

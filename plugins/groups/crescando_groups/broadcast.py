@@ -22,7 +22,7 @@ import msgspec
 from crescando.consensus import EPOCH_SHIFT, Ballot, BroadcastOutput, ConsensusContext
 from crescando.errors import SpecError
 from crescando.types import ProcessId
-from crescando_groups.broadcast_messages import Carrier, Fetch, Held, Snapshot, Value, declare
+from crescando_groups.broadcast_messages import Fetch, FrameMessage, Snapshot, Value, ValueAck, declare
 from crescando_groups.broadcast_values import Values
 from crescando_groups.context import encode
 from crescando_groups.contract import GroupMulticast, Message
@@ -84,13 +84,13 @@ class GroupBroadcast:
         groups: Mapping[str, Sequence[str]] | None = None,
         **options: Any,
     ) -> None:
-        self._kind = _protocol(self.protocols, protocol)
+        self._protocol_class = _protocol(self.protocols, protocol)
         self._topology = topology = _topology(context, groups)
         self._me, self._timing = context.me.node, context.timing
         self._ids = {each.node: each for each in context.membership.members}
         timing = context.timing
         settings = Settings(min(timing.heartbeat_s, timing.election_s / 3), timing.election_s)
-        make = partial(self._kind, **options)
+        make = partial(self._protocol_class, **options)
         self._make_member = partial(Member, self._me, topology, make, settings, context.rng)
         self._member = self._make_member(0.0)  # Validates the options; `on_start` supplies the real time.
         self.ballot = self._observed = Ballot(
@@ -193,14 +193,14 @@ class GroupBroadcast:
         if not self._is_peer(peer):
             return
         match message:
-            case Carrier():
+            case FrameMessage():
                 self._member.on_frame(peer.node, message.frame, now_s)
                 self.values.report(peer.node, message.learned)
                 if message.attested is not None:
                     self._attested[peer.node] = message.attested
             case Value():
                 self.values.on_value(peer.node, message)
-            case Held():
+            case ValueAck():
                 self.values.report(peer.node, message.learned)
                 if message.attempt == self.ballot.attempt and message.instance in self._holders:
                     self._holders[message.instance].add(peer.node)
@@ -227,10 +227,10 @@ class GroupBroadcast:
         values.learn(out)
         values.fetch([peer for peer in connected if member.context.is_trusted(peer)], now_s)
         attested = next(reversed(self._digests.items()), None)
-        values.outbox += [(peer, Carrier(frame, self.learned, attested)) for peer, frame in frames]
+        values.outbox += [(peer, FrameMessage(frame, self.learned, attested)) for peer, frame in frames]
         out.send = [(self._ids[peer], message) for peer, message in values.outbox]
-        out.snapshot_for = [self._ids[peer] for peer in values.lacking]
-        values.outbox, values.lacking = [], []
+        out.snapshot_for = [self._ids[peer] for peer in values.snapshot_for]
+        values.outbox, values.snapshot_for = [], []
         out.stop = member.stopped or self._divergence()
         # The router starts the next read round before it flushes, so it needs another turn to do so.
         out.wake_at_s = now_s if self.answered_round > answered else turn.wake_at_s
@@ -273,7 +273,9 @@ class GroupBroadcast:
         others = set(topology.members) - holders
         # Some protocols survive the loss of a whole group, but not the loss of only its majority.
         intact = {each for each in others if topology.has_majority(topology.group_of[each], others)}
-        return not (self._kind.survives(topology, others) or self._kind.survives(topology, intact))
+        return not (
+            self._protocol_class.survives(topology, others) or self._protocol_class.survives(topology, intact)
+        )
 
     def _next_claim(self, now_s: float) -> Claim | None:
         candidates = self._candidates()
@@ -292,9 +294,9 @@ class GroupBroadcast:
     def _candidates(self) -> list[str]:
         """Return the routers that can lead, according to this router's failure detector."""
         trusted = [each for each in self._topology.members if self._member.context.is_trusted(each)]
-        if not self._kind.survives(self._topology, trusted):
+        if not self._protocol_class.survives(self._topology, trusted):
             return []
-        served = self._kind.serves(self._topology, trusted)
+        served = self._protocol_class.serves(self._topology, trusted)
         return [each for each in trusted if each in served]
 
     def _deliver(self) -> bool:

@@ -11,7 +11,7 @@ from crescando.consensus import Declaration, Payloads
 V = TypeVar("V")
 
 
-class Carrier(msgspec.Struct, frozen=True, array_like=True, tag="groups.frame"):
+class FrameMessage(msgspec.Struct, frozen=True, array_like=True, tag="groups.frame"):
     """A frame of the group protocol, with the sender's progress and its newest digest."""
 
     frame: bytes
@@ -37,7 +37,7 @@ class Value(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="group
         return int(getattr(self.value, "n_bytes", 0))
 
 
-class Held(msgspec.Struct, frozen=True, array_like=True, tag="groups.held"):
+class ValueAck(msgspec.Struct, frozen=True, array_like=True, tag="groups.held"):
     """Acknowledges a `Value`, and reports the sender's progress."""
 
     attempt: int
@@ -64,7 +64,7 @@ def declare(payloads: Payloads) -> list[Declaration]:
     value: Any = Value
     snapshot: Any = Snapshot
     return [
-        *map(Declaration, (Carrier, Held, Fetch, snapshot[payloads.snapshot])),
+        *map(Declaration, (FrameMessage, ValueAck, Fetch, snapshot[payloads.snapshot])),
         Declaration(
             value[payloads.value],
             form=value[payloads.packed],

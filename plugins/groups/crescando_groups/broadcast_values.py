@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.consensus import BroadcastOutput, PaxosTiming
-from crescando_groups.broadcast_messages import Fetch, Held, Snapshot, Value
+from crescando_groups.broadcast_messages import Fetch, Snapshot, Value, ValueAck
 
 
 class Values:
@@ -37,10 +37,12 @@ class Values:
         self.pending: dict[tuple[int, int], Value[Any]] = {}
         self.retained: deque[Value[Any]] = deque()
         self.outbox: list[tuple[str, Any]] = []
-        self.lacking: list[str] = []
+        self.snapshot_for: list[str] = []
         self._timing = timing
         self._retained_bytes = 0
-        self._runs: deque[tuple[int, int]] = deque()  # The attempt and last instance of unlearned decisions.
+        self._decisions: deque[tuple[int, int]] = (
+            deque()
+        )  # The attempt and last instance of unlearned decisions.
         self._snapshot: Snapshot[Any] | None = None
         self._fetched = self._n_fetches = 0
         self._retry_at_s = 0.0
@@ -48,9 +50,9 @@ class Values:
     def decide(self, last: int) -> None:
         """Fill the undecided instances up to `last` with the current attempt's values."""
         if last > self.decided:
-            if self._runs and self._runs[-1][0] == self.attempt:
-                self._runs.pop()
-            self._runs.append((self.attempt, last))
+            if self._decisions and self._decisions[-1][0] == self.attempt:
+                self._decisions.pop()
+            self._decisions.append((self.attempt, last))
             self.decided = last
 
     def begin_attempt(self) -> None:
@@ -66,7 +68,7 @@ class Values:
         """Keep and acknowledge a value unless it is stale."""
         if self._is_needed(value):
             self.pending[value.attempt, value.instance] = value
-            self.outbox.append((peer, Held(value.attempt, value.instance, self.learned)))
+            self.outbox.append((peer, ValueAck(value.attempt, value.instance, self.learned)))
 
     def on_fetch(self, peer: str, fetch: Fetch) -> None:
         """Send the requested value if it is here, or request a snapshot if it was trimmed."""
@@ -76,8 +78,8 @@ class Values:
             self.outbox.append((peer, value))
         elif 0 <= (age := self.learned - fetch.instance) < len(self.retained):
             self.outbox.append((peer, self.retained[-1 - age]))
-        elif age >= 0 and peer not in self.lacking:
-            self.lacking.append(peer)
+        elif age >= 0 and peer not in self.snapshot_for:
+            self.snapshot_for.append(peer)
 
     def on_snapshot(self, snapshot: Snapshot[Any]) -> None:
         """Keep a snapshot until the stream has reached its instance."""
@@ -100,8 +102,8 @@ class Values:
             out.learned.append((self.learned, value.value))
             self.retained.append(value)
             self._retained_bytes += value.n_bytes
-        while self._runs and self._runs[0][1] <= self.learned:
-            self._runs.popleft()
+        while self._decisions and self._decisions[0][1] <= self.learned:
+            self._decisions.popleft()
         everywhere = min(self.reported.values(), default=self.learned)
         while self.retained and (
             self.retained[0].instance <= max(everywhere, self.learned - self._timing.lag)
@@ -126,7 +128,7 @@ class Values:
 
     def _attempt_of(self, instance: int) -> int:
         """Return the attempt whose value was decided for an unlearned instance, or 0."""
-        return next((attempt for attempt, last in self._runs if instance <= last), 0)
+        return next((attempt for attempt, last in self._decisions if instance <= last), 0)
 
     def _is_needed(self, value: Value[Any]) -> bool:
         is_stale = value.attempt < self.attempt and value.attempt != self._attempt_of(value.instance)

@@ -48,7 +48,7 @@ _PREFERRED = (
 )
 """The protocols that guarantees can select. The others need tuning or suit special cases."""
 
-_AMPLE = Topology({group: [f"{group}{n}" for n in range(3)] for group in "abc"})
+_LARGE_TOPOLOGY = Topology({group: [f"{group}{n}" for n in range(3)] for group in "abc"})
 """Distinguishes a topology that is too small from guarantees that no topology can give."""
 
 
@@ -111,13 +111,13 @@ def select(
         if _survives(protocol, topology, survive):
             return protocol
     chosen = {"order": order, **flags, "survive": survive}
-    asked = ", ".join(f"{name}={value!r}" for name, value in chosen.items() if value)
-    if survive is None or not any(_survives(protocol, _AMPLE, survive) for protocol in candidates):
-        raise SpecError(f"no protocol gives {asked}; drop one of these guarantees")
+    requested = ", ".join(f"{name}={value!r}" for name, value in chosen.items() if value)
+    if survive is None or not any(_survives(protocol, _LARGE_TOPOLOGY, survive) for protocol in candidates):
+        raise SpecError(f"no protocol gives {requested}; drop one of these guarantees")
     sizes = ", ".join(f"{name}: {len(members)}" for name, members in topology.groups.items())
     fix = "three or more groups of similar size" if survive == "sites" else "three or more members per group"
     raise SpecError(
-        f"no protocol gives {asked} with these group sizes ({sizes}); to survive {FAILURES[survive]}, "
+        f"no protocol gives {requested} with these group sizes ({sizes}); to survive {FAILURES[survive]}, "
         f"use {fix}"
     )
 
@@ -214,7 +214,7 @@ def configure(
     return Configuration(topology, protocol, _options(protocol, keywords), settings or Settings())
 
 
-def _options(protocol: type[GroupMulticast], given: dict[str, Any]) -> dict[str, Any]:
+def _options(protocol: type[GroupMulticast], overrides: dict[str, Any]) -> dict[str, Any]:
     known: dict[str, Any] = {}
     # A constructor with ** passes the remaining options on to its base class.
     for constructor in (vars(x)["__init__"] for x in protocol.__mro__ if "__init__" in vars(x)):
@@ -223,7 +223,7 @@ def _options(protocol: type[GroupMulticast], given: dict[str, Any]) -> dict[str,
         known = named | known
         if not any(x.kind is x.VAR_KEYWORD for x in parameters):
             break
-    for name in given:
+    for name in overrides:
         if name in _GUARANTEES and name not in known:
             raise SpecError(f"protocol= already determines the guarantees; omit it or {name}=")
         if name not in known:
@@ -231,7 +231,7 @@ def _options(protocol: type[GroupMulticast], given: dict[str, Any]) -> dict[str,
                 f"protocol {protocol.name!r} has no option {name!r}; its options are: "
                 f"{', '.join(known) or 'none'}; the guarantees are: {', '.join(_GUARANTEES)}"
             )
-    options = known | given
+    options = known | overrides
     for name, value in options.items():
         if value is inspect.Parameter.empty:
             raise SpecError(f"protocol {protocol.name!r} requires the option {name}=")

@@ -80,7 +80,7 @@ class Driver:
         self._thread = thread
         self._has_connected = self._is_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
-        self._sleepers: set[asyncio.Future[None]] = set()
+        self._waiters: set[asyncio.Future[None]] = set()
 
     # Called by the application.
 
@@ -115,12 +115,12 @@ class Driver:
             with self.changed:
                 if (result := self._try(attempt)) is not None or (left_s := end_s - time.monotonic()) <= 0:
                     return result
-                self._sleepers.add(sleeper := asyncio.get_running_loop().create_future())
+                self._waiters.add(waiter := asyncio.get_running_loop().create_future())
             try:
-                await asyncio.wait([sleeper], timeout=None if left_s == math.inf else left_s)
+                await asyncio.wait([waiter], timeout=None if left_s == math.inf else left_s)
             finally:
                 with self.changed:
-                    self._sleepers.discard(sleeper)
+                    self._waiters.discard(waiter)
 
     def _try(self, attempt: Callable[[], T | None]) -> T | None:
         self.check()
@@ -218,10 +218,10 @@ class Driver:
 
     def _notify(self) -> None:
         self.changed.notify_all()
-        while self._sleepers:
-            sleeper = self._sleepers.pop()
+        while self._waiters:
+            waiter = self._waiters.pop()
             with contextlib.suppress(RuntimeError):  # The caller's loop is closed.
-                sleeper.get_loop().call_soon_threadsafe(sleeper.set_result, None)
+                waiter.get_loop().call_soon_threadsafe(waiter.set_result, None)
 
 
 def _deadline(timeout_s: float | None) -> float:

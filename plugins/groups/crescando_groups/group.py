@@ -114,7 +114,7 @@ class Group:
         BlockedError
             On timeout, with the reason. The message was not sent.
         """
-        sending = _Sending(self._driver, payload, to, obsoletes)
+        sending = _PendingSend(self._driver, payload, to, obsoletes)
         return sending.result(self._driver.wait(sending.attempt, timeout_s))
 
     async def send_async(
@@ -126,7 +126,7 @@ class Group:
         timeout_s: float | None = TIMEOUT_S,
     ) -> Message:
         """Like `send`, without blocking the event loop. A cancelled call has sent nothing."""
-        sending = _Sending(self._driver, payload, to, obsoletes)
+        sending = _PendingSend(self._driver, payload, to, obsoletes)
         return sending.result(await self._driver.wait_async(sending.attempt, timeout_s))
 
     def poll(self, timeout_s: float | None = 0.0) -> Message | View | None:
@@ -258,7 +258,7 @@ class Group:
         return f"<Group member={self.me!r} protocol={self.protocol!r}>"
 
 
-class _Sending:
+class _PendingSend:
     """A validated message that waits for flow control."""
 
     def __init__(

@@ -39,7 +39,7 @@ class Frame(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     received: int
     first: int = 0
     reliable: list[Packet] = []
-    casual: list[Packet] = []
+    unreliable: list[Packet] = []
     incarnation: int = 0
     expels: bool = False
 
@@ -61,13 +61,13 @@ class Link:
         self.is_connected = self.is_down = False
         self.is_trusted = True
         self.n_bytes = 0
-        self._settings, self._incarnation, self._theirs = settings, incarnation, 0
+        self._settings, self._incarnation, self._peer_incarnation = settings, incarnation, 0
         self._unacknowledged: deque[Packet] = deque()
-        self._casual: list[Packet] = []
+        self._unreliable: list[Packet] = []
         self._acknowledged = self._sent = self._received = 0
         self._flight_bytes = self._unreported_bytes = 0
         self._is_new = False
-        self._heard_s, self._patience_s, self._beat_at_s = now_s, settings.suspicion_s, now_s
+        self._heard_s, self._timeout_s, self._heartbeat_at_s = now_s, settings.suspicion_s, now_s
 
     def put(self, packet: Packet, is_reliable: bool) -> None:
         """Queue a packet."""
@@ -77,23 +77,23 @@ class Link:
             self._unacknowledged.append(packet)
             self.n_bytes += _size(packet)
         elif self.is_connected:
-            self._casual.append(packet)
+            self._unreliable.append(packet)
 
     def set_connected(self, is_connected: bool) -> None:
         """Begin or end a connection; a new one repeats all unacknowledged packets."""
         self.is_connected = self._is_new = is_connected
-        self._sent, self._flight_bytes, self._casual = self._acknowledged, 0, []
+        self._sent, self._flight_bytes, self._unreliable = self._acknowledged, 0, []
 
     def expel(self) -> None:
         """Discard the backlog and ignore the peer from now on."""
         self.is_down, self.is_trusted, self.n_bytes = True, False, 0
         self._unacknowledged.clear()
-        self._casual.clear()
+        self._unreliable.clear()
 
     def admits(self, frame: Frame) -> bool:
         """Return whether to accept a frame. A restarted sender has lost its state and is expelled."""
-        self._theirs = self._theirs or frame.incarnation
-        if frame.incarnation not in (0, self._theirs):
+        self._peer_incarnation = self._peer_incarnation or frame.incarnation
+        if frame.incarnation not in (0, self._peer_incarnation):
             self.expel()
         return not self.is_down
 
@@ -102,7 +102,7 @@ class Link:
         if frame.first > self._received or frame.received > self._acknowledged + len(self._unacknowledged):
             raise ValueError("the frame skips packets or acknowledges unsent ones")
         if not self.is_trusted:
-            self._patience_s += self._settings.heartbeat_s
+            self._timeout_s += self._settings.heartbeat_s
         self.is_trusted, self._heard_s = True, now_s
         while self._acknowledged < frame.received:
             size = _size(self._unacknowledged.popleft())
@@ -113,23 +113,27 @@ class Link:
         new = frame.reliable[self._received - frame.first :]
         self._received += len(new)
         self._unreported_bytes += sum(map(_size, new))
-        return new + frame.casual
+        return new + frame.unreliable
 
     def check(self, now_s: float) -> bool:
         """Suspect a silent peer; return whether that happened now."""
-        if self.is_trusted and now_s >= self._heard_s + self._patience_s:
+        if self.is_trusted and now_s >= self._heard_s + self._timeout_s:
             self.is_trusted = False
             return True
         return False
 
-    def frames(self, now_s: float, beats: bool) -> list[Frame]:
+    def frames(self, now_s: float, with_heartbeat: bool) -> list[Frame]:
         """Return the frames that are due. With `beats`, an idle connection gets a heartbeat."""
         frames: list[Frame] = []
         if not self.is_connected:
             return frames
-        is_due = self._is_new or self._unreported_bytes > FRAME_BYTES or (beats and now_s >= self._beat_at_s)
-        while is_due or self._casual or self._can_transmit():
-            frame = Frame(self._received, casual=self._casual, expels=self.is_down)
+        is_due = (
+            self._is_new
+            or self._unreported_bytes > FRAME_BYTES
+            or (with_heartbeat and now_s >= self._heartbeat_at_s)
+        )
+        while is_due or self._unreliable or self._can_transmit():
+            frame = Frame(self._received, unreliable=self._unreliable, expels=self.is_down)
             if self._can_transmit():
                 frame.first, limit = self._sent, self._flight_bytes + FRAME_BYTES
                 for packet in islice(self._unacknowledged, self._sent - self._acknowledged, None):
@@ -142,8 +146,8 @@ class Link:
                 frame.incarnation = self._incarnation
             frames.append(frame)
             is_due = self._is_new = False
-            self._casual, self._unreported_bytes = [], 0
-            self._beat_at_s = now_s + self._settings.heartbeat_s / 2
+            self._unreliable, self._unreported_bytes = [], 0
+            self._heartbeat_at_s = now_s + self._settings.heartbeat_s / 2
         return frames
 
     def _can_transmit(self) -> bool:

@@ -85,12 +85,12 @@ class Log(Generic[V]):
         self._paxos = MultiPaxos(ConsensusContext(self._ids[context.me], membership, context.rng, timing))
         self._paxos.on_start(context.now_s)
         self._channel: Channel[Any] = context.channel(name, _PACKET, self._receive, is_reliable=False)
-        self._mine: deque[Entry] = deque()
+        self._undecided: deque[Entry] = deque()
         self._n_submitted = self._n_forwarded = 0
         self._target: object = None
         self._queue: deque[Entry] = deque()
         self._decided = dict.fromkeys(members, 0)
-        self._is_touched = True
+        self._is_dirty = True
         self._wake_at_s: float | None = None
         context.steps.append(self._step)
         context.on_connection.append(self._on_connection)
@@ -104,15 +104,15 @@ class Log(Generic[V]):
     def submit(self, value: V) -> None:
         """Submit a value for ordering, retrying across leader changes."""
         self._n_submitted += 1
-        self._mine.append(Entry(self._context.me, self._n_submitted, encode(value)))
-        self._is_touched = True
+        self._undecided.append(Entry(self._context.me, self._n_submitted, encode(value)))
+        self._is_dirty = True
         self._context.again()
 
     def _on_connection(self, peer: str, is_connected: bool) -> None:
         if peer in self._ids:
             notify = self._paxos.on_connected if is_connected else self._paxos.on_disconnected
             notify(self._ids[peer], self._context.now_s)
-            self._is_touched = True
+            self._is_dirty = True
             if peer == self.leader:
                 self._target = None
 
@@ -122,7 +122,7 @@ class Log(Generic[V]):
     def _receive(self, peer: str, packet: Any) -> None:
         if peer not in self._ids:
             return
-        self._is_touched = True
+        self._is_dirty = True
         if not isinstance(packet, Batch):
             self._paxos.on_message(self._ids[peer], packet, self._context.now_s)
         elif self._paxos.is_leader:
@@ -130,9 +130,9 @@ class Log(Generic[V]):
 
     def _step(self) -> float | None:
         paxos, context = self._paxos, self._context
-        if not self._is_touched and (self._wake_at_s is None or context.now_s < self._wake_at_s):
+        if not self._is_dirty and (self._wake_at_s is None or context.now_s < self._wake_at_s):
             return self._wake_at_s
-        self._is_touched = False
+        self._is_dirty = False
         self._forward()
         while self._queue and paxos.can_propose():
             paxos.propose(_batch(self._queue))
@@ -151,7 +151,7 @@ class Log(Generic[V]):
         if out.learned and paxos.is_leader and not paxos.n_open and not self._queue:
             paxos.begin_round(context.now_s)  # Followers would otherwise learn with the next heartbeat.
         if out.learned or self._target != (paxos.leader, paxos.ballot):
-            self._is_touched = True
+            self._is_dirty = True
             context.again()
         self._wake_at_s = out.wake_at_s
         return out.wake_at_s
@@ -162,8 +162,8 @@ class Log(Generic[V]):
             self._target, self._n_forwarded = target, 0
         if not self._paxos.is_leader:
             self._queue.clear()
-        if target[0] is not None and self._mine and self._n_forwarded < self._n_submitted:
-            unsent = deque(each for each in self._mine if each.number > self._n_forwarded)
+        if target[0] is not None and self._undecided and self._n_forwarded < self._n_submitted:
+            unsent = deque(each for each in self._undecided if each.number > self._n_forwarded)
             self._n_forwarded = self._n_submitted
             while unsent:
                 self._channel.send((target[0].node,), _batch(unsent))
@@ -176,7 +176,7 @@ class Log(Generic[V]):
                 self._decided[entry.origin] += 1
                 entries.append(entry)
                 if entry.origin == self._context.me:
-                    self._mine.popleft()
+                    self._undecided.popleft()
         return entries
 
 

@@ -48,8 +48,8 @@ class Greeting(msgspec.Struct, array_like=True):
     """
 
     terms: dict[str, str]
-    run: int
-    your_run: int
+    incarnation: int
+    your_incarnation: int
 
 
 def _decoder_for(sender: ProcessId, receiver: ProcessId, denial: str) -> Callable[[Any], bytes] | None:
@@ -67,8 +67,8 @@ class _TlsWire(Endpoint):
         )
         self._terms = {"wire version": str(WIRE_VERSION), **terms}
         self._context = context
-        self._run = random.SystemRandom().randrange(1, 1 << 63)
-        self._runs: dict[str, int] = {}
+        self._incarnation = random.SystemRandom().randrange(1, 1 << 63)
+        self._peer_incarnations: dict[str, int] = {}
         self._greeted: set[Channel] = set()
         self._accepted: dict[str, Channel] = {}
         self._is_open = False
@@ -95,7 +95,7 @@ class _TlsWire(Endpoint):
     def opened(self, channel: Channel) -> None:
         self._disconnect(channel.peer.node)  # A replaced connection reports its end only later.
         self._greeted.add(channel)
-        greeting = Greeting(self._terms, self._run, self._runs.get(channel.peer.node, 0))
+        greeting = Greeting(self._terms, self._incarnation, self._peer_incarnations.get(channel.peer.node, 0))
         channel.send(msgspec.msgpack.encode(greeting))
         self._transport.flush()
 
@@ -127,11 +127,11 @@ class _TlsWire(Endpoint):
                 )
         if peer not in self._peers:
             return "it is not a peer in this topology"
-        if greeting.your_run not in (0, self._run):
+        if greeting.your_incarnation not in (0, self._incarnation):
             reason = f"member {peer!r} knew an earlier run of it, and a restarted member cannot rejoin"
             self._driver.stop(reason)
             return reason
-        if self._runs.setdefault(peer, greeting.run) != greeting.run:
+        if self._peer_incarnations.setdefault(peer, greeting.incarnation) != greeting.incarnation:
             return "it has restarted and lost its state, so it cannot rejoin"
         return ""
 

@@ -54,7 +54,7 @@ class Relay(Generic[P]):
         )
         self._ack: Channel[int] = context.channel(f"{name}-ack", int, self._on_ack)
         groups = context.topology.groups
-        self._mates = [each for each in groups[context.group] if each != context.me]
+        self._group_peers = [each for each in groups[context.group] if each != context.me]
         self._retained: dict[str, deque[Numbered]] = {group: deque() for group in groups}
         self._early: dict[str, dict[int, P]] = {group: {} for group in groups}
         self._n_sent: Counter[str] = Counter()
@@ -85,20 +85,20 @@ class Relay(Generic[P]):
     def _on_data(self, peer: str, packet: Numbered) -> None:
         self._accept(self._context.topology.group_of[peer], packet)
 
-    def _on_echo(self, mate: str, packet: tuple[str, Numbered]) -> None:
+    def _on_echo(self, peer: str, packet: tuple[str, Numbered]) -> None:
         group, numbered = packet
-        self._n_held[group, mate] = numbered[0]
+        self._n_held[group, peer] = numbered[0]
         self._accept(group, numbered)
 
     def _accept(self, group: str, packet: Numbered) -> None:
-        early, mine = self._early[group], (group, self._context.me)
-        if packet[0] > self._n_held[mine]:
+        early, key = self._early[group], (group, self._context.me)
+        if packet[0] > self._n_held[key]:
             early[packet[0]] = packet[1]
-        while (number := self._n_held[mine] + 1) in early:
-            self._n_held[mine], value = number, early.pop(number)
+        while (number := self._n_held[key] + 1) in early:
+            self._n_held[key], value = number, early.pop(number)
             if self._is_batching:
                 # Every member echoes, so one correct holder suffices if the leader crashes midway.
-                self._echo.send(self._mates, (group, (number, value)))
+                self._echo.send(self._group_peers, (group, (number, value)))
             self._handle(group, value)
 
     def _on_ack(self, peer: str, number: int) -> None:

@@ -19,13 +19,15 @@ class Directory:
                 f"{{east = ['r1', 's1', 'u1'], west = ['r2', 's2', 'u2']}}, not {sites!r}"
             )
         self.names = sorted(sites)
-        self.homes: dict[str, str] = {}
+        self.node_sites: dict[str, str] = {}
         for name, nodes in sites.items():
             if not isinstance(nodes, list | tuple) or not all(isinstance(node, str) for node in nodes):
                 raise ValueError(f"site {name!r} must be a list of node names, not {nodes!r}")
             for node in nodes:
-                if self.homes.setdefault(node, name) != name:
-                    raise ValueError(f"{node} is in sites {self.homes[node]!r} and {name!r}; list it once")
+                if self.node_sites.setdefault(node, name) != name:
+                    raise ValueError(
+                        f"{node} is in sites {self.node_sites[node]!r} and {name!r}; list it once"
+                    )
         self.rosters = {
             name: Roster(name, 0, -1, tuple(each for each in routers if self.site_of(each) == name))
             for name in self.names
@@ -36,21 +38,21 @@ class Directory:
     def check_labels(self, labels: Mapping[str, Mapping[str, str]]) -> None:
         """Refuse labels that contradict the lists: a declaration would expel the surviving replicas."""
         for node, own in labels.items():
-            if "site" in own and self.homes.get(node) != own["site"]:
-                listed = f"site {self.homes[node]!r}" if node in self.homes else "no site"
+            if "site" in own and self.node_sites.get(node) != own["site"]:
+                listed = f"site {self.node_sites[node]!r}" if node in self.node_sites else "no site"
                 raise ValueError(
                     f"{node} has the label site = {own['site']!r} but is listed in {listed}; make them agree"
                 )
 
     def site_of(self, process: ProcessId) -> str:
         """Return the name of a router's site."""
-        if process.node not in self.homes:
+        if process.node not in self.node_sites:
             raise ValueError(f"{process.node} is in no site; add it to one of {', '.join(self.names)}")
-        return self.homes[process.node]
+        return self.node_sites[process.node]
 
     def routers_of(self, name: str) -> list[str]:
         """Return the configured router nodes of a site, which are named r1, r2 and so on."""
-        return [node for node, home in self.homes.items() if home == name and node.startswith("r")]
+        return [node for node, home in self.node_sites.items() if home == name and node.startswith("r")]
 
     def next_term(self, term: int, name: str) -> int:
         """Return a higher term that no other site can use."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any
 
 from crescando.consensus import NO_BALLOT
-from crescando_sites.messages import Append, Claim, Image, View
+from crescando_sites.messages import Append, Claim, SiteSnapshot, View
 
 
 class SiteLog:
@@ -69,14 +69,14 @@ class SiteLog:
             del self.values[:n]
             self.committed += n
 
-    def image(self, state: Any) -> Image[Any, Any]:
+    def snapshot(self, state: Any) -> SiteSnapshot[Any, Any]:
         """Return this log with the router's snapshot after `committed`."""
-        return Image(self.ballot, self.view, self.committed, state, tuple(self.values))
+        return SiteSnapshot(self.ballot, self.view, self.committed, state, tuple(self.values))
 
-    def restore(self, image: Image[Any, Any]) -> None:
+    def restore(self, snapshot: SiteSnapshot[Any, Any]) -> None:
         """Replace this log with a later one."""
-        self.view, self.ballot = image.view, image.ballot
-        if image.committed > self.committed:
-            self.committed, self.install = image.committed, (image.committed, image.state)
+        self.view, self.ballot = snapshot.view, snapshot.ballot
+        if snapshot.committed > self.committed:
+            self.committed, self.install = snapshot.committed, (snapshot.committed, snapshot.state)
             self.learned.clear()
-        self.values = list(image.values[self.committed - image.committed :])
+        self.values = list(snapshot.values[self.committed - snapshot.committed :])

@@ -30,12 +30,12 @@ from crescando_sites.messages import (
     Append,
     Beacon,
     Claim,
-    Image,
+    RejoinRequest,
     Roster,
     Site,
+    SiteSnapshot,
     Stored,
     View,
-    Waiting,
     declare,
 )
 from crescando_sites.primary import Primary
@@ -97,9 +97,9 @@ class Sites:
         self._applied = 0
         self._primary: Primary | None = None
         self._claim: Claim | None = None
-        self._inbox: deque[Append[Any] | Image[Any, Any]] = deque()
+        self._inbox: deque[Append[Any] | SiteSnapshot[Any, Any]] = deque()
         self._connected: dict[ProcessId, None] = {}
-        self._waiting: dict[str, ProcessId] = {}
+        self._rejoining: dict[str, ProcessId] = {}
         self._declared: set[str] = set()  # Sites that an operator has declared lost.
         self._announced: object = None
         self._now_s, self._tick_at_s = 0.0, -math.inf
@@ -170,7 +170,7 @@ class Sites:
     def lost_nodes(self) -> tuple[str, ...]:
         """The nodes of lost sites, which the supervisors expel."""
         lost = self._lost if self._is_established else ()
-        return tuple(node for node, home in self._directory.homes.items() if home in lost)
+        return tuple(node for node, home in self._directory.node_sites.items() if home in lost)
 
     @property
     def problem(self) -> tuple[str, str] | None:
@@ -242,7 +242,7 @@ class Sites:
         assert self._local is not None
         first = self._log.end + len(primary.proposed) + 1
         primary.proposed += values
-        primary.beat_at_s = self._now_s + self._timing.heartbeat_s
+        primary.heartbeat_at_s = self._now_s + self._timing.heartbeat_s
         self._local.propose(Append(primary.ballot, primary.view, first, values, self.learned, self.round))
         return first
 
@@ -250,14 +250,14 @@ class Sites:
         """Start a read round, which the next heartbeat carries to every site."""
         if self._primary is not None:
             self.round += 1
-            self._primary.beat_at_s = -math.inf
+            self._primary.heartbeat_at_s = -math.inf
 
     def request_change(self, change: Change) -> str:
         """Add or remove a router of this site; return the reason if that is not possible."""
         if self._local is None or change.number != self.membership.number:
             return "the membership has changed; retry"
         for router in (change.add, change.remove):
-            if router is not None and self._directory.homes.get(router.node) != self._name:
+            if router is not None and self._directory.node_sites.get(router.node) != self._name:
                 return f"{router} is not in the primary site {self._name}; other sites only replace routers"
         number = self._local.membership.number
         return self._local.request_change(Change(number, change.add, change.remove, change.resizes))
@@ -290,16 +290,16 @@ class Sites:
 
     def provide_snapshot(self, peer: ProcessId, instance: int, state: Any) -> None:
         """Send the state to a lagging router of this site, or to the coordinator of a returning site."""
-        if self._directory.homes.get(peer.node) != self._name:
+        if self._directory.node_sites.get(peer.node) != self._name:
             if self.is_leader:
-                self._send(peer, self._log.image(state))
+                self._send(peer, self._log.snapshot(state))
         elif self._local is not None:
-            self._local.provide_snapshot(peer, self._applied, self._log.image(state))
+            self._local.provide_snapshot(peer, self._applied, self._log.snapshot(state))
 
     # Events.
 
     def _local_for(self, peer: ProcessId) -> MultiPaxos | None:
-        return self._local if self._directory.homes.get(peer.node) == self._name else None
+        return self._local if self._directory.node_sites.get(peer.node) == self._name else None
 
     def on_start(self, now_s: float) -> None:
         """Start the site's Multi-Paxos member."""
@@ -320,8 +320,8 @@ class Sites:
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Handle a lost connection; what was in flight is sent again."""
         self._connected.pop(peer, None)
-        if self._waiting.get(peer.node) == peer:
-            del self._waiting[peer.node]
+        if self._rejoining.get(peer.node) == peer:
+            del self._rejoining[peer.node]
         for link in self._primary.links.values() if self._primary else ():
             if link.target and link.target[0] == peer:
                 link.target = None
@@ -335,10 +335,10 @@ class Sites:
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Handle a message from a router."""
-        home = self._directory.homes.get(peer.node)
+        home = self._directory.node_sites.get(peer.node)
         if local := self._local_for(peer):
             local.on_message(peer, message, now_s)
-        elif isinstance(message, Append | Image) and message.ballot.node == peer:
+        elif isinstance(message, Append | SiteSnapshot) and message.ballot.node == peer:
             is_for_us = message.view is not None and self._site in message.view.sites
             if is_for_us and self._coordinating and message.ballot.epoch == self._context.epoch:
                 self._inbox.append(message)
@@ -347,8 +347,8 @@ class Sites:
         elif isinstance(message, Beacon) and message.site.name == home:
             if message.attempt >> EPOCH_SHIFT == self._context.epoch:
                 self._on_beacon(peer, message, now_s)
-        elif isinstance(message, Waiting) and home is not None:
-            self._waiting[peer.node] = peer
+        elif isinstance(message, RejoinRequest) and home is not None:
+            self._rejoining[peer.node] = peer
 
     def _on_beacon(self, peer: ProcessId, beacon: Beacon, now_s: float) -> None:
         self._directory.on_beacon(peer, beacon, now_s)
@@ -370,7 +370,7 @@ class Sites:
         if site is None:
             if beacon.is_established:
                 self._local = None
-                self._send(peer, Waiting())
+                self._send(peer, RejoinRequest())
         elif self.me in site.founders:
             self._site, self._local = site, self._make_local(site.founders)
             self.on_start(now_s)
@@ -387,22 +387,22 @@ class Sites:
     def flush(self, now_s: float) -> BroadcastOutput[Any]:
         """Apply what the site has ordered, coordinate, and return the output."""
         self._now_s, log, out = now_s, self._log, self._out
-        wake_at_s = self._take_local(now_s)
+        wake_at_s = self._flush_local(now_s)
         # A site with one router orders a record at once.
         while self._coordinate(now_s):
-            wake_at_s = self._take_local(now_s)
+            wake_at_s = self._flush_local(now_s)
         if self._primary is not None:
             log.commit(self._primary.stored)
             self._forward(self._primary, now_s)
         self._tick(now_s)
         out.wake_at_s = min(self._tick_at_s, math.inf if wake_at_s is None else wake_at_s)
-        if self._primary is not None and self._primary.beat_at_s > now_s:
-            out.wake_at_s = min(out.wake_at_s, self._primary.beat_at_s)
+        if self._primary is not None and self._primary.heartbeat_at_s > now_s:
+            out.wake_at_s = min(out.wake_at_s, self._primary.heartbeat_at_s)
         out.learned, log.learned, out.install, log.install = log.learned, [], log.install, None
         self._out = BroadcastOutput()
         return out
 
-    def _take_local(self, now_s: float) -> float | None:
+    def _flush_local(self, now_s: float) -> float | None:
         if self._local is None:
             return None
         result, out, log = self._local.flush(now_s), self._out, self._log
@@ -410,8 +410,8 @@ class Sites:
         out.snapshot_for += result.snapshot_for
         out.stop = out.stop or result.stop
         if result.install is not None:
-            self._applied, image = result.install
-            log.restore(image)
+            self._applied, snapshot = result.install
+            log.restore(snapshot)
         for instance, record in result.learned:
             self._applied = instance
             self._apply(record)
@@ -429,7 +429,7 @@ class Sites:
             if log.claim(record) and record.ballot.node == self.me:
                 self._primary = Primary(record.ballot, record.view, log)
                 self.round += 1
-        elif isinstance(record, Image):
+        elif isinstance(record, SiteSnapshot):
             if log.view is None:
                 log.restore(record)
         elif isinstance(record, Append) and log.append(record):
@@ -458,7 +458,7 @@ class Sites:
                 return True
         if self._inbox:
             local.propose(self._inbox.popleft())
-        elif self._primary is not None and now_s >= self._primary.beat_at_s:
+        elif self._primary is not None and now_s >= self._primary.heartbeat_at_s:
             self._order()
         else:
             return False
@@ -475,11 +475,11 @@ class Sites:
             is_declared = self._declared or directory.is_agreed(lost, survivors[1:])
             if is_declared and survivors[0] == self._site:
                 return View(term, survivors)
-        elif self._waiting and self._is_established:
+        elif self._rejoining and self._is_established:
             for name in self._lost:
                 nodes = directory.routers_of(name)
-                if nodes and all(node in self._waiting for node in nodes):
-                    founders = tuple(self._waiting.pop(node) for node in nodes)
+                if nodes and all(node in self._rejoining for node in nodes):
+                    founders = tuple(self._rejoining.pop(node) for node in nodes)
                     return View(term, (*view.sites, Site(name, term, founders)))
         return view if view.sites[0] == self._site else None
 
@@ -493,17 +493,17 @@ class Sites:
                 link.target, link.sent, link.synced_s = (peer, beacon.attempt), None, now_s
                 if beacon.view is None:
                     self._out.snapshot_for.append(peer)
-            if beacon.view is not None and (primary.has_news or link.sent is None):
+            if beacon.view is not None and (primary.has_unsent or link.sent is None):
                 self._send(peer, primary.next_append(link))
-        primary.has_news = False
+        primary.has_unsent = False
 
     def _tick(self, now_s: float) -> None:
         """Update the membership and send a beacon, periodically and when the view or coordinator changes."""
         directory, local, site, view = self._directory, self._local, self._site, self._log.view
-        part = (view, local.ballot if local and local.is_leader else None, self._is_established)
-        if now_s < self._tick_at_s and part == self._announced:
+        state = (view, local.ballot if local and local.is_leader else None, self._is_established)
+        if now_s < self._tick_at_s and state == self._announced:
             return
-        self._tick_at_s, self._announced = now_s + self._timing.election_s / 4, part
+        self._tick_at_s, self._announced = now_s + self._timing.election_s / 4, state
         if view is not None:
             directory.keep(view)
             directory.merge(Roster(x.name, x.generation, -1, x.founders) for x in view.sites)

@@ -58,7 +58,7 @@ class Append(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="site
         return sum(getattr(value, "n_bytes", 0) for value in self.values)
 
 
-class Image(msgspec.Struct, Generic[V, S], frozen=True, array_like=True, tag="sites.image"):
+class SiteSnapshot(msgspec.Struct, Generic[V, S], frozen=True, array_like=True, tag="sites.image"):
     """A site's state: the router's snapshot after instance `committed`, and the values after it."""
 
     ballot: Ballot
@@ -100,13 +100,13 @@ class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="sites.beacon"):
     rosters: tuple[Roster, ...]
 
 
-class Waiting(msgspec.Struct, frozen=True, array_like=True, tag="sites.waiting"):
+class RejoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="sites.waiting"):
     """A router of a lost site has restarted without state and can found the site again."""
 
 
 def declare(payloads: Payloads) -> list[Declaration]:
     """Declare the messages within and between sites."""
-    generic: Any = (Append, Image)
+    generic: Any = (Append, SiteSnapshot)
     append, packed = generic[0][payloads.value], generic[0][payloads.packed]
     image = generic[1][payloads.value, payloads.snapshot]
     pack, unpack = partial(_convert, payloads.pack), partial(_convert, payloads.unpack)
@@ -114,7 +114,7 @@ def declare(payloads: Payloads) -> list[Declaration]:
         *MultiPaxos.messages(Payloads(append | Claim | image, image, packed | Claim | image, pack, unpack)),
         Declaration(append, sender=_leader, form=packed, pack=pack, unpack=unpack),
         Declaration(image, sender=_leader),
-        *map(Declaration, (Stored, Beacon, Waiting)),
+        *map(Declaration, (Stored, Beacon, RejoinRequest)),
     ]
 
 

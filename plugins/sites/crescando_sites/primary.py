@@ -41,8 +41,8 @@ class Primary:
         self.links = {site: Link() for site in view.sites[1:]}
         self.proposed: deque[Any] = deque()
         self.round = 0
-        self.beat_at_s = -math.inf
-        self.has_news = False
+        self.heartbeat_at_s = -math.inf
+        self.has_unsent = False
 
     @property
     def stored(self) -> int:
@@ -58,7 +58,7 @@ class Primary:
         """Record that the primary site has ordered one of this coordinator's records."""
         for _ in record.values:
             self.proposed.popleft()
-        self.round, self.has_news = record.round, True
+        self.round, self.has_unsent = record.round, True
 
     def on_stored(self, peer: ProcessId, message: Stored, now_s: float) -> None:
         """Count an acknowledgement."""

@@ -21,7 +21,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
 )
-from crescando.protocol.requests import Alike, Request
+from crescando.protocol.requests import Request, RequestBatch
 from crescando.schema import DataType
 from tests.client.tables import BOUND
 from tests.scale import scaled
@@ -501,7 +501,7 @@ def test_many_of_one_plan_stay_together_and_many_of_two_do_not() -> None:
     prepared = Prepared(Template(Kind.READ, col("origin") == param(0)), BOUND)
     for n in (3, 5_000):
         found = prepared.requests([(str(each),) for each in range(n)])
-        assert isinstance(found, Alike)
+        assert isinstance(found, RequestBatch)
         assert [found[0].parameters, found[n - 1].parameters] == [("0",), (str(n - 1),)]
     dated = Prepared(Template(Kind.READ, col("delay") == param(0)), BOUND)
-    assert not isinstance(dated.requests([(1,), (2.5,)]), Alike)
+    assert not isinstance(dated.requests([(1,), (2.5,)]), RequestBatch)

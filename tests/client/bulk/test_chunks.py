@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from crescando.client.bulk.chunks import Chunks
+from crescando.client.bulk.chunks import ChunkBuffer
 from crescando.client.data.inference import schema_from
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.shape import Kind, Shape, decode_parameters
@@ -29,14 +29,14 @@ def test_chunks_are_the_rows_in_their_physical_types(n_batches: int, borders: tu
         }
     )
     schema = schema_from("t", rows, primary_key="id")
-    chunks = Chunks(schema, schema.column_names, "insert")
+    chunks = ChunkBuffer(schema, schema.column_names, "insert")
 
     cut = [
         chunk
         for batch in rows.to_batches(max_chunksize=n_rows // n_batches)
         for chunk in chunks.add(batch, borders)
     ]
-    cut += chunks.rest(borders)
+    cut += chunks.flush(borders)
 
     found: Counter[tuple[object, ...]] = Counter()
     for chunk in cut:

@@ -12,7 +12,7 @@ from crescando.client.bulk import load as load_module
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
 from crescando.client.execution import dispatcher as progress
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.engine.statement.load_steps import LoadCount
 from crescando.engine.statement.shape import Kind, Shape, decode_parameters
@@ -50,7 +50,7 @@ class Slow:
     def submit_batch(self, requests, pendings) -> None:
         self.sent += zip(requests, pendings, strict=True)
 
-    def hurry(self) -> None:
+    def flush(self) -> None:
         """Nothing waits for a turn's end."""
 
     def borders(self) -> tuple[int, ...]:
@@ -87,14 +87,14 @@ class Slow:
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> Slow:
-    monkeypatch.setattr(load_module, "OPEN_BYTES_MAX", 1)
-    monkeypatch.setattr("crescando.client.bulk.chunks.COLLECTED_ROWS", 1)
+    monkeypatch.setattr(load_module, "IN_FLIGHT_BYTES_MAX", 1)
+    monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 1)
     monkeypatch.setattr("crescando.client.bulk.chunks.ROWS_MAX", 3)
     return Slow()
 
 
-def desk(slow: Slow) -> Desk:
-    return Desk(slow, timeout_s=0.2)  # type: ignore[arg-type]
+def desk(slow: Slow) -> Dispatcher:
+    return Dispatcher(slow, timeout_s=0.2)  # type: ignore[arg-type]
 
 
 def part(slow: Slow) -> StagedPart:
@@ -132,7 +132,7 @@ def test_whoever_writes_renews_the_lease_and_whoever_pauses_does_not(
 ) -> None:
     now_s = 100.0
     monkeypatch.setattr(progress.time, "monotonic", lambda: now_s)
-    monkeypatch.setattr("crescando.client.bulk.chunks.COLLECTED_ROWS", 1_000)
+    monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 1_000)
     staged, renewed_s = part(slow), []
     for _ in range(20):
         # So few rows that none are sent yet.

@@ -15,11 +15,11 @@ import pytest
 from crescando import errors
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import column_from_list
-from crescando.client.execution.clauses import ordered
+from crescando.client.execution.clauses import sort_and_slice
 from crescando.client.execution.merge import rows_answer
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError
-from crescando.protocol.requests import Piece, ReadInParts
+from crescando.protocol.requests import MultiPartRead, ResultPage
 from crescando.schema import ColumnDef, DataType
 from crescando.types import FULL_RING, Position
 
@@ -175,13 +175,15 @@ def test_pieces_merge_in_any_order_whatever_their_dictionaries() -> None:
             column_of(DataType.STRING, part),
             column_of(DataType.INT64, list(range(start, start + 20))),
         )
-        pieces.append(Piece.of((FULL_RING,), ("s", "n"), columns))
+        pieces.append(ResultPage.of((FULL_RING,), ("s", "n"), columns))
     pieces.append(
-        Piece.of((FULL_RING,), ("s", "n"), (column_of(DataType.STRING, []), column_of(DataType.INT64, [])))
+        ResultPage.of(
+            (FULL_RING,), ("s", "n"), (column_of(DataType.STRING, []), column_of(DataType.INT64, []))
+        )
     )
     rng.shuffle(pieces)
 
-    answer = rows_answer()(ReadInParts(AT, tuple(pieces)))
+    answer = rows_answer()(MultiPartRead(AT, tuple(pieces)))
 
     assert sorted(answer.rows(), key=lambda row: row[1]) == [(text, n) for n, text in enumerate(texts)]
 
@@ -189,10 +191,10 @@ def test_pieces_merge_in_any_order_whatever_their_dictionaries() -> None:
 def test_codes_where_not_valid_mean_nothing() -> None:
     wild = Column(DataType.STRING, np.array([0, 999, -5], np.int32), np.array([True, False, False]), ("a",))
     other = column_of(DataType.STRING, ["b"])
-    pieces = tuple(Piece.of((FULL_RING,), ("s",), (column,)) for column in (other, wild))
+    pieces = tuple(ResultPage.of((FULL_RING,), ("s",), (column,)) for column in (other, wild))
 
     answer = rows_answer(1, [(1, True)])(
-        ReadInParts(AT, tuple(Piece.of(p.scope, ("s", "order by 0"), p.columns * 2) for p in pieces))
+        MultiPartRead(AT, tuple(ResultPage.of(p.scope, ("s", "order by 0"), p.columns * 2) for p in pieces))
     )
 
     assert answer.rows() == [("b",), ("a",), (None,), (None,)]
@@ -211,7 +213,7 @@ def test_order_is_sql_s(is_descending: bool) -> None:
         random.Random(3).shuffle(listed)
         column = column_of(kind, listed)
 
-        (found,) = ordered([column], [(column, is_descending)], None)
+        (found,) = sort_and_slice([column], [(column, is_descending)], None)
 
         assert repr(found.to_list()) == repr(ascending[::-1] if is_descending else ascending)
 
@@ -220,7 +222,7 @@ def test_equal_floats_tie_whatever_their_sign_and_later_keys_decide() -> None:
     first = column_of(DataType.FLOAT64, [0.0, -0.0, 0.0, math.nan, math.nan])
     second = column_of(DataType.INT8, [3, 2, 1, 5, 4])
 
-    (found,) = ordered([second], [(first, False), (second, False)], 4)
+    (found,) = sort_and_slice([second], [(first, False), (second, False)], 4)
 
     assert found.to_list() == [1, 2, 3, 4]
 

@@ -15,7 +15,7 @@ import crescando
 from crescando import agg, col, errors, lit
 from crescando.client.binder.bind import Binder
 from crescando.client.data.inference import schema_from
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.client.expressions.parser import parse_where
 from crescando.client.table import Table
 from crescando.errors import TypeMismatchError
@@ -39,7 +39,7 @@ ORDERS = TableSchema(
 
 
 def prices(rows: object) -> list[int | None]:
-    intake = take_in(ORDERS, rows)
+    intake = convert_rows(ORDERS, rows)
     place = [definition.name for definition in intake.definitions].index("price")
     assert intake.columns[place].values.dtype == np.int32
     values: list[int | None] = intake.columns[place].to_list()  # type: ignore[assignment]
@@ -149,7 +149,7 @@ def test_wide_decimal_is_inferred_with_a_scale_that_holds_its_values(number, dec
     schema = schema_from("t", rows, primary_key="k")
 
     assert schema.column("p").type is DataType.decimal(18, inferred)
-    assert take_in(schema, rows).columns[1].to_list() == [Decimal(number).scaleb(inferred)]
+    assert convert_rows(schema, rows).columns[1].to_list() == [Decimal(number).scaleb(inferred)]
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
-from crescando.client.data.columns import take, unite
-from crescando.client.data.intake import take_in
+from crescando.client.data.columns import concatenate, take
+from crescando.client.data.intake import convert_rows
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
@@ -25,7 +25,7 @@ MOMENT = int(dt.datetime(2013, 7, 4, 18, tzinfo=UTC).timestamp()) * 1_000_000
 
 def taken(rows, **options):
     """Take rows in and give them back as physical values by column."""
-    intake = take_in(BOUND, rows, **options)
+    intake = convert_rows(BOUND, rows, **options)
     for definition, column in zip(intake.definitions, intake.columns, strict=True):
         assert column.type is definition.type
         assert column.values.dtype == PHYSICAL[definition.type]
@@ -202,8 +202,8 @@ def test_texts_of_arrow_are_the_same_whether_they_repeat_or_not(kind: pa.DataTyp
     for start, stop in ((0, 5_000), (7, 4_999), (100, 103), (0, 0)):
         rows = pa.table({"id": pa.array(range(stop - start), pa.int64()), "origin": array[start:stop]})
         assert taken(rows)["origin"] == texts[start:stop]
-    column = take_in(BOUND, pa.table({"id": range(5_000), "origin": array})).columns[1]
-    assert len(column.texts) == (5_000 if n_distinct > 5_000 else len(set(texts) - {None}))
+    column = convert_rows(BOUND, pa.table({"id": range(5_000), "origin": array})).columns[1]
+    assert len(column.strings) == (5_000 if n_distinct > 5_000 else len(set(texts) - {None}))
 
 
 @pytest.mark.parametrize(
@@ -288,12 +288,12 @@ def test_moments_of_arrow_end_with_the_calendar(
 )
 def test_what_does_not_fit_is_told_with_column_row_and_fix(rows, said: str) -> None:
     with pytest.raises(TypeMismatchError, match=said):
-        take_in(BOUND, rows)
+        convert_rows(BOUND, rows)
 
 
 def test_surplus_column_has_the_nearest_name() -> None:
     with pytest.raises(UnknownColumnError) as caught:
-        take_in(BOUND, {"id": 1, "orign": "JFK"})
+        convert_rows(BOUND, {"id": 1, "orign": "JFK"})
 
     assert caught.value.nearest == "origin"
 
@@ -306,32 +306,32 @@ def test_upsert_needs_keys_only_but_the_same_columns_in_every_row() -> None:
     )
     schema = TableSchema("t", columns, "k", ("k",)).with_ids(1)
 
-    assert take_in(schema, {"k": 1, "y": 2}, fills_missing=False).n_rows == 1
+    assert convert_rows(schema, {"k": 1, "y": 2}, fills_missing=False).n_rows == 1
     with pytest.raises(TypeMismatchError, match="'x'"):
-        take_in(schema, {"k": 1, "y": 2})
+        convert_rows(schema, {"k": 1, "y": 2})
     with pytest.raises(TypeMismatchError, match="row 1 omits column 'y'"):
-        take_in(schema, [{"k": 1, "y": 2}, {"k": 2}], fills_missing=False)
+        convert_rows(schema, [{"k": 1, "y": 2}, {"k": 2}], fills_missing=False)
 
 
 def test_nan_in_the_partition_key_is_refused() -> None:
     schema = TableSchema("t", (ColumnDef("k", DataType.FLOAT64, False),), "k").with_ids(1)
     with pytest.raises(TypeMismatchError, match="row 1 has NaN"):
-        take_in(schema, {"k": [0.0, float("nan")]})
+        convert_rows(schema, {"k": [0.0, float("nan")]})
 
 
 @pytest.mark.parametrize("n_texts", [10, 50])
 def test_taking_and_uniting_columns_keeps_values(n_texts: int) -> None:
     rng = np.random.default_rng(7)
     texts = [None if rng.random() < 0.2 else f"t{rng.integers(n_texts)}" for _ in range(300)]
-    column = take_in(BOUND, {"id": list(range(300)), "origin": texts}).columns[1]
+    column = convert_rows(BOUND, {"id": list(range(300)), "origin": texts}).columns[1]
     order = rng.permutation(300)
 
     pieces = [take(column, order[start : start + 100]) for start in (0, 100, 200)]
 
     assert [value for piece in pieces for value in piece.to_list()] == [texts[row] for row in order]
     assert all(len(piece.dictionary) <= 50 for piece in pieces)
-    assert unite(pieces).to_list() == [texts[row] for row in order]
-    united = unite(pieces)
+    assert concatenate(pieces).to_list() == [texts[row] for row in order]
+    united = concatenate(pieces)
     assert (len(set(united.dictionary)) == len(united.dictionary)) is (n_texts == 10)
     # Whoever sorts or compares them has them interned.
     keys = sort_keys(from_column(united), is_descending=False)
@@ -347,7 +347,7 @@ def test_values_are_never_kept_by_reference() -> None:
         "departs": np.array([1, 2], "datetime64[us]"),
     }
     before = taken(arrays)
-    intake = take_in(BOUND, arrays)
+    intake = convert_rows(BOUND, arrays)
 
     for array in arrays.values():
         array[0] = array[1]

@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 import pytest
 
 from crescando.client.data.inference import schema_from
-from crescando.client.data.intake import take_in
+from crescando.client.data.intake import convert_rows
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -33,7 +33,7 @@ def table_of(kind, nullable=True):
 
 
 def read(rows, schema=None, **options):
-    intake = take_in(schema or schema_from("t", rows, primary_key="k"), rows, **options)
+    intake = convert_rows(schema or schema_from("t", rows, primary_key="k"), rows, **options)
     return {
         each.name: python_values(column)
         for each, column in zip(intake.definitions, intake.columns, strict=True)
@@ -234,7 +234,7 @@ def test_arrow_memory_is_copied(kind, first):
     array = pa.Array.from_buffers(kind, 3000, [each and pa.py_buffer(each) for each in memory])
     rows = {"k": range(3000), "v": array}
 
-    intake = take_in(schema_from("t", rows, primary_key="k"), rows)
+    intake = convert_rows(schema_from("t", rows, primary_key="k"), rows)
     for each in filter(None, memory):
         each[:] = bytes(len(each))
 

@@ -10,8 +10,8 @@ import pytest
 import crescando
 from crescando import col, param
 from crescando.client.binder.sizes import bytes_of_all
-from crescando.client.data.columns import Deal, column_from_list, deal, take
-from crescando.client.data.intake import take_in
+from crescando.client.data.columns import RowSplit, column_from_list, split_column, take
+from crescando.client.data.intake import convert_rows
 from crescando.client.execution import inserts as loading
 from crescando.client.execution.inserts import load_requests
 from crescando.engine.statement.shape import Column, Kind
@@ -36,7 +36,7 @@ SCHEMA = TableSchema(
 
 def loaded(columns: dict[str, list[Any]]) -> list[list[tuple[Any, ...]]]:
     """Give the rows of each operation."""
-    requests = load_requests(Kind.INSERT, SCHEMA, take_in(SCHEMA, columns))
+    requests = load_requests(Kind.INSERT, SCHEMA, convert_rows(SCHEMA, columns))
     return [list(zip(*(c.to_list() for c in request.parameters), strict=True)) for request in requests]
 
 
@@ -46,7 +46,7 @@ def test_every_row_is_sent_once_and_equal_keys_in_order(
     seed: int, n_keys: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loading, "ROWS_MAX", 16)
-    monkeypatch.setattr(loading, "PARTS", 3)
+    monkeypatch.setattr(loading, "PARTS_PER_PASS", 3)
     rng = np.random.default_rng(seed)
     n = int(rng.integers(17, 200))
     columns: dict[str, list[Any]] = {
@@ -77,14 +77,14 @@ def test_parts_of_a_column_are_its_rows(kind: str) -> None:
     rng = np.random.default_rng(1)
     rows = rng.permutation(5_000)[:3_000]
     share = rng.choice((0, 0, 0, 1, 3, 3, 4), 3_000).astype(np.uint8)
-    dealt = Deal.of(rows, share, 6)
+    dealt = RowSplit.of(rows, share, 6)
     parts = list(dealt.parts())
     assert [part.tolist() for part in parts] == [rows[share == number].tolist() for number in range(6)]
-    for part, taken in zip(parts, deal(column, dealt), strict=True):
+    for part, taken in zip(parts, split_column(column, dealt), strict=True):
         expected = [texts[kind][row] for row in part.tolist()]
         assert taken.to_list() == expected
         assert take(column, part).to_list() == expected
-        taken.texts.check()
+        taken.strings.check()
 
 
 def test_what_is_too_long_for_one_message_is_not_sent() -> None:
@@ -125,14 +125,14 @@ def test_long_rows_are_cut_into_operations_that_can_be_sent(
     n_rows: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However long some are among the others, and however few: every row once, equal keys in order."""
-    monkeypatch.setattr(loading, "PIECE_BYTES", 4_000)
+    monkeypatch.setattr(loading, "PART_BYTES", 4_000)
     rng = np.random.default_rng(n_rows)
     columns: dict[str, list[Any]] = {
         "k": rng.integers(0, n_rows // 4, n_rows).tolist(),
         "n": list(range(n_rows)),
         "many": [chr(97 + i % 26) * int(2 ** rng.uniform(0, 13)) + str(i) for i in range(n_rows)],
     }
-    requests = list(load_requests(Kind.INSERT, SCHEMA, take_in(SCHEMA, columns), bytes_max=10_000))
+    requests = list(load_requests(Kind.INSERT, SCHEMA, convert_rows(SCHEMA, columns), bytes_max=10_000))
     operations = [list(zip(*(c.to_list() for c in each.parameters), strict=True)) for each in requests]
 
     assert len(operations) < n_rows // 2

@@ -14,7 +14,7 @@ from crescando.client.futures import slices as stretches
 from crescando.client.futures.pending import Pending
 from crescando.client.store import Session
 from crescando.errors import ClosedError, LostError, RefusedError
-from crescando.protocol.requests import ReadInParts, SchemaChanged, WriteOutcome
+from crescando.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
 from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
@@ -33,14 +33,16 @@ def test_no_wait_is_lost_between_two_threads() -> None:
         waiter = threading.Thread(target=wait)
         waiter.start()
         for start in range(0, n, 40):
-            Pending.tell_all(Pending.keep_all(batch[start : start + 40], [ReadInParts(Position(0))] * 40))
+            Pending.notify_all(
+                Pending.fulfil_all(batch[start : start + 40], [MultiPartRead(Position(0))] * 40)
+            )
         waiter.join()
         assert all(woken.acquire(timeout=60) for _ in range(n))
 
 
 @pytest.mark.parametrize("stretch", [1, 2, 3, 4, 100])
 def test_refused_ones_are_sent_again_unasked(stretch: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stretches, "STRETCH", stretch)
+    monkeypatch.setattr(stretches, "SLICE_SIZE", stretch)
     backend = EngineBackend()
     flights = Session(backend).create_table(FLIGHTS)
     insert = flights.prepare_update("id = ?", "origin = ?")
@@ -55,7 +57,7 @@ def test_refused_ones_are_sent_again_unasked(stretch: int, monkeypatch: pytest.M
 
 
 def test_a_session_that_closes_between_two_stretches_loses_no_handle(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stretches, "STRETCH", 2)
+    monkeypatch.setattr(stretches, "SLICE_SIZE", 2)
     backend = EngineBackend()
     flights = Session(backend).create_table(FLIGHTS)
     flights.insert([{"id": n} for n in range(5)]).result()
@@ -106,7 +108,7 @@ def test_everything_one_handle_can_do_a_handle_of_many_can() -> None:
         assert asyncio.run(awaited()) == [[(2,)], [(4,)], [(4,)]]
         mixed = store.submit_many([read.bind((1,)), add.bind((5, 1)), read.bind((1,))])
         assert [mixed[0].result().rows(), mixed[2].result().rows()] == [[(2,)], [(7,)]]
-        assert isinstance(mixed[1]._flights[0].taken(), WriteOutcome)
+        assert isinstance(mixed[1]._operations[0].peek(), WriteOutcome)
 
 
 def test_a_batch_that_is_refused_whole_sends_nothing() -> None:

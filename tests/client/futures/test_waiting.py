@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from crescando.client.binder.fast_bind import quick_fill
+from crescando.client.binder.fast_bind import fast_fill
 from crescando.client.expressions.expression import Placeholder
 from crescando.client.expressions.parameters import Slot, bindings, fill
-from crescando.client.futures.eventloop import LoopWaits, waits_here
+from crescando.client.futures.eventloop import LoopWaits, current_waits
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
@@ -28,11 +28,11 @@ def test_whoever_asks_is_told_once_in_the_order_of_asking() -> None:
     told: list[str] = []
     promise.add_done_callback(lambda _: told.append("first"))
     promise.add_done_callback(lambda _: promise.add_done_callback(lambda _: told.append("last")))
-    promise.keep(7)
+    promise.fulfil(7)
     assert (promise.done(), promise.result(), told) == (True, 7, [])
 
-    promise.tell()
-    promise.tell()
+    promise.notify()
+    promise.notify()
 
     assert told == ["first", "last"]
 
@@ -78,7 +78,7 @@ def test_waiting_gives_the_collector_nothing_but_the_event_loops_own_future() ->
     n = 500
 
     async def main() -> tuple[int, list[bool]]:
-        waits, promises = waits_here(), [Promise[None]() for _ in range(n)]
+        waits, promises = current_waits(), [Promise[None]() for _ in range(n)]
         waiters: list[Any] = [None] * n
         before = gc.get_count()[0]
         for place, promise in enumerate(promises):
@@ -137,7 +137,7 @@ def test_waits_of_many_lengths_end_each_in_its_time_and_leave_nothing_behind() -
         for _ in range(50):
             tasks.append(asyncio.ensure_future(one(rng.choice((0.0, 0.01, 0.02)))))
             await asyncio.sleep(0)
-        return list(await asyncio.gather(*tasks)), waits_here()
+        return list(await asyncio.gather(*tasks)), current_waits()
 
     late_s, waits = asyncio.run(main())
     assert min(late_s) > -0.001
@@ -155,7 +155,7 @@ def test_a_cancelled_wait_cancels_nothing() -> None:
         threading.Thread(target=promise.set_result, args=(None,)).start()
         with pytest.raises(asyncio.CancelledError):
             await first
-        assert not any(waits_here()._by_timeout.values()) or not second.done()
+        assert not any(current_waits()._by_timeout.values()) or not second.done()
         return await second
 
     assert asyncio.run(main()) == "all of them"
@@ -199,7 +199,7 @@ def test_values_are_filled_quickly_as_they_are_slowly(seed: int) -> None:
     ]
     rng.shuffle(slots)
     slots.append(Slot(INT, None, None, None, False, True, 42))
-    quick = quick_fill(slots, signature, range(len(signature)))
+    quick = fast_fill(slots, signature, range(len(signature)))
     assert quick is not None
     batch = [tuple(rng.choice(values[given]) for given in signature) for _ in range(20)]
     slow: list[Any] = []

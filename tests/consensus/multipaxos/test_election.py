@@ -8,12 +8,12 @@ import pytest
 
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
 from crescando.consensus.multipaxos.messages import (
-    Canvass,
-    CanvassReply,
     Fetch,
     Heartbeat,
     Nack,
     Prepare,
+    PreVote,
+    PreVoteReply,
     Promise,
 )
 from crescando.consensus.multipaxos.replica import Replica
@@ -208,7 +208,7 @@ def test_a_cut_off_member_that_returns_does_not_unseat_a_working_leader() -> Non
         assert group.leaders() == [R1]
         assert group[R3].leader == R1
     assert group.ballots() == {before}
-    assert group.messages(Canvass), "the cut-off member did try"
+    assert group.messages(PreVote), "the cut-off member did try"
     assert not [record for record in group.messages(Prepare) if record[0] == R3]
 
 
@@ -242,7 +242,7 @@ def test_a_paused_member_does_not_canvass_when_it_wakes(is_timer_first: bool) ->
     group = led_by_r1()
     group.paused |= {R3}
     group.run(10.0)
-    asked = len(group.messages(Canvass))
+    asked = len(group.messages(PreVote))
 
     group.paused.clear()
     if is_timer_first:
@@ -250,7 +250,7 @@ def test_a_paused_member_does_not_canvass_when_it_wakes(is_timer_first: bool) ->
     group.settle()
     group.run(1.0)
 
-    assert len(group.messages(Canvass)) == asked
+    assert len(group.messages(PreVote)) == asked
     assert group.leaders() == [R1]
     assert group[R3].leader == R1
 
@@ -272,11 +272,11 @@ def test_a_paused_leader_that_wakes_makes_way() -> None:
 def test_a_member_that_hears_the_leader_grants_nothing() -> None:
     group = led_by_r1()
 
-    group[R2].on_message(R3, Canvass(99, 0), group.now_s)
+    group[R2].on_message(R3, PreVote(99, 0), group.now_s)
     output = group[R2].flush(group.now_s)
 
     (reply,) = [message for peer, message in output.send if peer == R3]
-    assert isinstance(reply, CanvassReply)
+    assert isinstance(reply, PreVoteReply)
     assert not reply.is_granted
     assert group[R2].ballot == group[R1].ballot
 
@@ -285,8 +285,8 @@ def test_a_pre_vote_binds_nobody() -> None:
     group = Group()
     group.crash(R1)
 
-    group[R3].on_message(R2, Canvass(7, 0), 0.5)
-    group[R3].on_message(R2, Canvass(7, 0), 0.5)
+    group[R3].on_message(R2, PreVote(7, 0), 0.5)
+    group[R3].on_message(R2, PreVote(7, 0), 0.5)
     output = group[R3].flush(0.5)
 
     assert [message.is_granted for _, message in output.send] == [True, True]
@@ -300,11 +300,11 @@ def test_a_candidate_that_has_forgotten_less_than_others_have_trimmed_is_not_gra
     assert group[R2].learner.trimmed == 6
     group.disconnect(R1, R2)
 
-    group[R2].on_message(R3, Canvass(50, 2), group.now_s)
-    group[R2].on_message(R3, Canvass(50, 6), group.now_s)
+    group[R2].on_message(R3, PreVote(50, 2), group.now_s)
+    group[R2].on_message(R3, PreVote(50, 6), group.now_s)
     output = group[R2].flush(group.now_s)
 
-    replies = [message.is_granted for _, message in output.send if isinstance(message, CanvassReply)]
+    replies = [message.is_granted for _, message in output.send if isinstance(message, PreVoteReply)]
     assert replies == [False, True]
 
 
@@ -334,11 +334,11 @@ def candidate_r3() -> Group:
     group = Group()
     for peer in (R1, R2):
         group.hold(peer)
-    group[R3].on_message(R2, CanvassReply(1, False, Ballot(0, R1), 0), 0.0)
+    group[R3].on_message(R2, PreVoteReply(1, False, Ballot(0, R1), 0), 0.0)
     group.now_s = 2.5
     group.turn(R3)
-    (attempt,) = {m.attempt for a, _, m in group.messages(Canvass) if a == R3}
-    group[R3].on_message(R2, CanvassReply(attempt, True, Ballot(0, R1), 0), group.now_s)
+    (attempt,) = {m.attempt for a, _, m in group.messages(PreVote) if a == R3}
+    group[R3].on_message(R2, PreVoteReply(attempt, True, Ballot(0, R1), 0), group.now_s)
     group.turn(R3)
     assert group.messages(Prepare)[-1][2] == Prepare(Ballot(attempt, R3), 1)
     return group
@@ -370,7 +370,7 @@ def test_what_a_stranger_says_of_itself_is_ignored() -> None:
     before = group[R1].ballot
     high = Ballot(99, STRANGER)
 
-    for message in (Canvass(99, 9), CanvassReply(99, True, high, 9), Nack(high), Promise(high, (), 9, 9)):
+    for message in (PreVote(99, 9), PreVoteReply(99, True, high, 9), Nack(high), Promise(high, (), 9, 9)):
         for me in (R1, R2):
             group[me].on_message(STRANGER, message, group.now_s)
             assert group[me].flush(group.now_s).send == []

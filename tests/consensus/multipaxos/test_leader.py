@@ -28,9 +28,9 @@ def prepared(*promises: Promise[str], first: int = 1) -> tuple[Leader[str], dict
     for peer, given in zip((R1, R2, R3), promises, strict=False):
         leader.on_promise(peer, given)
     decided: dict[int, str | None] = {}
-    while leader.has_found_votes:
+    while leader.has_prior_votes:
         instance = leader.next_instance
-        found = leader.take_found()
+        found = leader.take_prior_vote()
         if found is not None and found.is_chosen:
             assert not isinstance(found.value, Change)
             decided[instance] = found.value
@@ -92,8 +92,8 @@ def test_a_promise_that_comes_late_binds_what_is_not_proposed_yet() -> None:
     leader.on_promise(R3, promise(vote(1, 3, "too late"), vote(3, 3, "c")))
 
     assert leader.open[1].value == "mine"
-    assert leader.has_found_votes
-    assert [leader.take_found(), leader.take_found()] == [None, vote(3, 3, "c")]
+    assert leader.has_prior_votes
+    assert [leader.take_prior_vote(), leader.take_prior_vote()] == [None, vote(3, 3, "c")]
     assert {instance: record.value for instance, record in leader.open.items()} == {
         1: "mine",
         2: None,

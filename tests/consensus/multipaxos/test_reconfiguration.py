@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from crescando.consensus.membership import Change, Memberships
-from crescando.consensus.multipaxos.messages import Accept, Accepted, Petition, Prepare, Removed, Snapshot
-from crescando.consensus.multipaxos.reconfiguration import Reconfiguration
+from crescando.consensus.membership import Change, MembershipHistory
+from crescando.consensus.multipaxos.messages import Accept, Accepted, JoinRequest, Prepare, Removed, Snapshot
+from crescando.consensus.multipaxos.reconfiguration import MembershipPolicy
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
@@ -98,7 +98,7 @@ def test_an_idle_group_completes_a_change_by_no_ops() -> None:
     group.run(1.0)
 
     assert group[R1].membership.start <= group[R1].learned
-    assert group[R1].memberships.is_settled(group[R1].learned)
+    assert group[R1].memberships.is_in_effect(group[R1].learned)
     assert group.values(R1) == []
 
 
@@ -114,7 +114,7 @@ def test_one_that_knows_only_followers_learns_from_them_whom_to_ask() -> None:
     group.run(1.0)
 
     assert R1 in group[R4].peers
-    assert R4 in group[R1].reconfiguration.petitioners
+    assert R4 in group[R1].reconfiguration.applicants
 
 
 def test_a_member_learns_what_it_missed_from_a_leader_that_it_never_heard_of() -> None:
@@ -328,21 +328,21 @@ def test_a_change_comes_although_the_window_is_full_at_every_heartbeat() -> None
 
 
 def test_of_two_that_live_under_one_name_the_member_stays() -> None:
-    known = Memberships.begin(8, Membership(0, (R1, R2, R3)))
-    care = Reconfiguration(R1, removal_s=5.0, minimum=2)
-    care.on_petition(R3_AGAIN)
+    known = MembershipHistory.initial(8, Membership(0, (R1, R2, R3)))
+    care = MembershipPolicy(R1, removal_s=5.0, minimum=2)
+    care.on_join_request(R3_AGAIN)
 
-    assert not list(care.wishes(known, (R2, R3), 0.0))
-    assert list(care.wishes(known, (R2,), 0.0)) == [Change(0, remove=R3)]
+    assert not list(care.due_changes(known, (R2, R3), 0.0))
+    assert list(care.due_changes(known, (R2,), 0.0)) == [Change(0, remove=R3)]
 
 
 def test_a_wish_that_cannot_be_does_not_hinder_the_next() -> None:
-    known = Memberships.begin(8, Membership(0, (R1, R2, R3)))
-    care = Reconfiguration(R1, removal_s=5.0, minimum=2)
-    care.on_petition(R3_AGAIN)
-    list(care.wishes(known, (), 0.0))
+    known = MembershipHistory.initial(8, Membership(0, (R1, R2, R3)))
+    care = MembershipPolicy(R1, removal_s=5.0, minimum=2)
+    care.on_join_request(R3_AGAIN)
+    list(care.due_changes(known, (), 0.0))
 
-    assert list(care.wishes(known, (), 6.0)) == [
+    assert list(care.due_changes(known, (), 6.0)) == [
         Change(0, remove=R3),
         Change(0, remove=R2),
         Change(0, remove=R3),
@@ -373,15 +373,15 @@ def test_everybody_hears_at_once_that_a_change_is_in_force() -> None:
 
 
 def test_a_member_that_left_before_it_knew_does_not_displace_its_successor() -> None:
-    known = Memberships.begin(8, Membership(0, (R1, R2, R3)))
+    known = MembershipHistory.initial(8, Membership(0, (R1, R2, R3)))
     known.learn(1, Change(0, remove=R3))
     known.learn(9, Change(1, add=R3_AGAIN))
-    care = Reconfiguration(R1, removal_s=5.0, minimum=2)
+    care = MembershipPolicy(R1, removal_s=5.0, minimum=2)
 
-    care.on_petition(R3)
+    care.on_join_request(R3)
 
     assert R3 in known.leavers
-    assert not list(care.wishes(known, (), 0.0))
+    assert not list(care.due_changes(known, (), 0.0))
 
 
 def test_a_session_that_ends_is_not_silence() -> None:
@@ -448,7 +448,7 @@ def test_a_former_identity_cannot_petition() -> None:
     group.run(4.0)
     group.crashed.clear()
 
-    group[R1].on_message(R3, Petition(0), group.now_s)
+    group[R1].on_message(R3, JoinRequest(0), group.now_s)
     group.connect(R1, R3)
     group.run(1.0)
 
@@ -504,7 +504,7 @@ def test_a_new_leader_completes_a_change_that_the_old_one_began() -> None:
     group.run(3.0)
 
     assert group[R2].membership.members == (R1, R2, R3, R4)
-    assert group[R2].memberships.is_settled(group[R2].learned)
+    assert group[R2].memberships.is_in_effect(group[R2].learned)
     say(group, 3)
     group.run(0.2)
     assert group.values(R4) == values(3)
@@ -524,10 +524,10 @@ def test_an_epoch_that_has_ended_is_not_listened_to() -> None:
 def test_a_petitioner_of_an_old_epoch_stops() -> None:
     group = Group(1, timing=STEADY)
     group[R1].epoch = 2
-    group[R1].on_message(R4, Petition(1), 0.0)
+    group[R1].on_message(R4, JoinRequest(1), 0.0)
     group[R1].on_connected(R4, 0.0)
 
-    group[R1].on_message(R4, Petition(1), 0.0)
+    group[R1].on_message(R4, JoinRequest(1), 0.0)
 
     assert (R4, Removed(2, 0)) in group[R1].flush(0.0).send
 

@@ -82,8 +82,8 @@ class State:
             leader.on_promise(MEMBERS[j], promise)
             if not leader.is_prepared and leader.may_propose(MEMBERSHIP):
                 leader.is_prepared = True
-                if leader.has_found_votes:
-                    leader.take_found()
+                if leader.has_prior_votes:
+                    leader.take_prior_vote()
                 else:
                     leader.propose(f"of {i}")
             return state

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.kernels import texts as plain
-from crescando.engine.statement.partition import placing, ring_positions
+from crescando.engine.statement.partition import position_rule, ring_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
@@ -36,12 +36,12 @@ def _schema(kind: DataType, partition: Any = PARTITIONS[0]) -> TableSchema:
 
 def _filled(schema: TableSchema, keys: Any, positions: Any) -> Segment:
     types = {column.id: column.type for column in schema.columns}
-    segment = Segment(0, 2 * N, types, placing(schema))
+    segment = Segment(0, 2 * N, types, position_rule(schema))
     for start in range(0, N, 100):
         target = slice(start, start + 100)
         for column_id in types:
             segment.store(column_id, target, keys[target].astype(PHYSICAL[types[column_id]]), None)
-        segment.place(target, positions[target])
+        segment.store_positions(target, positions[target])
         segment.n_rows += 100
     return segment
 
@@ -72,14 +72,14 @@ def test_positions_that_do_not_follow_are_kept() -> None:
     positions[150] += np.uint64(1)
 
     segment = _filled(schema, keys, positions)
-    still = segment.still()
-    segment.kill(np.arange(0, N, 2))
+    still = segment.snapshot()
+    segment.mark_deleted(np.arange(0, N, 2))
     segment.compact()
 
     assert still.position[:N].tolist() == positions.tolist()
     assert segment.position[: segment.n_rows].tolist() == positions[1::2].tolist()
-    other = Segment(0, N, {column.id: column.type for column in schema.columns}, placing(schema))
-    other.take_over(segment, np.arange(100))
+    other = Segment(0, N, {column.id: column.type for column in schema.columns}, position_rule(schema))
+    other.copy_rows(segment, np.arange(100))
     assert other.position[:100].tolist() == positions[1:200:2].tolist()
 
 
@@ -88,9 +88,9 @@ def test_a_still_has_the_positions_of_its_keys() -> None:
     keys = np.arange(N) * 3
     positions = ring_positions(schema, Column(DataType.INT64, keys))
     segment = _filled(schema, keys, positions)
-    still = segment.still()
+    still = segment.snapshot()
 
-    segment.kill(np.arange(0, N, 2))
+    segment.mark_deleted(np.arange(0, N, 2))
     segment.compact()
     far = np.array([1 << 60])
     segment.store(schema.columns[0].id, slice(150, 151), far, None)
@@ -102,7 +102,7 @@ def test_a_still_has_the_positions_of_its_keys() -> None:
 
 @pytest.mark.parametrize("kind", [DataType.STRING, DataType.BYTES])
 def test_positions_of_texts_are_kept(kind: DataType) -> None:
-    assert placing(_schema(kind)) is None
+    assert position_rule(_schema(kind)) is None
 
 
 def test_both_kernels_hash_words_alike() -> None:

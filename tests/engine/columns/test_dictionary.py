@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 
 from crescando.engine.columns import dictionary
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.string_heap import Texts, offsets_of
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.kernels import searching
 from crescando.engine.kernels import texts as plain
-from crescando.engine.kernels.borders import end_of, group_bytes, note_texts, slices_of
+from crescando.engine.kernels.borders import end_of, grouped_size, slices_of, write_offsets
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import code_dtype
@@ -71,11 +71,11 @@ def test_a_pool_is_a_dict_that_knows_its_order(
 ) -> None:
     if collides:
         few = np.uint64(0x3_0000_0000)
-        hashed = dictionary.hash_texts
-        monkeypatch.setattr(dictionary, "hash_texts", lambda *slices: hashed(*slices) & few)
+        hashed = dictionary.hash_strings
+        monkeypatch.setattr(dictionary, "hash_strings", lambda *slices: hashed(*slices) & few)
     rng = random.Random(seed)
     for _ in range(10):
-        pool = Pool(binary=binary)
+        pool = Dictionary(binary=binary)
         codes: dict[Any, int] = {b"" if binary else "": 0}
         for _ in range(rng.randrange(1, 6)):
             texts = [draw_text(rng, binary) for _ in range(rng.randrange(60))]
@@ -84,77 +84,79 @@ def test_a_pool_is_a_dict_that_knows_its_order(
             if rng.random() < 0.6:
                 assert pool.decode(pool.order()) == sorted(codes)
         assert len(pool) == len(codes)
-        assert {text: code for code, text in enumerate(pool.texts)} == codes
+        assert {text: code for code, text in enumerate(pool.strings)} == codes
         compare_with(pool, codes, rng, binary)
 
 
-def compare_with(pool: Pool, codes: dict[Any, int], rng: random.Random, binary: bool) -> None:
+def compare_with(pool: Dictionary, codes: dict[Any, int], rng: random.Random, binary: bool) -> None:
     ordered = sorted(codes)
     ranks = {text: rank for rank, text in enumerate(ordered)}
-    assert [ranks[text] for text in pool.texts] == pool.ranks().tolist()
+    assert [ranks[text] for text in pool.strings] == pool.ranks().tolist()
     sought = [draw_text(rng, binary) for _ in range(20)] + ordered[::3]
-    other = Pool(dict.fromkeys(sought))
-    assert other.codes_in(pool).tolist() == [codes.get(text, -1) for text in other.texts]
-    places = [2 * bisect_left(ordered, text) + (text in codes) for text in other.texts]
-    assert other.places_in(pool).tolist() == places
+    other = Dictionary(dict.fromkeys(sought))
+    assert other.codes_in(pool).tolist() == [codes.get(text, -1) for text in other.strings]
+    places = [2 * bisect_left(ordered, text) + (text in codes) for text in other.strings]
+    assert other.order_keys_in(pool).tolist() == places
     assert [pool.find(text) for text in sought] == [codes.get(text, -1) for text in sought]
     prefixes = [text[: rng.choice((0, 1, 2, 3, 8, 9, 17))] for text in sought]
-    listed = Texts.of(prefixes)
-    low, high = pool.spans_of(listed, listed.starts, listed.lengths, np.ones(len(listed), np.bool_))
+    listed = StringArray.of(prefixes)
+    low, high = pool.rank_ranges(listed, listed.starts, listed.lengths, np.ones(len(listed), np.bool_))
     for prefix, first, last in zip(prefixes, low.tolist(), high.tolist(), strict=True):
         assert first == bisect_left(ordered, prefix)
         assert ordered[first:last] == [text for text in ordered if text.startswith(prefix)]
     kept = sorted(rng.sample(range(len(codes)), rng.randrange(1, len(codes) + 1)))
-    rebuilt = pool.rebuilt(np.array(kept))
-    assert rebuilt.texts == pool.decode(np.array(kept))
-    assert [rebuilt.find(text) for text in rebuilt.texts] == list(range(len(kept)))
+    rebuilt = pool.subset(np.array(kept))
+    assert rebuilt.strings == pool.decode(np.array(kept))
+    assert [rebuilt.find(text) for text in rebuilt.strings] == list(range(len(kept)))
 
 
 @pytest.mark.usefixtures("_kernels")
 def test_long_and_hostile_texts_are_told_apart() -> None:
     long = "x" * (1 << 20)
     texts = [*HOSTILE, long, long + "\0", long + "a", "y" + long]
-    pool = Pool(texts)
+    pool = Dictionary(texts)
     assert len(pool) == len(texts)
     assert pool.decode(pool.order()) == sorted(texts)
     assert pool.find(long + "b") == -1
-    assert pool.texts.lengths_in_points().tolist() == list(map(len, texts))
+    assert pool.strings.char_lengths().tolist() == list(map(len, texts))
 
 
 @pytest.mark.parametrize("text", ["", "a", "a\0", "ä" * 5_000, b"", b"\xff\0"])
 def test_a_pool_may_begin_with_one_text(text: str | bytes) -> None:
     others = [text[:0] + each for each in (["b", "bc"] if isinstance(text, str) else [b"b", b"bc"])]
-    among = Texts.of([*others, text, *others])
-    within = Texts(among.heap, among.offsets[2:4], among.binary)
-    for listed in (Texts.of([text]), among.slice(2, 3), within):
-        pool, made = Pool(binary=listed.binary), Pool([text])
-        assert pool.begin_with(listed).tolist() == [0]
-        assert (len(pool), pool.longest, pool.texts) == (1, made.longest, made.texts)
+    among = StringArray.of([*others, text, *others])
+    within = StringArray(among.heap, among.offsets[2:4], among.binary)
+    for listed in (StringArray.of([text]), among.slice(2, 3), within):
+        pool, made = Dictionary(binary=listed.binary), Dictionary([text])
+        assert pool.init_single(listed).tolist() == [0]
+        assert (len(pool), pool.longest, pool.strings) == (1, made.longest, made.strings)
         assert [pool.find(each) for each in (text, *others)] == [0, -1, -1]
-        assert pool.codes_in(Pool([*others, text])).tolist() == [2]
-        assert pool.codes_in(Pool(others)).tolist() == [-1]
-        assert pool.places_in(Pool(others)).tolist() == made.places_in(Pool(others)).tolist()
+        assert pool.codes_in(Dictionary([*others, text])).tolist() == [2]
+        assert pool.codes_in(Dictionary(others)).tolist() == [-1]
+        assert (
+            pool.order_keys_in(Dictionary(others)).tolist() == made.order_keys_in(Dictionary(others)).tolist()
+        )
         assert pool.intern([*others, text, *others]).tolist() == [1, 2, 0, 1, 2]
         assert pool.decode(np.arange(3)) == [text, *others]
 
 
 def test_a_pool_begins_with_no_text_of_another_kind() -> None:
-    for pool, text in ((Pool(), b"a"), (Pool(binary=True), "a")):
+    for pool, text in ((Dictionary(), b"a"), (Dictionary(binary=True), "a")):
         with pytest.raises(InvariantError, match="cannot share"):
-            pool.begin_with(Texts.of([text]))
+            pool.init_single(StringArray.of([text]))
 
 
 def test_grouped_offsets_may_grow_by_any_number_of_bytes(monkeypatch):
     monkeypatch.setattr("crescando.engine.columns.pages._SPARE_BYTES", 100_003)
-    pool, n = Pool(), 2 * dictionary.DECODED_MAX + 20_000
+    pool, n = Dictionary(), 2 * dictionary.DECODED_MAX + 20_000
     with using("numpy"):
         for start in range(0, 3 * n, n):
-            pool.intern_texts(Texts.of([str(each) for each in range(start, start + n)]))
+            pool.intern_array(StringArray.of([str(each) for each in range(start, start + n)]))
         assert pool.find(str(3 * n - 1)) == len(pool) - 1 == 3 * n
 
 
 def test_hashes_never_change() -> None:
-    texts = Texts.of(["", "a", "a\0", "12345678", "123456789", "\U0001d11e"])
+    texts = StringArray.of(["", "a", "a\0", "12345678", "123456789", "\U0001d11e"])
     found = plain.hash_slices(texts.heap, texts.starts, texts.lengths, np.uint64(7))
     assert [f"{word:016x}" for word in found.tolist()] == GOLDEN
 
@@ -164,7 +166,7 @@ def test_both_sets_of_kernels_agree() -> None:
 
     rng = random.Random(5)
     items = [bytes(rng.choice(b"ab\0\xff") for _ in range(rng.randrange(30))) for _ in range(500)]
-    texts = Texts.of(items)
+    texts = StringArray.of(items)
     heap, starts, lengths = texts.heap, texts.starts, texts.lengths
     other = np.array(rng.sample(range(500), 500))
     pairs = (heap, starts, lengths, heap, starts[other], lengths[other])
@@ -176,18 +178,18 @@ def test_both_sets_of_kernels_agree() -> None:
         assert made.gather_slices(heap, starts[other], lengths[other]).tobytes() == b"".join(
             items[place] for place in other
         )
-        assert made.mark_slices(heap, starts[other], lengths[other]).tobytes() == b"".join(
+        assert made.gather_terminated(heap, starts[other], lengths[other]).tobytes() == b"".join(
             items[place] + b"\0" for place in other
         )
         for offsets in (texts.offsets, texts.offsets.astype(np.int64)):
             copied, borders = made.take_slices(heap, offsets, some)
             taken = [b"" if place < 0 else items[place] for place in some]
-            assert Texts(copied, borders, True).to_list() == taken
+            assert StringArray(copied, borders, True).to_list() == taken
             for n_parts in (1, 7, 256):
                 part = np.array([rng.randrange(n_parts) for _ in some], np.uint8)
-                copied, borders = made.deal_slices(heap, offsets, some, part, n_parts)
+                copied, borders = made.partition_slices(heap, offsets, some, part, n_parts)
                 dealt = [taken[row] for row in np.argsort(part, kind="stable").tolist()]
-                assert Texts(copied, borders, True).to_list() == dealt
+                assert StringArray(copied, borders, True).to_list() == dealt
     one, two = (made.hash_slices(heap, starts, lengths, np.uint64(9)) for made in (plain, compiled))
     assert np.array_equal(one, two)
     one, two = (made.fingerprint_slices(heap, starts, lengths) for made in (plain, compiled))
@@ -204,22 +206,22 @@ def test_both_sets_of_kernels_intern_alike(dtype: type, collides: bool) -> None:
     few = np.uint64(0x3_0000_0003 if collides else 0xFFFF_FFFF_FFFF_FFFF)
     sets = (plain, compiled)
     seen = [b"", b"a"]
-    held = Texts.of(seen)
+    held = StringArray.of(seen)
     pools = []
     for made in sets:
         table, bits = np.zeros(300, np.uint32), 9
         hashes = made.hash_slices(held.heap, held.starts, held.lengths, np.uint64(9)) & few
-        made.place_codes(table, bits, hashes, 0)
+        made.insert_codes(table, bits, hashes, 0)
         heap, offsets = np.zeros(8_000, np.uint8), np.zeros(600, dtype)
         heap[:1] = held.heap
-        note_texts(offsets, 0, 0, held.lengths)
+        write_offsets(offsets, 0, 0, held.lengths)
         pools.append((table, bits, heap, offsets))
     for room in (200, 3, 0):
         items = [
             bytes(rng.choice(b"ab\0") for _ in range(rng.choice((0, 1, 3, 8, 15, 16, 40))))
             for _ in range(150)
         ]
-        texts = Texts.of([*items, *seen[:20]])
+        texts = StringArray.of([*items, *seen[:20]])
         hashes = plain.hash_slices(texts.heap, texts.starts, texts.lengths, np.uint64(9)) & few
         sought = (hashes, texts.heap, texts.starts, texts.lengths, len(seen), room)
         results = [made.intern_slices(*pool, *sought) for pool, made in zip(pools, sets, strict=True)]
@@ -231,7 +233,7 @@ def test_both_sets_of_kernels_intern_alike(dtype: type, collides: bool) -> None:
         assert done == len(texts) or n_texts - len(seen) == room
         for _, _, heap, offsets in pools:
             starts, lengths = slices_of(offsets, np.arange(n_texts))
-            held = Texts(heap[: end_of(offsets, n_texts)], offsets_of(lengths), True)
+            held = StringArray(heap[: end_of(offsets, n_texts)], offsets_of(lengths), True)
             assert starts.tolist() == held.starts.tolist()
             assert held.to_list()[: len(seen)] == seen
             assert [held[code] for code in codes[:done].tolist()] == list(texts)[:done]
@@ -258,11 +260,11 @@ def test_both_sets_of_kernels_number_texts_alike(n_texts: int, n_codes: int) -> 
 )
 def test_texts_are_given_back_whatever_is_in_them(name: str, texts: list[str]) -> None:
     with using(name):
-        held = Texts.of(texts)
+        held = StringArray.of(texts)
         assert held.decode(held.starts, held.lengths) == texts
         assert held.decode(held.starts[::-1].copy(), held.lengths[::-1].copy()) == texts[::-1]
         as_bytes = [text.encode() for text in texts]
-        held = Texts.of(as_bytes)
+        held = StringArray.of(as_bytes)
         assert held.decode(held.starts, held.lengths) == as_bytes
 
 
@@ -282,7 +284,7 @@ def test_neighbours_are_gathered_as_one() -> None:
 @pytest.mark.parametrize("texts", [["a\ud800"], ["a", b"a"], [b"a", "a"], [1]])
 def test_what_is_no_text_is_refused(texts: list[Any]) -> None:
     with pytest.raises(TypeMismatchError):
-        Texts.of(texts)
+        StringArray.of(texts)
 
 
 @pytest.mark.parametrize(
@@ -298,20 +300,20 @@ def test_what_is_no_text_is_refused(texts: list[Any]) -> None:
     ],
 )
 def test_malformed_lists_are_refused(heap: bytes, offsets: list[int]) -> None:
-    texts = Texts(np.frombuffer(heap, np.uint8), np.array(offsets, np.int64))
+    texts = StringArray(np.frombuffer(heap, np.uint8), np.array(offsets, np.int64))
     with pytest.raises(TypeMismatchError):
         texts.check()
 
 
 def test_lists_travel() -> None:
     for items in ([], HOSTILE, [text.encode("utf-16") for text in HOSTILE]):
-        texts = Texts.of(items)
-        arrived = Texts.from_wire(texts.to_wire())
+        texts = StringArray.of(items)
+        arrived = StringArray.from_wire(texts.to_wire())
         assert arrived == items
         arrived.check()
         for cut in range(len(texts.to_wire())):
             try:
-                Texts.from_wire(texts.to_wire()[:cut]).check()
+                StringArray.from_wire(texts.to_wire()[:cut]).check()
             except (ValueError, TypeMismatchError):
                 continue
             pytest.fail(f"{cut} bytes of a list were taken for all of it")
@@ -332,7 +334,7 @@ class TestCodes:
         assert len(bench.read(where, "text 7", names=("k",))) == 6
 
     def test_texts_that_no_row_has_are_dropped_unseen(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 16)
+        monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         still, churned = (Bench(table(("s", STRING), ("t", BYTES))) for _ in range(2))
         rows = [(k, None if k % 7 == 0 else f"row {k % 5}", bytes([k])) for k in range(30)]
         still.load(*rows)
@@ -349,9 +351,9 @@ class TestCodes:
             churned.run(churned.operation(update, k, s, t))
         owned = churned.engine._tables[1]
         assert owned.n_collections > 5
-        assert len(owned.pools[1]) < 100
+        assert len(owned.dictionaries[1]) < 100
         assert churned.read(None) == still.read(None)
-        digests = [bench.engine.digest(1, bench.engine._arcs[0]) for bench in (still, churned)]
+        digests = [bench.engine.digest(1, bench.engine._ranges[0]) for bench in (still, churned)]
         assert digests[0] == digests[1]
         ranged = apply("<", churned.col("s"), par(0, STRING))
         assert sorted(churned.read(ranged, "row 3")) == sorted(still.read(ranged, "row 3"))
@@ -400,15 +402,15 @@ def test_both_sets_of_kernels_find_the_same_places(seed: int, dtype: Any) -> Non
     draw = lambda: shared + bytes(rng.choice(letters) for _ in range(rng.choice((0, 1, 3, 8, 9, 20))))  # noqa: E731
     ordered = sorted({draw() for _ in range((0, 1, 2, 200, 400, 400)[seed])})
     shuffled = rng.sample(range(len(ordered)), len(ordered))
-    texts = Texts.of([ordered[rank] for rank in shuffled])
+    texts = StringArray.of([ordered[rank] for rank in shuffled])
     order = np.argsort(shuffled).astype(np.int32)
-    heap, offsets = texts.heap, np.zeros(group_bytes(600), dtype)
-    note_texts(offsets, 0, 0, texts.lengths)
+    heap, offsets = texts.heap, np.zeros(grouped_size(600), dtype)
+    write_offsets(offsets, 0, 0, texts.lengths)
     prefixes = plain.load_prefixes(heap, texts.starts[order], texts.lengths[order])
     items = (
         [draw()[: rng.choice((0, 1, 2, 8, 9, 30))] for _ in range(150)] + ordered + [b"\xff" * 8, b"\xff" * 9]
     )
-    sought = Texts.of(items)
+    sought = StringArray.of(items)
     as_prefix = np.array([rng.random() < 0.5 for _ in items])
     arguments = (heap, offsets, order, prefixes, sought.heap, sought.starts, sought.lengths, as_prefix)
     low, high = searching.search_order(*arguments)

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.columns.encoded import Bits
+from crescando.engine.columns.encoded import BitColumn
 from crescando.engine.kernels import packing
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
@@ -26,7 +26,7 @@ def made(request: pytest.FixtureRequest) -> Iterator[None]:
 @pytest.mark.parametrize("is_set", [True, False])
 def test_bits_are_what_a_mask_would_be(is_set: bool) -> None:
     rng = np.random.default_rng(1)
-    bits, mask = Bits.of(N, is_set), np.full(N, is_set)
+    bits, mask = BitColumn.of(N, is_set), np.full(N, is_set)
     for turn in range(300):
         n = int(rng.integers(0, 40))
         values: Any = None if turn % 5 == 0 else rng.random(n) < 0.5
@@ -58,7 +58,7 @@ def test_nulls_take_a_bit_a_row_and_stills_keep_theirs() -> None:
     segment.store(1, slice(0, 500), np.zeros(500, np.int8), valid)
     segment.n_rows = 500
     assert segment.n_bytes == 500 * 9 + 63
-    still = segment.still()
+    still = segment.snapshot()
 
     segment.store(1, slice(500, 510), np.zeros(10, np.int8), np.zeros(10, np.bool_))
     segment.n_rows = 510
@@ -70,8 +70,8 @@ def test_nulls_take_a_bit_a_row_and_stills_keep_theirs() -> None:
     expected = np.concatenate((valid, np.zeros(10, np.bool_)))
     expected[:2] = True, False
     assert segment.valid[1][:510].tolist() == expected.tolist()
-    still = segment.still()
-    segment.kill(np.arange(0, 510, 2))
+    still = segment.snapshot()
+    segment.mark_deleted(np.arange(0, 510, 2))
     segment.compact()
     assert segment.valid[1][:255].tolist() == expected[1::2].tolist()
     assert still.valid[1][:510].tolist() == expected.tolist()
@@ -85,7 +85,7 @@ def test_a_block_unpacks_a_column_once_while_it_keeps_it() -> None:
     segment.store(1, slice(0, 500), np.zeros(500, np.int8), valid)
     segment.n_rows = 500
     block = Block(segment, 13, 200, {1: DataType.INT8}, {})
-    block.keep(True)
+    block.set_caching(True)
 
     first = block.column(1).valid
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
 
@@ -58,7 +58,7 @@ def test_a_segment_gives_back_what_was_stored(data: Any) -> None:
 
     for _ in range(data.draw(st.integers(1, 6))):
         if data.draw(st.booleans()):
-            stills.append((segment.still(), list(model)))
+            stills.append((segment.snapshot(), list(model)))
         in_use = bool(model) and data.draw(st.booleans())
         n = data.draw(st.integers(1, min(8, len(model)) if in_use else 10))
         values, valid = data.draw(_arrivals(kind, n))
@@ -76,7 +76,7 @@ def test_a_segment_gives_back_what_was_stored(data: Any) -> None:
         assert shown(segment) == model
         assert segment.data[1][some].tolist() == segment.data[1][: len(model)][::2].tolist()
         assert all(shown(still) == before for still, before in stills)
-    segment.kill(np.arange(0, len(model), 3))
+    segment.mark_deleted(np.arange(0, len(model), 3))
     segment.compact()
     assert shown(segment) == [each for place, each in enumerate(model) if place % 3]
     assert all(shown(still) == before for still, before in stills)
@@ -114,7 +114,7 @@ def test_values_lie_in_as_few_bytes_as_hold_them(kind: DataType, values: Any, n_
     assert lane[1 : len(values)].tolist() == values[1:].tolist()
     per_row = 8 + (PHYSICAL[kind].itemsize if n_bytes is None else n_bytes)
     assert segment.n_bytes == per_row * len(values) + -(-len(values) // 8)
-    assert isinstance(lane, Narrowed) is (n_bytes is not None)
+    assert isinstance(lane, FrameOfReference) is (n_bytes is not None)
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_floats_are_given_back_bit_by_bit_in_whatever_order_they_come() -> None:
             shown = segment.data[1][: len(model)]
             assert shown[known].view(np.int64).tolist() == model[known].view(np.int64).tolist()
             lane = segment.data[1]
-            forms.add((lane.width, lane.scale) if isinstance(lane, Narrowed) else None)
+            forms.add((lane.width, lane.scale) if isinstance(lane, FrameOfReference) else None)
     assert len(forms) > 6
 
 
@@ -208,7 +208,7 @@ def test_rows_that_are_all_null_say_nothing_about_those_that_come(kind: DataType
 
     for column, row in ((1, 3), (2, 1)):
         lane = segment.data[column]
-        assert isinstance(lane, Narrowed)
+        assert isinstance(lane, FrameOfReference)
         assert lane.width == 1
         assert lane[row : row + 1].tolist() == far.tolist()
         assert segment.valid[column][:4].nonzero()[0].tolist() == [row]

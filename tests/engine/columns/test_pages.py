@@ -28,7 +28,7 @@ class RefusingAdvice(WithoutAdvice):
 def test_array_is_usable(monkeypatch, mapping, flags):
     monkeypatch.setattr(pages, "mmap", SimpleNamespace(mmap=mapping, ACCESS_COPY=mmap.ACCESS_COPY, **flags))
     n = 1 << 21
-    array = pages.fresh_array(n, np.dtype(np.int64), n)
+    array = pages.allocate_array(n, np.dtype(np.int64), n)
     array[:] = 3
     assert array.sum() == 3 * n
 
@@ -43,6 +43,6 @@ def test_a_large_array_reserves_little_more_than_it_needs(monkeypatch, available
         granted.append(n)
         return np.zeros(3, dtype)
 
-    monkeypatch.setattr(pages, "fresh_array", allocate)
-    assert pages.with_room(np.ones(3, np.uint8), 2, 4 << 30).tolist() == [1, 1, 0]
+    monkeypatch.setattr(pages, "allocate_array", allocate)
+    assert pages.with_capacity(np.ones(3, np.uint8), 2, 4 << 30).tolist() == [1, 1, 0]
     assert granted == [expected]

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crescando.engine.columns.sequential_codes import Counted
+from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.kernels import counting
 from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.storage.export import extract
+from crescando.engine.storage.export import select_rows
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
@@ -48,7 +48,8 @@ def test_both_kernels_count_alike(seed: int) -> None:
         mask = NO_MASK if seed % 2 else valid
         before = [(words.copy(), bases.copy()) for words, bases in held]
         found = [
-            each.count_up(codes, mask, first, last, *lane) for each, lane in zip(sets, held, strict=True)
+            each.encode_sequential(codes, mask, first, last, *lane)
+            for each, lane in zip(sets, held, strict=True)
         ]
         assert found[0][0] == found[1][0]
         assert found[0][1].tolist() == found[1][1].tolist()
@@ -58,16 +59,16 @@ def test_both_kernels_count_alike(seed: int) -> None:
         given_back = []
         for each, lane in zip(sets, held, strict=True):
             into = np.empty(n, np.int32)
-            each.spread_counted(*lane, first, into)
+            each.decode_sequential(*lane, first, into)
             given_back.append(into)
             rows = rng.permutation(first + n)[:50]
             none = np.zeros(0, np.int32)
             whole = np.empty(first + n, np.int32)
-            each.spread_counted(*lane, 0, whole)
-            assert each.take_counted(*lane, none, none, rows).tolist() == whole[rows].tolist()
+            each.decode_sequential(*lane, 0, whole)
+            assert each.take_sequential(*lane, none, none, rows).tolist() == whole[rows].tolist()
             odd_rows = np.flatnonzero(rng.random(first + n) < 0.2).astype(np.int32)
             whole[odd_rows] = odd_rows + 9
-            assert each.take_counted(*lane, odd_rows, odd_rows + 9, rows).tolist() == whole[rows].tolist()
+            assert each.take_sequential(*lane, odd_rows, odd_rows + 9, rows).tolist() == whole[rows].tolist()
         assert given_back[0].tolist() == given_back[1].tolist()
         wrong = (given_back[0] != codes) & (valid | (len(mask) == 0))
         assert found[0][1].tolist() == (np.flatnonzero(wrong) + first).tolist()
@@ -76,8 +77,8 @@ def test_both_kernels_count_alike(seed: int) -> None:
         old = np.empty(first, np.int32)
         for lane, was in zip(held, before, strict=True):
             again = np.empty(first, np.int32)
-            sets[0].spread_counted(*lane, 0, again)
-            sets[0].spread_counted(*was, 0, old)
+            sets[0].decode_sequential(*lane, 0, again)
+            sets[0].decode_sequential(*was, 0, old)
             assert again.tolist() == old.tolist(), "rows before are as they were"
         first, last = first + n, found[0][0]
 
@@ -106,7 +107,7 @@ def test_a_segment_gives_back_what_was_stored(data: Any, seed: int) -> None:
 
     for _ in range(data.draw(st.integers(1, 8))):
         if data.draw(st.booleans()):
-            stills.append((segment.still(), list(model)))
+            stills.append((segment.snapshot(), list(model)))
         step = data.draw(st.sampled_from(["append", "append", "change", "recode", "compact"]))
         n = data.draw(st.sampled_from([0, 1, 3, 64, 100]))
         if step == "append":
@@ -127,7 +128,7 @@ def test_a_segment_gives_back_what_was_stored(data: Any, seed: int) -> None:
             model = [None if code is None else int(codes[code]) for code in model]
         elif step == "compact" and model:
             killed = np.flatnonzero(rng.random(len(model)) < 0.3)
-            segment.kill(killed)
+            segment.mark_deleted(killed)
             segment.compact()
             model = [each for row, each in enumerate(model) if row not in set(killed.tolist())]
         assert shown(segment) == model
@@ -141,11 +142,11 @@ def test_a_segment_gives_back_what_was_stored(data: Any, seed: int) -> None:
         keys = np.unique(rng.choice([*(each for each in model if each is not None), 3, 70_000], 20))
         for stored, known in (
             (segment, model),
-            *((Segment.of_still(each, 0, {1}), it) for each, it in stills),
+            *((Segment.from_snapshot(each, 0, {1}), it) for each, it in stills),
         ):
             low = min(start, len(known))
             block = Block(stored, low, min(stop, len(known)), {1: DataType.STRING}, {})
-            if block.counts_up(1):
+            if block.has_sequential_codes(1):
                 rows, places = block.find(1, keys.astype(np.int64))
                 assert list(zip(rows.tolist(), keys[places].tolist(), strict=True)) == [
                     (row, code) for row, code in enumerate(known[low:stop]) if code in set(keys.tolist())
@@ -169,7 +170,7 @@ def test_texts_that_are_new_take_a_fifth_of_a_byte() -> None:
 
     segment = _stored(n, codes, valid)
 
-    assert isinstance(segment.data[1], Counted)
+    assert isinstance(segment.data[1], SequentialCodes)
     assert segment.n_bytes == 8 * n + n // 8 + n // 64 * 12 + 8 * int(is_old.sum())
     assert np.where(valid, segment.data[1][:n], 0).tolist() == np.where(valid, codes, 0).tolist()
 
@@ -179,10 +180,10 @@ def test_many_odd_rows_have_the_column_written_out() -> None:
     segment = _stored(6_400, np.arange(300, 6_700))
 
     for start in range(0, 6_400, 400):
-        was_counted = isinstance(segment.data[1], Counted)
+        was_counted = isinstance(segment.data[1], SequentialCodes)
         segment.store(1, np.arange(start, start + 30), np.arange(30, dtype=np.int32), None)
         still_few = (start // 400 + 1) * 30 * 16 <= 6_400
-        assert isinstance(segment.data[1], Counted) == still_few
+        assert isinstance(segment.data[1], SequentialCodes) == still_few
 
     assert not was_counted
     expected = np.arange(300, 6_700)
@@ -211,11 +212,11 @@ def test_what_comes_first_does_not_decide_for_ever(of_each: int) -> None:
     kinds, stills = [], []
     for start in range(0, n, of_each):
         if start // of_each % 10 == 0:
-            stills.append(segment.still())
+            stills.append(segment.snapshot())
         some = codes[start : start + of_each]
         segment.store(1, slice(start, start + len(some)), some, None)
         segment.n_rows += len(some)
-        kinds.append(isinstance(segment.data[1], Counted))
+        kinds.append(isinstance(segment.data[1], SequentialCodes))
 
     assert (kinds[n_first // of_each], kinds[-1]) == (False, True)
     for stored in (segment, *stills):
@@ -225,12 +226,12 @@ def test_what_comes_first_does_not_decide_for_ever(of_each: int) -> None:
 @pytest.mark.usefixtures("made")
 def test_changes_leave_a_still_and_its_bytes_as_they_were() -> None:
     segment = _stored(640, np.arange(1_000, 1_640))
-    still = segment.still()
+    still = segment.snapshot()
 
     segment.store(1, np.array([3, 630]), np.array([5, 6], np.int32), None)
     segment.store(1, np.array([3]), np.array([7], np.int32), np.array([True]))
 
-    assert isinstance(segment.data[1], Counted)
+    assert isinstance(segment.data[1], SequentialCodes)
     assert still.data[1][np.array([3, 630])].tolist() == [1_003, 1_630]
     assert segment.data[1][np.array([3, 630])].tolist() == [7, 6]
     only_the_still_has = still.array_bytes().keys() - segment.array_ids()
@@ -242,16 +243,16 @@ def test_an_extract_gathers_runs_and_rows() -> None:
     codes = np.arange(1_000, 1_640)
     codes[100] = 4
     segment = _stored(640, codes)
-    segment.kill(np.arange(50, 60))
+    segment.mark_deleted(np.arange(50, 60))
 
-    in_runs = extract(segment, None, 0, 640)
-    segment.kill(np.arange(0, 640, 2))
-    in_rows = extract(segment, None, 0, 640)
+    in_runs = select_rows(segment, None, 0, 640)
+    segment.mark_deleted(np.arange(0, 640, 2))
+    in_rows = select_rows(segment, None, 0, 640)
 
     for found in (in_runs, in_rows):
         target = np.empty(found.n_rows, np.int32)
         found.gather(segment.data[1], target)
-        assert target.tolist() == [codes[found.place_of(index)] for index in range(found.n_rows)]
+        assert target.tolist() == [codes[found.source_row(index)] for index in range(found.n_rows)]
     assert len(in_runs.runs) == 2
     assert not in_rows.runs
 
@@ -260,7 +261,7 @@ def test_a_block_works_a_column_out_once_while_it_keeps_it() -> None:
     segment = _stored(640, np.arange(1_000, 1_640))
     block = Block(segment, 10, 200, {1: DataType.STRING}, {})
 
-    block.keep(True)
+    block.set_caching(True)
 
     assert block.column(1).data is block.column(1).data
     assert block.column(1).data.tolist() == list(range(1_010, 1_200))

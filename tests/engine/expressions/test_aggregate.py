@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions.aggregate import Accumulator, States, finish, merge_states
 from crescando.engine.expressions.values import Value
 from crescando.errors import ReadFailedError
@@ -29,7 +29,7 @@ ONE = np.zeros(1, np.int64)
 def state_of(function: str, kind: DataType, values: list[Any]) -> States:
     accumulator = Accumulator(function, kind)
     column = as_column(kind, values)
-    value = Value(kind, column.values, column.valid, None, Pool(column.dictionary))
+    value = Value(kind, column.values, column.valid, None, Dictionary(column.dictionary))
     accumulator.add(np.zeros(len(values), np.int64), 1, value)
     return accumulator.states()
 

@@ -269,7 +269,7 @@ def test_texts_that_are_no_such_decimal_are_errors(text: str, cause: Cause) -> N
     bench.load((1, text))
     output = type(bench.read_shape(None).projections[0])("v", apply("cast", bench.col("t"), to=MONEY))
 
-    assert bench.failure(bench.operation(Shape(Kind.READ, 1, 1, None, (output,)))).text == cause.text
+    assert bench.failure(bench.operation(Shape(Kind.READ, 1, 1, None, (output,)))).text == cause.message
 
 
 def test_round_floor_abs_and_negation_keep_to_their_scale() -> None:
@@ -299,7 +299,7 @@ def test_a_value_with_too_many_digits_is_rejected() -> None:
     told = bench.write(bench.operation(bench.update_shape(None, a=grown), 1))
 
     assert told.counts[0].rejection is not None
-    assert told.counts[0].rejection.cause == Cause.OUT_OF_RANGE.text
+    assert told.counts[0].rejection.cause == Cause.OUT_OF_RANGE.message
 
 
 def test_case_and_coalesce_hold_all_their_branches() -> None:
@@ -318,7 +318,7 @@ def test_what_is_too_large_for_the_type_of_all_branches_is_an_error_and_no_zero(
 ) -> None:
     bench = Bench(table(("a", MONEY), ("n", INT64)))
     bench.engine = engine()  # type: ignore[assignment]
-    bench.engine.set_arcs([FULL_RING])
+    bench.engine.set_ranges([FULL_RING])
     bench.engine.create_table(bench.schema)
     bench.load((1, 250, 10**17), (2, None, 7), (3, None, 10**17), (4, None, None))
     either = apply("coalesce", bench.col("a"), bench.col("n"))
@@ -326,7 +326,7 @@ def test_what_is_too_large_for_the_type_of_all_branches_is_an_error_and_no_zero(
     output = Projection("v", either)
 
     told = bench.failure(bench.operation(Shape(Kind.READ, 1, 1, None, (output,))))
-    assert (told.key, told.text) == ((3,), Cause.OUT_OF_RANGE.text)
+    assert (told.key, told.text) == ((3,), Cause.OUT_OF_RANGE.message)
     assert sorted(bench.answer(bench.operation(Shape(Kind.READ, 1, 1, small, (output,)), 3))) == [250, 700]
 
     (count,) = bench.write(

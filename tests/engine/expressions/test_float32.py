@@ -23,7 +23,7 @@ def bench(request: pytest.FixtureRequest) -> Bench:
     bench = Bench(table(("w", FLOAT32), ("x", FLOAT64)))
     if request.param == "kv":
         bench.engine = KvEngine()  # type: ignore[assignment]
-        bench.engine.set_arcs([FULL_RING])
+        bench.engine.set_ranges([FULL_RING])
         bench.engine.create_table(bench.schema)
     bench.load((1, 0.5, 1e39), (2, LARGEST, 0.1), (3, math.inf, 1.0), (4, math.nan, 1.0), (5, None, 1.0))
     return bench
@@ -57,7 +57,7 @@ def test_storing_what_would_become_infinite_is_rejected(bench: Bench) -> None:
     told = bench.write(bench.operation(bench.update_shape(None, w=par(0, FLOAT64)), 1e39)).counts[0]
     assert (told.affected, told.rejected) == (0, 5)
     assert told.rejection is not None
-    assert told.rejection.cause == Cause.OVERFLOW.text
+    assert told.rejection.cause == Cause.OVERFLOW.message
 
     told = bench.write(bench.operation(bench.update_shape(None, w=bench.col("x")))).counts[0]
     assert (told.affected, told.rejected) == (4, 1)

@@ -81,7 +81,7 @@ def test_fused_trees_equal_the_numpy_path_bit_for_bit(seed: int, monkeypatch: py
 
     known = plain.known()
     assert (fused.known() == known).all()
-    found, expected = (value.spread(source.n_rows).data[known] for value in (fused, plain))
+    found, expected = (value.broadcast(source.n_rows).data[known] for value in (fused, plain))
     np.testing.assert_array_equal(found, expected)
     assert (np.signbit(found) == np.signbit(expected))[~np.isnan(expected)].all()
 

@@ -6,7 +6,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions.patterns import Automata, like_matcher
 
 
@@ -16,7 +16,7 @@ def test_automata_equal_the_matcher(kernel_set, n_patterns, ignore_case):
     rng = Random(n_patterns)
     letters = "aAkKsi@`\0é€𝄞\u212a\u017f\u0130\u0131"
     strings = ["".join(rng.choices(letters, k=rng.randrange(5))) for _ in range(300)] + ["a" * 31, "a" * 32]
-    pool = Pool()
+    pool = Dictionary()
     codes = pool.intern(strings)
     for _ in range(200 // n_patterns):
         drawn = ("".join(rng.choices(letters[:12] + "%%%%%___", k=rng.randrange(5))) for _ in range(10**4))

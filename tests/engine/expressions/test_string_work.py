@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import numpy as np
 
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame
-from crescando.engine.expressions.string_work import pieces
+from crescando.engine.expressions.string_work import chunks
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Apply, ColumnRef
 from crescando.schema import DataType
@@ -17,7 +17,7 @@ STRING, INT64 = DataType.STRING, DataType.INT64
 
 
 def strings_of(strings):
-    pool = Pool()
+    pool = Dictionary()
     return Value(STRING, pool.intern(strings), None, None, pool)
 
 
@@ -29,13 +29,13 @@ def frame_of(*columns):
 def test_each_expensive_search_is_one_piece():
     term = Apply("ilike", (ColumnRef(0, STRING), ColumnRef(1, STRING)), DataType.BOOL)
     patterns = strings_of(["g_" * 1000] * 4)
-    assert pieces([term], frame_of(strings_of("abca"), patterns)) is None
-    found = pieces([term], frame_of(strings_of(each * 40_000 for each in "abca"), patterns))
+    assert chunks([term], frame_of(strings_of("abca"), patterns)) is None
+    found = chunks([term], frame_of(strings_of(each * 40_000 for each in "abca"), patterns))
     assert [piece.tolist() for piece in found] == [[0, 3], [1], [2]]
 
 
 def test_evaluation_in_pieces_keeps_values_nulls_and_errors(monkeypatch):
-    monkeypatch.setattr(string_cost, "PIECE_COST", 10)
+    monkeypatch.setattr(string_cost, "CHUNK_COST", 10)
     counts = Value(INT64, np.array([9, 3, 1 << 40, 9, 2]), np.array([1, 0, 1, 1, 1], np.bool_), None)
     frame = frame_of(strings_of(["ab", "c", "d", "ab", "éé"]), counts)
     term = Apply("length", (Apply("repeat", (ColumnRef(0, STRING), ColumnRef(1, INT64)), STRING),), INT64)

@@ -9,8 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.columns.dictionary import DECODED_MAX, Pool, unify_equality, unify_order
-from crescando.engine.expressions.strings import like, like_bounds, like_matcher, literal_heads, parse_text
+from crescando.engine.columns.dictionary import DECODED_MAX, Dictionary, unify_equality, unify_order
+from crescando.engine.expressions.strings import (
+    like,
+    like_bounds,
+    like_matcher,
+    literal_prefixes,
+    parse_string,
+)
 from crescando.engine.expressions.values import Value
 from crescando.engine.scan.match.row_errors import failure_of
 from crescando.engine.statement.functions import Cause
@@ -28,19 +34,19 @@ def test_like_equals_the_regular_expression(text: str, pattern: str) -> None:
 
 def test_for_one_text_a_large_pool_is_not_looked_through(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of thousands of operations that fail tells one key, and the pool may have millions."""
-    pool = Pool(["none"])
+    pool = Dictionary(["none"])
     for some in range(2):
         pool.intern(f"key {some} {i}" for i in range(DECODED_MAX))
     codes = np.array([7, DECODED_MAX + 3], np.int32)
 
-    def all_texts(_: Pool) -> None:
+    def all_texts(_: Dictionary) -> None:
         raise AssertionError("all texts are asked for")
 
-    monkeypatch.setattr(Pool, "texts", property(all_texts))
+    monkeypatch.setattr(Dictionary, "strings", property(all_texts))
 
     failure = failure_of([Value(DataType.STRING, codes, None, None, pool)], 1, Cause.DUPLICATE_KEY)
     assert failure.key == ("key 1 2",)
-    assert like(Pool(["key 0 6"]), np.zeros(1, np.int32), pool, codes[:1]).tolist() == [True]
+    assert like(Dictionary(["key 0 6"]), np.zeros(1, np.int32), pool, codes[:1]).tolist() == [True]
 
 
 def test_no_pattern_is_slow() -> None:
@@ -75,7 +81,7 @@ def test_no_pattern_is_slow() -> None:
 def test_texts_are_read_strictly(kind: DataType, texts: list[str]) -> None:
     for text in texts:
         expected = oracle.parse(text, kind)
-        found = parse_text(text, kind)
+        found = parse_string(text, kind)
         if isinstance(expected, Err):
             assert found is expected.cause, text
         else:
@@ -85,7 +91,7 @@ def test_texts_are_read_strictly(kind: DataType, texts: list[str]) -> None:
 
 @given(st.lists(st.text(max_size=3)), st.lists(st.text(max_size=3)))
 def test_codes_of_two_pools_compare_as_their_texts(left: list[str], right: list[str]) -> None:
-    one, two = Pool(left), Pool(right)
+    one, two = Dictionary(left), Dictionary(right)
     a = one.intern(left) if left else np.zeros(0, np.int64)
     b = two.intern(right) if right else np.zeros(0, np.int64)
     pairs = [(i, j) for i in range(len(left)) for j in range(len(right))]
@@ -100,29 +106,29 @@ def test_codes_of_two_pools_compare_as_their_texts(left: list[str], right: list[
 
 
 def test_a_growing_pool_keeps_codes_and_renews_ranks() -> None:
-    pool = Pool(["m", "a"])
+    pool = Dictionary(["m", "a"])
     before = pool.intern(["a", "m"]).tolist()
     assert pool.ranks()[before].tolist() == [0, 1]
     pool.intern(["0", "z", "b"])
     assert pool.intern(["a", "m"]).tolist() == before
-    assert [pool.texts[code] for code in np.argsort(pool.ranks())] == sorted(pool.texts)
-    assert pool.decode(pool.order()) == sorted(pool.texts)
+    assert [pool.strings[code] for code in np.argsort(pool.ranks())] == sorted(pool.strings)
+    assert pool.decode(pool.order()) == sorted(pool.strings)
 
 
 def test_full_length_is_compared() -> None:
-    pool = Pool()
+    pool = Dictionary()
     assert len(set(pool.intern(["", "\0", "a", "a\0", "\0a", "\U0001d11e"]).tolist())) == 6
 
 
 @given(st.lists(small, min_size=1), st.lists(small, min_size=1))
 def test_matches_lie_within_the_bounds_of_their_pattern(texts: list[str], patterns: list[str]) -> None:
-    pool, sought = Pool(texts), Pool(patterns)
+    pool, sought = Dictionary(texts), Dictionary(patterns)
     ranks = pool.ranks()
     every = np.arange(len(pool))
     low, high = like_bounds(pool, sought)
-    _, _, settled = literal_heads(sought)
-    for code, pattern in enumerate(sought.texts):
-        expected = [oracle.like(text, pattern) for text in pool.texts]
+    _, _, settled = literal_prefixes(sought)
+    for code, pattern in enumerate(sought.strings):
+        expected = [oracle.like(text, pattern) for text in pool.strings]
         assert like(pool, every, sought, np.array([code])).tolist() == expected
         inside = (ranks >= low[code]) & (ranks <= high[code])
         assert not (np.array(expected) & ~inside).any()
@@ -134,11 +140,11 @@ def test_matches_lie_within_the_bounds_of_their_pattern(texts: list[str], patter
 def test_infix_search_equals_the_matcher():
     random = Random(3)
     strings = ["".join(random.choices("abä€", k=random.randrange(6))) for _ in range(200)]
-    pool = Pool()
+    pool = Dictionary()
     codes = pool.intern(strings)
     for n_rows in (0, 3, 200):
         for _ in range(40):
             pattern = "%" + "".join(random.choices("abä€", k=random.randint(1, 7) // 2 + 1)) + "%"
-            patterns = Pool([pattern])
+            patterns = Dictionary([pattern])
             found = like(pool, codes[:n_rows], patterns, patterns.intern([pattern]))
             assert found.tolist() == list(map(like_matcher(pattern), strings[:n_rows]))

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from crescando.engine.columns import dictionary
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels import borders
-from crescando.engine.kernels.borders import end_of, group_bytes, note_texts, slices_of
+from crescando.engine.kernels.borders import end_of, grouped_size, slices_of, write_offsets
 from tests.engine.compiled import compiled_module, using
 
 
@@ -29,11 +29,11 @@ def test_borders_are_found_in_every_form(dtype: Any, most: int) -> None:
     lengths = rng.integers(0, most, 300, endpoint=True)
     lengths[100:140] = most
     starts = np.append(0, np.cumsum(lengths))
-    offsets = np.zeros(group_bytes(300), dtype)
+    offsets = np.zeros(grouped_size(300), dtype)
     if dtype == np.uint8:
         offsets[4:] = 0xEE  # What was there before says nothing.
     for first in range(0, 300, 25):
-        note_texts(offsets, first, int(starts[first]), lengths[first : first + 25])
+        write_offsets(offsets, first, int(starts[first]), lengths[first : first + 25])
         assert end_of(offsets, first + 25) == starts[first + 25]
     codes = np.append(rng.permutation(300), np.arange(300))
 
@@ -53,7 +53,7 @@ def test_borders_are_found_in_every_form(dtype: Any, most: int) -> None:
 def test_a_pool_that_grows_keeps_all_it_had(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dictionary, "DECODED_MAX", 50)
     rng = np.random.default_rng(3)
-    pool, model, forms = Pool(), [""], []
+    pool, model, forms = Dictionary(), [""], []
     for turn in range(30):
         fresh = [f"{turn} {'x' * int(rng.integers(0, 60))} {number}" for number in range(20)]
         if turn == 20:
@@ -65,24 +65,24 @@ def test_a_pool_that_grows_keeps_all_it_had(monkeypatch: pytest.MonkeyPatch) -> 
         some = rng.permutation(len(model))[:30]
         wanted = [model[code] for code in some.tolist()]
         assert pool.take(some).to_list() == pool.decode(some) == wanted
-        assert pool.texts.to_list() == model
+        assert pool.strings.to_list() == model
         assert pool.bytes_of(some) == sum(map(len, wanted))
-        assert pool.text_bytes == sum(map(len, model)) + 4 * len(model)
+        assert pool.string_bytes == sum(map(len, model)) + 4 * len(model)
         assert [pool.find(text) for text in wanted] == some.tolist()
         assert pool.decode(pool.order()) == sorted(model)
         forms.append(pool._offsets.dtype.itemsize)
     # Plain while they are few, and again once there is a text that is too long.
     assert forms == [4] * 3 + [1] * 17 + [4] * 10
     kept = np.arange(0, len(model), 2)
-    rebuilt = pool.rebuilt(kept)
-    assert rebuilt.texts.to_list() == model[::2]
+    rebuilt = pool.subset(kept)
+    assert rebuilt.strings.to_list() == model[::2]
     assert rebuilt.intern(model[::2]).tolist() == list(range(len(kept)))
 
 
 def test_texts_in_groups_take_a_byte_and_a_quarter_for_their_borders() -> None:
-    pool = Pool()
+    pool = Dictionary()
     for first in range(0, 16_000, 4_000):
-        pool.intern_texts(Texts.of([f"{first + number:09d}" for number in range(4_000)]))
+        pool.intern_array(StringArray.of([f"{first + number:09d}" for number in range(4_000)]))
 
     assert pool._offsets.dtype == np.uint8
-    assert pool.n_bytes == 9 * 16_000 + group_bytes(16_001) + pool._table.nbytes
+    assert pool.n_bytes == 9 * 16_000 + grouped_size(16_001) + pool._table.nbytes

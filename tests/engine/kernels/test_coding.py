@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.pages import fresh_array
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.pages import allocate_array
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels import coding
 from crescando.engine.scan.write import inserts as incoming
-from crescando.engine.scan.write.inserts import own
+from crescando.engine.scan.write.inserts import to_stored
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 from tests.engine.compiled import using
@@ -29,18 +29,18 @@ def kernel_set(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 LISTS = [
-    ([0], b"", coding.PLAIN_ASCII),
-    ([0, 0, 0], b"", coding.PLAIN_ASCII),
-    ([0, 3, 3, 11], b"abcdefgh\0\x7fz", coding.PLAIN_ASCII),
-    ([0, 3, 10], b"abcdefgh\0\xc3", coding.OTHER),
-    ([0, 3, 17], b"abcdefghabcdefgh\x80", coding.OTHER),
-    ([0, 17], b"\xffbcdefghabcdefghi", coding.OTHER),
-    ([1, 3], b"abc", coding.UNFIT),
-    ([0, 2], b"abc", coding.UNFIT),
-    ([0, 4], b"abc", coding.UNFIT),
-    ([0, 2, 1, 3], b"abc", coding.UNFIT),
-    ([0, 9, 3], b"abc", coding.UNFIT),
-    ([3], b"abc", coding.UNFIT),
+    ([0], b"", coding.ALL_ASCII),
+    ([0, 0, 0], b"", coding.ALL_ASCII),
+    ([0, 3, 3, 11], b"abcdefgh\0\x7fz", coding.ALL_ASCII),
+    ([0, 3, 10], b"abcdefgh\0\xc3", coding.NON_ASCII),
+    ([0, 3, 17], b"abcdefghabcdefgh\x80", coding.NON_ASCII),
+    ([0, 17], b"\xffbcdefghabcdefghi", coding.NON_ASCII),
+    ([1, 3], b"abc", coding.BAD_OFFSETS),
+    ([0, 2], b"abc", coding.BAD_OFFSETS),
+    ([0, 4], b"abc", coding.BAD_OFFSETS),
+    ([0, 2, 1, 3], b"abc", coding.BAD_OFFSETS),
+    ([0, 9, 3], b"abc", coding.BAD_OFFSETS),
+    ([3], b"abc", coding.BAD_OFFSETS),
 ]
 
 
@@ -50,13 +50,13 @@ def test_lists_are_examined(
     offsets: list[int], data: bytes, found: int, dtype: type, kernel_set: None
 ) -> None:
     heap = np.frombuffer(data, np.uint8)
-    assert kernels.selected(coding.examine_list)(heap, np.array(offsets, dtype)) == found
+    assert kernels.selected(coding.check_strings)(heap, np.array(offsets, dtype)) == found
 
 
 def test_offsets_that_end_below_zero_do_not_fit(kernel_set: None) -> None:
     heap = np.frombuffer(b"abc", np.uint8)
-    assert kernels.selected(coding.examine_list)(heap, np.array([0, -1, 3])) == coding.UNFIT
-    assert kernels.selected(coding.examine_list)(heap, np.array([0, -(1 << 62), 3])) == coding.UNFIT
+    assert kernels.selected(coding.check_strings)(heap, np.array([0, -1, 3])) == coding.BAD_OFFSETS
+    assert kernels.selected(coding.check_strings)(heap, np.array([0, -(1 << 62), 3])) == coding.BAD_OFFSETS
 
 
 def draw(seed: int) -> tuple[Any, Any, int]:
@@ -76,19 +76,19 @@ def draw(seed: int) -> tuple[Any, Any, int]:
 def test_codes_are_looked_at_as_python_would(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
     present = [row for row in range(N) if not len(valid) or valid[row]]
-    assert kernels.selected(coding.are_within)(codes, valid, n_texts)
-    used, is_in_order = kernels.selected(coding.used_texts)(codes, valid, n_texts)
+    assert kernels.selected(coding.codes_in_range)(codes, valid, n_texts)
+    used, is_in_order = kernels.selected(coding.used_codes)(codes, valid, n_texts)
     assert used.dtype == np.int64
     assert used.tolist() == sorted({int(codes[row]) for row in present})
     assert is_in_order == (not len(valid) and codes.tolist() == list(range(n_texts)))
     known = np.random.default_rng(seed).permutation(n_texts).astype(np.int32)
-    spread = kernels.selected(coding.spread_codes)(known, codes, valid)
+    spread = kernels.selected(coding.remap_codes)(known, codes, valid)
     assert spread.dtype == np.int32
     assert spread.tolist() == [known[codes[row]] if row in set(present) else 0 for row in range(N)]
     for row, wrong in ((present[0], n_texts), (present[-1], -1)) if present else ():
         bad = codes.copy()
         bad[row] = wrong
-        assert not kernels.selected(coding.are_within)(bad, valid, n_texts)
+        assert not kernels.selected(coding.codes_in_range)(bad, valid, n_texts)
 
 
 ODD = [b"", b"\0", b"\0\0", b"a\0", b"\0a", b"1234567", b"12345678", b"12345678\0", b"123456789", b"x" * 40]
@@ -115,9 +115,15 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: Non
     ]
     items = [(ODD + some)[place] for place in rng.integers(0, len(ODD) + len(some), n).tolist()]
     for valid in (None, rng.random(n) < (0.0, 0.5, 1.0)[seed % 3]):
-        texts = Texts.of(items) if items else Texts(np.zeros(0, np.uint8), np.zeros(1, np.uint32), True)
+        texts = (
+            StringArray.of(items)
+            if items
+            else StringArray(np.zeros(0, np.uint8), np.zeros(1, np.uint32), True)
+        )
         mask = coding.NO_MASK if valid is None else valid
-        numbers, firsts = kernels.selected(coding.number_texts)(texts.heap, texts.offsets.astype(dtype), mask)
+        numbers, firsts = kernels.selected(coding.factorize_strings)(
+            texts.heap, texts.offsets.astype(dtype), mask
+        )
         assert numbers.dtype == np.int32
         assert firsts.dtype == np.int64
         expected = numbered(items, None if valid is None else valid.tolist())
@@ -127,19 +133,19 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: Non
 @pytest.mark.parametrize("n_distinct", [255, 256, 257, 5_000])
 def test_any_number_of_texts_is_numbered(n_distinct: int, kernel_set: None) -> None:
     items = [b"%x" % (i * 7919 % n_distinct) for i in range(2 * n_distinct)]
-    texts = Texts.of(items)
-    numbers, firsts = kernels.selected(coding.number_texts)(texts.heap, texts.offsets, coding.NO_MASK)
+    texts = StringArray.of(items)
+    numbers, firsts = kernels.selected(coding.factorize_strings)(texts.heap, texts.offsets, coding.NO_MASK)
     assert (numbers.tolist(), firsts.tolist()) == numbered(items, None)
 
 
 @pytest.mark.parametrize("seed", range(24))
 def test_only_used_texts_enter_a_pool(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
-    texts = Texts.of([f"text {i * i % 4_999}" for i in range(n_texts)])
+    texts = StringArray.of([f"text {i * i % 4_999}" for i in range(n_texts)])
     column = Column(DataType.STRING, codes, valid if len(valid) else None, texts)
-    pool = Pool()
+    pool = Dictionary()
     for rows in (slice(None), slice(5, 50), np.array([7, 3, 250])):
-        value = own(column, rows, pool)
+        value = to_stored(column, rows, pool)
         some = column.values[rows]
         kept = np.ones(len(some), np.bool_) if not len(valid) else valid[rows]
         found = pool.decode(value.data[kept])
@@ -147,27 +153,27 @@ def test_only_used_texts_enter_a_pool(seed: int, kernel_set: None) -> None:
         assert int(value.data.min()) >= 0
         assert int(value.data.max()) < len(pool)
     present = codes[valid] if len(valid) else codes
-    assert set(pool.texts) == {"", *(texts[code] for code in present.tolist())}
+    assert set(pool.strings) == {"", *(texts[code] for code in present.tolist())}
 
 
 def test_a_pool_expects_what_a_load_goes_on_to_bring(
     kernel_set: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "_ROWS_ALONE", 1)
+    monkeypatch.setattr(incoming, "_SEPARATE_ROWS_MIN", 1)
     sizes: list[int] = []
-    resized = Pool._resize
+    resized = Dictionary._resize
 
-    def counted(pool: Pool, size: int) -> None:
+    def counted(pool: Dictionary, size: int) -> None:
         sizes.append(size)
         resized(pool, size)
 
-    monkeypatch.setattr(Pool, "_resize", counted)
-    whole = Texts.of([f"text {i}" for i in range(64_000)])
+    monkeypatch.setattr(Dictionary, "_resize", counted)
+    whole = StringArray.of([f"text {i}" for i in range(64_000)])
     columns = [
         Column(DataType.STRING, np.arange(1_000, dtype=np.int32), None, whole.slice(at, at + 1_000))
         for at in range(0, 64_000, 1_000)
     ]
-    pool = Pool()
+    pool = Dictionary()
     value = incoming._gather(columns, slice(None), pool)
     assert pool.decode(value.data) == whole.to_list()
     # The table grows little by little for the first operation, and once for all others.
@@ -177,7 +183,7 @@ def test_a_pool_expects_what_a_load_goes_on_to_bring(
 @pytest.mark.parametrize("dtype", [np.uint8, np.uint32, np.int64])
 @pytest.mark.parametrize("n", [0, 1, 1_000, 3_000_000])
 def test_fresh_arrays_are_arrays(n: int, dtype: type) -> None:
-    array = fresh_array(n, np.dtype(dtype), n // 2)
+    array = allocate_array(n, np.dtype(dtype), n // 2)
     assert array.dtype == dtype
     assert array.shape == (n,)
     array[:] = 7
@@ -198,7 +204,7 @@ def test_room_that_is_not_used_is_not_in_memory() -> None:
     # What the allocator got back, it would hand out again.
     used = [np.ones(1 << 20, np.uint8) for _ in range(64)]
     del used
-    rooms = [fresh_array(1 << 20, np.dtype(np.uint8), 1 << 10) for _ in range(256)]
+    rooms = [allocate_array(1 << 20, np.dtype(np.uint8), 1 << 10) for _ in range(256)]
     for room in rooms:
         room[: 1 << 10] = 1
     assert resident_bytes() - before < 64 << 20

@@ -18,7 +18,7 @@ from crescando.engine.scan.match.index import IntervalIndex, PointIndex
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
 
-TYPES = [np.dtype(name) for name in compiled_module(probing).PHYSICAL]
+TYPES = [np.dtype(name) for name in compiled_module(probing).KEY_TYPES]
 
 
 @pytest.fixture(params=["numpy", "numba"])
@@ -221,7 +221,7 @@ def _same(one: Callable[..., Any], *arguments: Any) -> None:
 def test_folds_and_bounds_are_the_same(dtype: np.dtype[Any], seed: int) -> None:
     rng = np.random.default_rng(seed)
     keys = _keys(rng, dtype, 500)
-    _same(probing.fold, rng.integers(0, 1 << 63, 500).astype(np.uint64), keys, int(rng.integers(0, 60)))
+    _same(probing.mix_column, rng.integers(0, 1 << 63, 500).astype(np.uint64), keys, int(rng.integers(0, 60)))
     rows, operations = rng.integers(0, 500, 800), rng.integers(0, 20, 800)
     low, high = _keys(rng, np.dtype(np.int64), 20), _keys(rng, np.dtype(np.int64), 20)
     _same(probing.within, keys, rows, operations, low, high)
@@ -233,7 +233,7 @@ def test_folds_and_bounds_are_the_same(dtype: np.dtype[Any], seed: int) -> None:
     starts, n = np.cumsum(counts) - counts, int(counts.sum())
     found = np.sort(rng.integers(0, 500, 300)), rng.integers(0, 30, 300)
     ends = np.sort(np.stack((_keys(rng, np.dtype(np.int64), n), _keys(rng, np.dtype(np.int64), n))), axis=0)
-    _same(probing.pair_within, *found, starts, counts, rng.permutation(n), keys, *ends)
+    _same(probing.expand_within, *found, starts, counts, rng.permutation(n), keys, *ends)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -241,9 +241,9 @@ def test_postings_are_the_same_and_complete(seed: int) -> None:
     rng = np.random.default_rng(seed)
     n, spread, base = (0, 1, 50, 500, 500)[seed], (1, 64, 63, 40, 4_000)[seed], -20
     keys, operations = rng.integers(base, base + spread, n), rng.permutation(n)
-    expected = posting.post_direct(keys, operations, base, spread)
+    expected = posting.build_postings(keys, operations, base, spread)
     for one, other in zip(
-        compiled_module(posting).post_direct(keys, operations, base, spread), expected, strict=True
+        compiled_module(posting).build_postings(keys, operations, base, spread), expected, strict=True
     ):
         assert one.dtype == other.dtype
         assert np.array_equal(one, other)
@@ -266,10 +266,10 @@ def test_pairs_and_groups_are_the_same(seed: int) -> None:
     counts = rng.integers(0, 5, 30)
     starts = np.cumsum(counts) - counts
     rows, places = np.arange(200), rng.integers(0, 30, 200)
-    _same(probing.pair_up, rows, places, starts, counts, rng.permutation(int(counts.sum())))
+    _same(probing.expand_pairs, rows, places, starts, counts, rng.permutation(int(counts.sum())))
     for n_groups in (1, 50, 40_000):
         _same(grouping.group_order, rng.integers(-1, n_groups, 300 * seed), n_groups)
-        _same(grouping.group_places, rng.integers(-1, n_groups, 300 * seed), n_groups)
+        _same(grouping.group_ranks, rng.integers(-1, n_groups, 300 * seed), n_groups)
 
 
 WIDTHS = [("uint8", "uint8"), ("int16", "int16"), ("int32", "int32"), ("int64", "int64")]
@@ -379,8 +379,8 @@ def test_codes_are_numbered_alike(n_codes: int, seed: int) -> None:
     codes = rng.integers(0, n_codes, 300 * seed, dtype=np.int32)
     if seed == 3:  # Hashes of neighbours in one place.
         codes[::2] = (np.arange(len(codes[::2])) * 17 % n_codes).astype(np.int32)
-    _same(grouping.number_codes, codes, n_codes)
-    used, numbers = grouping.number_codes(codes, n_codes)
+    _same(grouping.factorize_codes, codes, n_codes)
+    used, numbers = grouping.factorize_codes(codes, n_codes)
     assert np.array_equal(used[numbers], codes)
     assert used.tolist() == list(dict.fromkeys(codes.tolist()))
 
@@ -395,7 +395,7 @@ def test_lengths_are_added_alike(dtype: type, seed: int) -> None:
 
 
 def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(index_module, "PIECE_PAIRS", 64)
+    monkeypatch.setattr(index_module, "CHUNK_PAIRS", 64)
     index = IntervalIndex(np.array([0]), np.array([199]), np.array([3]))
     pieces = list(index.probe(np.arange(1_000)))
     assert [len(rows) for rows, _ in pieces] == [64, 64, 64, 8]

@@ -4,7 +4,13 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.kernels.query_sets import NO_MINIMUM, list_rows, number_keys, reduce_lanes, reduce_rows
+from crescando.engine.kernels.query_sets import (
+    NO_MINIMUM,
+    factorize_hashed,
+    list_rows,
+    reduce_lanes,
+    reduce_rows,
+)
 from crescando.engine.scan.match.bitmaps import packed
 from tests.engine.compiled import using
 
@@ -34,7 +40,7 @@ def test_keys_are_numbered_in_order_while_the_kernel_set_changes():
         parents, keys = rng.integers(20, size=40), rng.choice([-(2**63), -1, 0, 1, 2, 2**32, 2**63 - 1], 40)
         numbers, firsts, n_used = np.empty(40, np.int64), np.empty(turn, np.int64), len(known)
         with using(rng.choice(["numpy", "numba"])):
-            n_done, n_new = kernels.selected(number_keys)(table, n_used, parents, keys, numbers, firsts)
+            n_done, n_new = kernels.selected(factorize_hashed)(table, n_used, parents, keys, numbers, firsts)
         pairs = list(zip(parents.tolist(), keys.tolist(), strict=True))
         assert numbers[:n_done].tolist() == [known.setdefault(each, len(known)) for each in pairs[:n_done]]
         assert [pairs[each] for each in firsts[:n_new]] == list(known)[n_used:]

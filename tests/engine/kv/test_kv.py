@@ -47,9 +47,9 @@ def on_dictionaries(layout: Layout) -> Layout:
     """Give a layout of the same arcs and owners on dictionary engines; its tables are empty."""
     engines = [KvEngine(DictStore() if n % 2 else None) for n in range(len(layout.engines))]
     for engine, arcs in zip(engines, layout.arcs_of, strict=True):
-        engine.set_arcs(arcs)
+        engine.set_ranges(arcs)
     kept: list[Any] = engines
-    return Layout(kept, layout.arcs, layout.owners, False, "dictionaries", layout.arcs_of)
+    return Layout(kept, layout.key_ranges, layout.owners, False, "dictionaries", layout.arcs_of)
 
 
 def play(seed: int, n_engines: int, shares: Shares, n_batches: int = BATCHES_PER_SEED) -> None:
@@ -80,7 +80,7 @@ class Pair:
         self.scan = Bench(schema)
         self.kv = Bench(schema)
         engine: Any = KvEngine()
-        engine.set_arcs([FULL_RING])
+        engine.set_ranges([FULL_RING])
         engine.create_table(schema)
         self.kv.engine = engine
 
@@ -116,7 +116,7 @@ def test_projections_that_only_outputs_may_have_agree() -> None:
         outputs = (Projection("r", apply("round", bench.col("i"), par(0, DataType.INT64))),)
         return bench.failure(bench.operation(Shape(Kind.READ, 1, 1, None, outputs), -1))
 
-    assert pair.both(overflowing).text == Cause.OVERFLOW.text
+    assert pair.both(overflowing).text == Cause.OVERFLOW.message
 
 
 @pytest.mark.parametrize("op", ["extract_year", "extract_dow", "trunc_month"])
@@ -142,7 +142,7 @@ def test_text_stays_within_its_limit() -> None:
         term = apply("concat", bench.col("s"), bench.col("s"))
         return bench.write(bench.operation(bench.update_shape(None, s=term)))
 
-    assert pair.both(doubled).counts[0].rejection.cause == Cause.OVERFLOW.text
+    assert pair.both(doubled).counts[0].rejection.cause == Cause.OVERFLOW.message
 
 
 def test_aggregates_of_nothing_and_of_text_agree() -> None:
@@ -219,7 +219,7 @@ def test_an_engine_without_arcs_keeps_nothing() -> None:
     pair = Pair(NUMBERS)
     for bench in (pair.scan, pair.kv):
         fresh: Any = type(bench.engine)()
-        fresh.set_arcs([])
+        fresh.set_ranges([])
         fresh.create_table(NUMBERS)
         bench.engine = fresh
 
@@ -266,15 +266,15 @@ def errors_match_nothing(patch: pytest.MonkeyPatch) -> None:
 
 
 def nan_is_lowest(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(operators, "order", lambda a, b: -1 if a < b else int(a > b))
+    patch.setattr(operators, "compare", lambda a, b: -1 if a < b else int(a > b))
 
 
 def keys_looked_up_by_their_first_column(patch: pytest.MonkeyPatch) -> None:
     def planted(self: Any, plan: Any) -> tuple[Parameter, ...] | None:
-        points = [a.comparisons[0][1] for a in plan.accesses if a.is_point and a.comparisons[0][0] == "="]
+        points = [a.comparisons[0][1] for a in plan.column_paths if a.is_point and a.comparisons[0][0] == "="]
         return tuple(points[:1]) * len(self._key_ids) if points else None
 
-    patch.setattr(table.KvTable, "_wanted_key", planted)
+    patch.setattr(table.KvTable, "_key_parameters", planted)
 
 
 def rows_half_updated(patch: pytest.MonkeyPatch) -> None:

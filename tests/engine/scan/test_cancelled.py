@@ -12,7 +12,7 @@ from crescando.engine.kv import KvEngine
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.shape import Operation
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.scan_threads import HelperPool
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.reports import reports
@@ -25,7 +25,7 @@ Names = Collection[tuple[ProcessId, int]]
 
 
 def filled(engine: Engine) -> Engine:
-    engine.set_arcs((FULL_RING,))
+    engine.set_ranges((FULL_RING,))
     engine.create_table(SCHEMA.with_ids(0))
     keys = list(range(N_ROWS))
     put = WORK._put("insert", keys, keys, 1)
@@ -73,9 +73,9 @@ def after(n_blocks: int, names: Names) -> Callable[[], Names]:
 def test_who_is_cancelled_has_no_answer_and_all_others_have_theirs(
     n_parts: int, n_blocks: int, gone: set[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 1)
+    monkeypatch.setattr(cycle, "TASK_COST_MIN", 1)
     whole = answers(filled(ScanEngine(block_rows=8)).execute(batch()))
-    team = Team(n_parts)
+    team = HelperPool(n_parts)
     engine = filled(ScanEngine(8, team))
 
     results = engine.execute(batch(), after(n_blocks, frozenset((ALICE, number) for number in gone)))

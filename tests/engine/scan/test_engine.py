@@ -17,7 +17,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import index
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.write import replay as order
-from crescando.engine.statement.functions import DATE_MAX, TEXT_MAX
+from crescando.engine.statement.functions import DATE_MAX, STRING_LENGTH_MAX
 from crescando.engine.statement.shape import (
     Apply,
     Assignment,
@@ -149,7 +149,7 @@ class TestInsertAndUpsert:
     def test_rows_of_other_arcs_are_ignored(self) -> None:
         engine = ScanEngine(64)
         arcs = [KeyRange(0, RING_MAX // 4), KeyRange(RING_MAX // 2, RING_MAX)]
-        engine.set_arcs(arcs)
+        engine.set_ranges(arcs)
         engine.create_table(table(("s", STRING)))
         bench = Bench(table(("s", STRING)))
         bench.engine = engine
@@ -158,7 +158,7 @@ class TestInsertAndUpsert:
         assert sum(count.affected for count in written.counts) == engine.statistics()["rows"]
         assert 600 < engine.statistics()["rows"] < 900
         # Texts of rows that live elsewhere take no memory here.
-        texts = engine._tables[1].pools[1].texts
+        texts = engine._tables[1].dictionaries[1].strings
         assert len(texts) <= engine.statistics()["rows"] + 1
 
 
@@ -276,7 +276,7 @@ def test_a_text_cannot_double_for_ever() -> None:
     assert told[:19] == [(2, 0, None, None)] * 19
     assert told[19:] == [(1, 1, (1,), "overflow")] * 6
     (length,) = {len(text) for text in bench.read(None, names=("s",)) if text}
-    assert length == TEXT_MAX
+    assert length == STRING_LENGTH_MAX
 
 
 def test_statistics_and_compaction() -> None:
@@ -345,7 +345,7 @@ def test_tables_are_stated_once_and_arcs_in_order() -> None:
         bench.engine.create_table(table())
     for arcs in ([(0, 5), (5, 9)], [(6, 9), (0, 5)], [(3, 2)], [(0, RING_MAX + 1)]):
         with pytest.raises(InvariantError, match="key range"):
-            bench.engine.set_arcs([KeyRange(*arc) for arc in arcs])
+            bench.engine.set_ranges([KeyRange(*arc) for arc in arcs])
     assert ScanEngine().execute([]) == []
 
 
@@ -376,8 +376,8 @@ def test_small_windows_and_pieces_change_nothing(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(order, "WINDOW_PAIRS", 40)
     monkeypatch.setattr(order, "WINDOW_OPERATIONS", 3)
     monkeypatch.setattr(order, "PAIRS_MAX", 30)
-    monkeypatch.setattr(index, "PIECE_PAIRS", 16)
-    monkeypatch.setattr(match, "PIECE_PAIRS", 16)
+    monkeypatch.setattr(index, "CHUNK_PAIRS", 16)
+    monkeypatch.setattr(match, "CHUNK_PAIRS", 16)
     monkeypatch.setattr(match, "_CROSS_ROWS_MAX", 8)
     for seed in range(400_000, scaled(400_005, 400_030)):
         play(seed, Shares(), (), 6)

@@ -5,13 +5,13 @@ from random import Random
 import msgspec
 import pytest
 
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.dictionary_view import PoolView
-from crescando.engine.parallel import IN_TURN
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.dictionary_view import DictionaryView
+from crescando.engine.parallel import SERIAL
 from crescando.engine.scan import generations, working_memory
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generations
-from crescando.engine.scan.task import Part
+from crescando.engine.scan.task import ScanTask
 from crescando.engine.statement.load_steps import (
     NO_EPOCH,
     Begin,
@@ -24,7 +24,7 @@ from crescando.engine.statement.load_steps import (
 )
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.engine.storage.locator import Locator
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine import differential, evolving
@@ -62,7 +62,7 @@ class Erratic(ScanEngine):
 
     n_replaying = 0
 
-    def __init__(self, block_rows=None, workers=IN_TURN):
+    def __init__(self, block_rows=None, workers=SERIAL):
         super().__init__(block_rows, workers, long_rows=0)
         self.random = Random(block_rows)
 
@@ -106,7 +106,7 @@ class Lingering(ScanEngine):
         for each in operations:
             now = super().execute([each])
             results += now
-            if isinstance(each, Operation) and each.shape.kind is Kind.READ and self._arcs:
+            if isinstance(each, Operation) and each.shape.kind is Kind.READ and self._ranges:
                 self.expected |= rows_by_number(now)
                 self.execute_or_defer([each])
         if self.random.random() < 0.15:
@@ -168,10 +168,10 @@ def test_the_oracle_finds_a_write_that_is_not_logged(monkeypatch):
         play(0, monkeypatch)
 
 
-def loaded(n_rows=200, workers=IN_TURN, long_rows=0):
+def loaded(n_rows=200, workers=SERIAL, long_rows=0):
     bench = Bench(table(("v", INT), ("s", STRING)))
     bench.engine = ScanEngine(16, workers, long_rows)
-    bench.engine.set_arcs([FULL_RING])
+    bench.engine.set_ranges([FULL_RING])
     bench.engine.create_table(bench.schema)
     bench.load(*[(k, 0, f"m{k:04}") for k in range(n_rows)])
     return bench
@@ -231,8 +231,8 @@ def test_no_read_joins_a_snapshot_from_before_an_unlogged_change(change):
     bench = loaded()
     bench.engine.execute_or_defer([first := read(bench)])
     if change == "arcs":
-        bench.engine.set_arcs([])
-        bench.engine.set_arcs([FULL_RING])
+        bench.engine.set_ranges([])
+        bench.engine.set_ranges([FULL_RING])
     elif change == "alter":
         bench.engine.alter_table(msgspec.structs.replace(bench.schema, columns=bench.schema.columns[:2]))
     else:
@@ -293,8 +293,8 @@ def test_a_suspended_scan_is_not_affected_by_new_strings():
 
 
 def test_a_view_and_its_dictionary_grow_independently():
-    pool = Pool(["b", "d"])
-    view = PoolView(pool)
+    pool = Dictionary(["b", "d"])
+    view = DictionaryView(pool)
     assert pool.intern(["d", "a"]).tolist() == [1, 2]
     assert (view.find("a"), view.decode(view.order())) == (-1, ["b", "d"])
     assert view.intern(["c", "b"]).tolist() == [2, 0]
@@ -305,8 +305,8 @@ def test_a_view_and_its_dictionary_grow_independently():
 
 @pytest.mark.parametrize("width", [1, 3])
 def test_cancellation_takes_effect_at_the_next_block(width, monkeypatch):
-    monkeypatch.setattr("crescando.engine.scan.cycle.PART_LOOKS_MIN", 1)
-    bench = loaded(workers=(team := Team(width)))
+    monkeypatch.setattr("crescando.engine.scan.cycle.TASK_COST_MIN", 1)
+    bench = loaded(workers=(team := HelperPool(width)))
     waiting, running, last = probes = [read(bench) for _ in range(3)]
     bench.engine.execute_or_defer(probes)
     (scan,) = bench.engine.deferred()
@@ -326,7 +326,7 @@ def test_cancellation_takes_effect_at_the_next_block(width, monkeypatch):
         blocks.append(block)
         scan.cancel({(CLIENT, each.number) for each in probes})
 
-    monkeypatch.setattr(Part, "_scan_block", cancel)
+    monkeypatch.setattr(ScanTask, "_scan_block", cancel)
     assert scan.resume(lambda: False) == []
     assert not scan.n_reads
     assert 1 <= len(blocks) <= width
@@ -350,7 +350,7 @@ def test_a_write_copies_one_column_once_and_only_while_reads_are_deferred():
     (segment,) = bench.engine._tables[1].all_segments()
 
     def copied_by_update():
-        before = [array for array, _ in segment._parts(0)]
+        before = [array for array, _ in segment._arrays(0)]
         bench.engine.execute_or_defer([set_by_key(bench, 1, 1)])
         return len(segment.array_ids() - set(map(id, before)))
 

@@ -13,15 +13,15 @@ import pytest
 
 from crescando.engine import parallel
 from crescando.engine.base import Results, Rows
-from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.string_heap import Texts
-from crescando.engine.parallel import IN_TURN, Workers
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.scan import cycle
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.task import Part
+from crescando.engine.scan.task import ScanTask
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage.segment import Block
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.scan_threads import HelperPool
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Play, Shares, one_engine, split
@@ -44,7 +44,7 @@ class Backwards:
 
 @pytest.fixture(autouse=True)
 def however_little_there_is_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 1)
+    monkeypatch.setattr(cycle, "TASK_COST_MIN", 1)
     monkeypatch.setattr(parallel, "VALUES_MIN", 1)
 
 
@@ -54,22 +54,22 @@ def test_a_block_that_was_scanned_keeps_no_columns(monkeypatch: pytest.MonkeyPat
     finish = cycle.Cycle.finish
 
     def look(self: cycle.Cycle, *arguments: Any) -> None:
-        kept.extend(len(block._kept or ()) for block in blocks)
+        kept.extend(len(block._cache or ()) for block in blocks)
         finish(self, *arguments)
 
     blocks: list[Block] = []
-    read = Part._read
+    read = ScanTask._read
 
-    def reading(self: Part, block: Block, *arguments: Any) -> None:
+    def reading(self: ScanTask, block: Block, *arguments: Any) -> None:
         read(self, block, *arguments)
-        assert block._kept, "a column is worked out for the block as long as it is scanned"
+        assert block._cache, "a column is worked out for the block as long as it is scanned"
         blocks.append(block)
 
     bench = Bench(table(("v", INT64)), block_rows=64)
     bench.load(*((k, k % 9) for k in range(400)))
     shape = bench.read_shape(apply("=", apply("+", bench.col("v"), par(0, INT64)), par(1, INT64)))
     monkeypatch.setattr(cycle.Cycle, "finish", look)
-    monkeypatch.setattr(Part, "_read", reading)
+    monkeypatch.setattr(ScanTask, "_read", reading)
 
     assert len(bench.answer(bench.operation(shape, 1, 4))) == len(range(3, 400, 9))
 
@@ -78,8 +78,8 @@ def test_a_block_that_was_scanned_keeps_no_columns(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.fixture(scope="module")
-def teams() -> Iterator[dict[int, Team]]:
-    teams = {width: Team(width) for width in (2, 3, 5)}
+def teams() -> Iterator[dict[int, HelperPool]]:
+    teams = {width: HelperPool(width) for width in (2, 3, 5)}
     yield teams
     for team in teams.values():
         team.close(10)
@@ -87,7 +87,7 @@ def teams() -> Iterator[dict[int, Team]]:
 
 @pytest.mark.parametrize("seed", range(200_000, scaled(200_002, 200_008)))
 def test_random_batches_in_any_number_of_parts_equal_the_oracle(
-    seed: int, kernel_set: str, teams: dict[int, Team]
+    seed: int, kernel_set: str, teams: dict[int, HelperPool]
 ) -> None:
     with closing(Play(seed, plain=False, others=())) as game:
         schema = game.world.schema
@@ -111,7 +111,7 @@ def bench(workers: Workers, block_rows: int = 8) -> Bench:
     """Give a table of two arcs with texts, NULLs and tombstones."""
     made = Bench(table(("s", STRING), ("v", INT64)))
     made.engine = ScanEngine(block_rows, workers)
-    made.engine.set_arcs([KeyRange(0, RING_MAX // 3), KeyRange(RING_MAX // 3 + 1, RING_MAX)])
+    made.engine.set_ranges([KeyRange(0, RING_MAX // 3), KeyRange(RING_MAX // 3 + 1, RING_MAX)])
     made.engine.create_table(made.schema)
     rows = [(k, None if k % 5 == 0 else f"text {k % 37}", k % 11) for k in range(500)]
     made.engine.execute([made.insert(*rows)])
@@ -122,10 +122,10 @@ def bench(workers: Workers, block_rows: int = 8) -> Bench:
 
 @pytest.mark.parametrize("workers", [Backwards(2), Backwards(7), None], ids=["2", "7", "3 threads"])
 def test_rows_are_the_same_to_the_last_bit_and_in_the_same_order(
-    workers: Workers | None, teams: dict[int, Team]
+    workers: Workers | None, teams: dict[int, HelperPool]
 ) -> None:
     found = []
-    for each in (IN_TURN, workers or teams[3]):
+    for each in (SERIAL, workers or teams[3]):
         made = bench(each)
         more = apply("+", made.col("v"), par(0, INT64))
         update = made.update_shape(apply("<", made.col("k"), par(1, INT64)), v=more)
@@ -141,19 +141,21 @@ def test_rows_are_the_same_to_the_last_bit_and_in_the_same_order(
     assert int(one.offsets[-1]) > 300
     for left, right in zip(one.columns, many.columns, strict=True):
         assert left.values.tobytes() == right.values.tobytes()
-        assert left.texts == right.texts
+        assert left.strings == right.strings
         assert (left.valid is None and right.valid is None) or (left.valid == right.valid).all()  # type: ignore[union-attr]
 
 
 def test_parts_have_equally_many_rows_and_miss_none() -> None:
-    made = bench(IN_TURN)
+    made = bench(SERIAL)
     stored = made.engine._tables[1]
     for n_parts in (1, 2, 3, 7, 499, 600):
         for block_rows in (1, 7, 64, 1_000):
             parts = stored.parts(n_parts, block_rows)
             sizes = [sum(block.n_rows for block in blocks) for blocks in parts]
-            whole = [(block.segment.arc, at) for part in parts for block in part for at in span(block)]
-            assert whole == [(b.segment.arc, at) for b in stored.blocks(1_000) for at in span(b)]
+            whole = [
+                (block.segment.range_index, at) for part in parts for block in part for at in span(block)
+            ]
+            assert whole == [(b.segment.range_index, at) for b in stored.blocks(1_000) for at in span(b)]
             assert max(sizes) - min(sizes) <= 1
             assert all(0 < block.n_rows <= block_rows for part in parts for block in part)
 
@@ -163,14 +165,14 @@ def span(block: Block) -> range:
 
 
 def test_an_error_in_one_part_is_raised_and_nothing_has_changed(
-    monkeypatch: pytest.MonkeyPatch, teams: dict[int, Team]
+    monkeypatch: pytest.MonkeyPatch, teams: dict[int, HelperPool]
 ) -> None:
     made = bench(teams[3])
     before = made.engine.digest(1, FULL_RING)
     live = Block.live
 
     def broken(self: Block) -> Any:
-        if self.segment.arc == 1 and self.start > 100:
+        if self.segment.range_index == 1 and self.start > 100:
             raise MemoryError("no memory for this block")
         return live(self)
 
@@ -184,7 +186,7 @@ def test_an_error_in_one_part_is_raised_and_nothing_has_changed(
 
 
 def test_little_work_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 1 << 17)
+    monkeypatch.setattr(cycle, "TASK_COST_MIN", 1 << 17)
     monkeypatch.setattr(parallel, "VALUES_MIN", 1 << 16)
     handed: list[int] = []
 
@@ -197,7 +199,7 @@ def test_little_work_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None
     read = made.read_shape(None, "k")
     made.run(made.operation(read))
     assert not handed
-    monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 200)
+    monkeypatch.setattr(cycle, "TASK_COST_MIN", 200)
     made.run(made.operation(read))
     assert handed[-1] == 2
 
@@ -206,19 +208,21 @@ def test_threads_may_ask_a_pool_at_once_for_what_it_has_not_worked_out(kernel_se
     random = np.random.default_rng(5)
     for round_ in range(20):
         texts = [f"{number:x}" for number in random.integers(0, 1 << 20, 3_000)]
-        grown = Pool(texts[:1_000])
+        grown = Dictionary(texts[:1_000])
         if round_ % 2:
             grown.ranks()
         grown.intern(texts[1_000:])
-        pool = grown.rebuilt(np.arange(0, len(grown), 2)) if round_ % 3 == 0 else grown
-        asked = Texts.of(texts)
+        pool = grown.subset(np.arange(0, len(grown), 2)) if round_ % 3 == 0 else grown
+        asked = StringArray.of(texts)
         meeting = threading.Barrier(4)
         found: list[Any] = []
 
-        def ask(pool: Pool = pool, asked: Texts = asked, meeting: Any = meeting, found: Any = found) -> None:
+        def ask(
+            pool: Dictionary = pool, asked: StringArray = asked, meeting: Any = meeting, found: Any = found
+        ) -> None:
             meeting.wait(300)
             found.append(
-                (pool.ranks().tolist(), pool.find_texts(asked).tolist(), pool.places_of(asked).tolist())
+                (pool.ranks().tolist(), pool.find_array(asked).tolist(), pool.order_keys_of(asked).tolist())
             )
 
         threads = [threading.Thread(target=ask) for _ in range(4)]
@@ -226,8 +230,8 @@ def test_threads_may_ask_a_pool_at_once_for_what_it_has_not_worked_out(kernel_se
             thread.start()
         for thread in threads:
             thread.join()
-        ordered = sorted(range(len(pool)), key=pool.texts.to_list().__getitem__)
+        ordered = sorted(range(len(pool)), key=pool.strings.to_list().__getitem__)
         assert [found[0]] * 4 == found
         assert [found[0][0][code] for code in ordered] == list(range(len(pool)))
-        known = {text: code for code, text in enumerate(pool.texts.to_list())}
+        known = {text: code for code, text in enumerate(pool.strings.to_list())}
         assert found[0][1] == [known.get(text, -1) for text in texts]

@@ -42,7 +42,7 @@ from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table
-from crescando.runtime.scan_threads import Team
+from crescando.runtime.scan_threads import HelperPool
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
 from tests.scale import scaled
@@ -53,10 +53,10 @@ SEEDS = 24
 BATCHES = 6
 
 THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
-    (cycle, "PART_LOOKS_MIN", (1,)),
-    (index, "PIECE_PAIRS", (1, 7, 1 << 18)),
-    (match, "PIECE_PAIRS", (1, 7, 1 << 18)),
-    (computed, "PIECE_PAIRS", (1, 7, 1 << 18)),
+    (cycle, "TASK_COST_MIN", (1,)),
+    (index, "CHUNK_PAIRS", (1, 7, 1 << 18)),
+    (match, "CHUNK_PAIRS", (1, 7, 1 << 18)),
+    (computed, "CHUNK_PAIRS", (1, 7, 1 << 18)),
     (index, "FEW", (0, 1, 4)),
     (join, "_ROWS_PER_KEY", (0, 256)),
     (index, "_COVER_MAX", (1, 8)),
@@ -70,13 +70,13 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (order, "PAIRS_MAX", (1, 20, 1 << 22)),
     (rowset, "_PENDING_MIN", (0, 3, 1 << 14)),
     (parallel, "VALUES_MIN", (1, 50, 1 << 16)),
-    (cutting, "PIECE_BYTES", (1, 2_000, 8 << 20)),
+    (cutting, "PAGE_BYTES", (1, 2_000, 8 << 20)),
     (grouping, "_PENDING_MIN", (0, 3, 1 << 16)),
     (aggregate, "_PENDING_MIN", (0, 3, 1 << 16)),
     (aggregate, "_ROWS_EXACT", (1, 5, 1 << 20)),
     (holding, "SEGMENT_ROWS_MIN", (1, 16, 256)),
-    (table, "POOL_TEXTS_MIN", (1, 4, 4096)),
-    (streaks, "_LONG", (1, 2, 4)),
+    (table, "GC_STRINGS_MIN", (1, 4, 4096)),
+    (streaks, "_RUN_MIN", (1, 2, 4)),
     (evaluator, "ROWS_MIN", (1, 1 << 15)),
     (terms, "ROWS_MIN", (1, 1 << 15)),
     (evaluator, "OPERATORS_MIN", (1, 3)),
@@ -84,8 +84,8 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (sampling, "SAMPLE_ROWS", (1, 1024)),
     (computed, "VARIANTS_MAX", (0, 1, 16)),
     (scan, "_PLANS_MAX", (1, 4096)),
-    (task, "PIECE_PAIRS", (1, 7, 1 << 18)),
-    (comparisons, "PIECE_PAIRS", (1, 7, 1 << 18)),
+    (task, "CHUNK_PAIRS", (1, 7, 1 << 18)),
+    (comparisons, "CHUNK_PAIRS", (1, 7, 1 << 18)),
     (comparisons, "SWEEPS_PER_PROBE", (1, 48)),
     (comparisons, "INDEX_TESTS_MIN", (0,)),
     (comparisons, "INDEX_SHARE_MAX", (0, 1)),
@@ -107,11 +107,11 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
 
 
 @pytest.fixture
-def team() -> Iterator[Team]:
+def team() -> Iterator[HelperPool]:
     """Three threads that give way to each other all the time."""
     interval_s = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)
-    helpers = Team(3)
+    helpers = HelperPool(3)
     yield helpers
     helpers.close(10.0)
     sys.setswitchinterval(interval_s)
@@ -128,7 +128,7 @@ def turn_down(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("seed", range(scaled(6, SEEDS)))
 def test_batches_equal_the_oracle_whatever_the_thresholds(
-    seed: int, monkeypatch: pytest.MonkeyPatch, team: Team
+    seed: int, monkeypatch: pytest.MonkeyPatch, team: HelperPool
 ) -> None:
     class Threaded(ScanEngine):
         def __init__(self, block_rows: int | None = None, workers: Workers = team) -> None:
@@ -143,18 +143,18 @@ def test_batches_equal_the_oracle_whatever_the_thresholds(
 
 
 def test_a_window_that_forgets_what_it_closed_over_is_found(
-    monkeypatch: pytest.MonkeyPatch, team: Team
+    monkeypatch: pytest.MonkeyPatch, team: HelperPool
 ) -> None:
     """Planted: what the checker is for. Without small thresholds no batch of these tests meets it."""
-    cut = rowset.TopRows._cut
+    cut = rowset.TopRows._trim
 
     def forgetful(self: rowset.TopRows) -> None:
         cut(self)
         if self._n_pending > 1 and rowset._PENDING_MIN < 3:
-            self._pieces = [self._pieces[0].keep(self._pieces[0].operations >= 0)]
+            self._chunks = [self._chunks[0].keep(self._chunks[0].operations >= 0)]
             self._limits = self._limits - 1
 
-    monkeypatch.setattr(rowset.TopRows, "_cut", forgetful)
+    monkeypatch.setattr(rowset.TopRows, "_trim", forgetful)
     n_found = 0
     for seed in range(SEEDS):
         with monkeypatch.context() as patch:

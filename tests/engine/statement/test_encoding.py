@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from crescando.client.data.columns import column_from_list
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.statement import shape as statement
 from crescando.engine.statement.shape import (
     Column,
@@ -44,7 +44,7 @@ def test_an_array_of_any_other_name_is_refused_and_not_looked_into() -> None:
     for name in names:
         array = msgspec.msgpack.Ext(1, bytes([len(name)]) + name + bytes(16))
         data = msgspec.msgpack.encode(
-            [["int64", array, None, msgspec.msgpack.Ext(2, Texts.of(()).to_wire())]]
+            [["int64", array, None, msgspec.msgpack.Ext(2, StringArray.of(()).to_wire())]]
         )
         try:
             (column,) = decode_parameters(SHAPE, data)

@@ -14,15 +14,15 @@ from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.power import power
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.kv import KvEngine
-from crescando.engine.scalar.operators import rule_of
+from crescando.engine.scalar.operators import operator_for
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.functions import (
     DATE_MAX,
     DATE_MIN,
     OPERATORS,
+    STRING_LENGTH_MAX,
     TEMPORAL,
-    TEXT_MAX,
     TIMESTAMP_MAX,
     TIMESTAMP_MIN,
     Cause,
@@ -65,7 +65,7 @@ KNOWN = [
     ("repeat", "ab", 2, "abab"),
     ("repeat", "ab", -1, ""),
     ("repeat", "", HUGE, ""),
-    ("repeat", "ab", TEXT_MAX, Cause.OVERFLOW),
+    ("repeat", "ab", STRING_LENGTH_MAX, Cause.OVERFLOW),
     ("split_part", "a,,c", ",", 3, "c"),
     ("split_part", "a,,c", ",", -3, "a"),
     ("split_part", "a,c", ",", 3, ""),
@@ -165,7 +165,7 @@ def loaded(request):
     def load(kinds, rows):
         bench = Bench(table(*((f"c{place}", kind) for place, kind in enumerate(kinds))))
         bench.engine = request.param()
-        bench.engine.set_arcs([FULL_RING])
+        bench.engine.set_ranges([FULL_RING])
         bench.engine.create_table(bench.schema)
         bench.load(*((key, *row) for key, row in enumerate(rows)))
         return bench
@@ -181,7 +181,7 @@ def test_known_values(loaded, case):
     term = applied(op, [bench.col(f"c{place}") for place in range(len(row))])
     if isinstance(expected, Cause):
         failed = bench.failure(bench.operation(Shape(Kind.READ, 1, 1, None, (Projection("v", term),))))
-        assert expected.text in repr(failed)
+        assert expected.message in repr(failed)
     else:
         kind, value = physical(expected)
         assert (term.type, bench.compute(term)) == (kind, [value, None])
@@ -246,7 +246,7 @@ def test_engines_agree_on_edge_values(op, kernel_set):
         sizes = [n_rows if n_rows == 40 else random.choice((1, n_rows)) for _ in kinds]
         lists = [random.choices([None, *EDGES[kind]], k=n) for kind, n in zip(kinds, sizes, strict=True)]
         with np.errstate(all="ignore"):
-            value = evaluate(term, Arguments(lists, n_rows)).spread(n_rows)
+            value = evaluate(term, Arguments(lists, n_rows)).broadcast(n_rows)
         for row, result in enumerate(to_column(value).to_list()):
             arguments = tuple(each[row % len(each)] for each in lists)
             cause = 0 if value.error is None else value.error[row]
@@ -261,7 +261,7 @@ def test_float_rounding_near_boundaries(op, function):
     random = np.random.default_rng(1)
     digits = random.integers(-2, 24, 5_000)
     values = np.floor(10 ** random.uniform(0, 17, 5_000)) / 2 / 10.0**digits
-    exact = rule_of(apply(op, par(0, T.FLOAT64), par(1, T.INT64)))
+    exact = operator_for(apply(op, par(0, T.FLOAT64), par(1, T.INT64)))
     for near in (values, -values, np.nextafter(values, 0), np.nextafter(values, np.inf)):
         assert function(near, digits)[0].tolist() == list(map(exact, near.tolist(), digits.tolist()))
 

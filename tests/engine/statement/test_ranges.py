@@ -20,7 +20,7 @@ from crescando.engine.statement.ranges import (
     key_ranges,
     merge_neighbours,
     ranges_of_positions,
-    unite,
+    union,
 )
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Operation, Parameter
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
@@ -127,7 +127,7 @@ def test_a_list_touches_what_each_of_its_values_does(
     key = ColumnRef(schema.columns[0].id, kind)
     one_by_one: tuple[KeyRange, ...] = ()
     for value in values:
-        one_by_one = unite(one_by_one, key_ranges(schema, apply("=", key, par(0, given)), (value,)))
+        one_by_one = union(one_by_one, key_ranges(schema, apply("=", key, par(0, given)), (value,)))
 
     listed = (None, *values, beyond)
     assert key_ranges(schema, apply("in", key, par(0, given, True)), (listed,)) == one_by_one
@@ -171,7 +171,7 @@ def test_set_operations_equal_those_on_sets(left: tuple[KeyRange, ...], right: t
     def members(ranges: tuple[KeyRange, ...]) -> set[int]:
         return {point for low, high in ranges for point in range(low, high + 1)}
 
-    assert members(unite(left, right)) == members(left) | members(right)
+    assert members(union(left, right)) == members(left) | members(right)
     assert members(intersect(left, right)) == members(left) & members(right)
 
 

@@ -8,7 +8,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.storage.locator import hash_key, hash_keys
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
@@ -39,7 +39,7 @@ def values_of(stored):
 def test_single_rows_widen_the_encoding_and_leave_snapshots_alone(kind, domain, kernel_set):
     random, segment, expected = Random(0), Segment(0, 256, {0: kind}), []
     for step in range(6 * len(domain)):
-        still, before = segment.still() if step % 5 == 0 else None, repr(expected)
+        still, before = segment.snapshot() if step % 5 == 0 else None, repr(expected)
         value = domain[step // 6 if step % 2 else random.randint(0, step // 6)]
         if expected and random.random() < 0.5:
             row = random.randrange(len(expected))
@@ -50,7 +50,7 @@ def test_single_rows_widen_the_encoding_and_leave_snapshots_alone(kind, domain, 
             expected.append(value)
         assert values_of(segment) == repr(expected)
         assert still is None or values_of(still) == before
-        assert segment.n_bytes == sum(size for _, size in segment._parts(segment.n_rows))
+        assert segment.n_bytes == sum(size for _, size in segment._arrays(segment.n_rows))
 
 
 def test_the_locator_follows_appends_deletes_recoding_and_compaction(kernel_set):
@@ -75,7 +75,7 @@ def test_the_locator_follows_appends_deletes_recoding_and_compaction(kernel_set)
     before = segment.n_bytes
     rows, found = check()
     assert 3 * n <= segment.n_bytes - before <= 3.26 * n
-    segment.kill(rows[::2])
+    segment.mark_deleted(rows[::2])
     check()
     for index in found[::4]:
         segment.append(dict(enumerate(keys[index])), 0)
@@ -87,7 +87,7 @@ def test_the_locator_follows_appends_deletes_recoding_and_compaction(kernel_set)
 
 
 def test_single_strings_in_a_large_dictionary(kernel_set):
-    pool = Pool(map(str, range(5_000)))
+    pool = Dictionary(map(str, range(5_000)))
     strings = ["17", "", "é", *("x\0" * n for n in range(1, 40))]
     codes = list(map(pool.intern_one, strings))
     assert codes == [17, *range(5_000, 5_041)] == list(map(pool.find, strings))

@@ -19,9 +19,9 @@ from crescando import Answer, Table, col
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.store import Session
 from crescando.errors import OperationError
-from crescando.testing.checks.checkers import Violations, interpret
-from crescando.testing.checks.judge import Judgement
-from crescando.testing.checks.workload import SCHEMA, Model, Workload
+from crescando.testing.checks.checkers import Violations, step_of
+from crescando.testing.checks.judge import ReferenceLog
+from crescando.testing.checks.workload import SCHEMA, TableModel, Workload
 
 BANK, RECEIPTS = "bank", "receipts"
 ACCOUNTS, OPENING = 8, 100
@@ -163,12 +163,12 @@ def check_books(books: Sequence[Books], receipts: Rows) -> Violations:
     return found
 
 
-def check_mirrors(q: Judgement, workload: Workload, books: Sequence[Books]) -> Violations:
+def check_mirrors(q: ReferenceLog, workload: Workload, books: Sequence[Books]) -> Violations:
     """Compare the mirrors of the workload's table with a replay of the log, at every batch."""
-    writes = [(x.position, step) for x in q.appended if (step := interpret(workload, x)) and not step.is_read]
+    writes = [(x.position, step) for x in q.entries if (step := step_of(workload, x)) and not step.is_read]
     found = []
     for each in books:
-        model, left = Model(), writes[::-1]
+        model, left = TableModel(), writes[::-1]
         for position, rows in each.mirrors.get(SCHEMA.name, ()):
             while left and left[-1][0] <= position:
                 model.write(left.pop()[1])

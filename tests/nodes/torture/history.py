@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
-from crescando.testing.checks.workload import Step
+from crescando.testing.checks.workload import ModelStep
 from crescando.types import ProcessId
 from tests.nodes.torture.bank import Books
 from tests.nodes.torture.bulk import Extracted, Loaded
@@ -39,7 +39,7 @@ class Asked:
 
     client: ProcessId
     token: int
-    step: Step
+    step: ModelStep
     isolation: Isolation
     is_everywhere: bool
     seen: int

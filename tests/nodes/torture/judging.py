@@ -17,23 +17,23 @@ from crescando.composition.assembly import Assembly
 from crescando.engine.statement.partition import position_of
 from crescando.errors import OperationError
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.schema import TableSchema
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import (
     Violations,
     check_agreement,
+    check_applied,
     check_outcomes,
     check_scopes,
-    check_verdict_of,
-    interpret,
+    step_of,
 )
 from crescando.testing.checks.held import rows_in
-from crescando.testing.checks.isolation import Asked as Known
-from crescando.testing.checks.isolation import Told, check_direct_reads
-from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
+from crescando.testing.checks.isolation import ReadBounds as Known
+from crescando.testing.checks.isolation import SeenPositions, check_direct_reads
+from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
 from crescando.testing.checks.trace import Trace
-from crescando.testing.checks.workload import Model, Workload
+from crescando.testing.checks.workload import TableModel, Workload
 from crescando.types import KeyRange, ProcessId
 from tests.nodes.torture.bank import Books, Rows, balances_after, check_books, check_mirrors
 from tests.nodes.torture.bulk import Extracted, Fate, Loaded, Shown, rows_of
@@ -101,7 +101,7 @@ class Evidence:
 
     spec: ClusterSpec
     workload: Workload
-    learned: dict[ProcessId, list[tuple[int, Batch | None]]]
+    learned: dict[ProcessId, list[tuple[int, InstanceBatch | None]]]
     histories: list[History]
     replicas: list[Replica]
     schema: TableSchema
@@ -158,9 +158,9 @@ class Found:
         return [*self.lost, *self.wrong, *self.other]
 
 
-def read_learned(folder: Path) -> dict[ProcessId, list[tuple[int, Batch | None]]]:
+def read_learned(folder: Path) -> dict[ProcessId, list[tuple[int, InstanceBatch | None]]]:
     """Read what routers wrote down, by their lives."""
-    found: dict[ProcessId, list[tuple[int, Batch | None]]] = {}
+    found: dict[ProcessId, list[tuple[int, InstanceBatch | None]]] = {}
     for path in sorted(folder.iterdir()):
         node, _, incarnation = path.name.partition("#")
         found[ProcessId("router", node, int(incarnation))] = list(learned_in(path))
@@ -179,7 +179,7 @@ def judge(evidence: Evidence) -> Found:
     missing = sorted(set(range(1, max(union, default=0) + 1)) - union.keys())
     if missing:
         found.other.append(f"no router has written down the instances {missing[:5]}")
-    q = judge_order(sorted(union.items()), Assembly(evidence.spec).config, ConfigJudge())
+    q = build_log(sorted(union.items()), Assembly(evidence.spec).config, ConfigJudge())
     found.other += check_scopes(q)
     asked = evidence.asked
     outcomes = {_key(each): each.outcome for each in asked if each.outcome is not None}
@@ -194,7 +194,7 @@ def judge(evidence: Evidence) -> Found:
         (found.lost if "the log has no operation" in violation else found.wrong).append(violation)
     numbers = _numbers(q, asked)
     found.wrong += check_direct_reads(
-        q, evidence.workload, outcomes=outcomes, steps=steps, asked=direct, numbers=numbers
+        q, evidence.workload, outcomes=outcomes, steps=steps, bounds=direct, numbers=numbers
     )
     found.wrong += check_real_time(asked)
     found.other += _check_told(q, asked, numbers)
@@ -213,7 +213,7 @@ def judge(evidence: Evidence) -> Found:
     ]
     found.counted = {
         "asked": len(asked),
-        "appended": len(q.appended),
+        "appended": len(q.entries),
         "written": len(written),
         "errors": sum(isinstance(outcome, Exception) for outcome in outcomes.values()),
         "unknown_writes": sum(
@@ -247,31 +247,31 @@ def _key(asked: Asked) -> Key:
     return asked.client, asked.token
 
 
-def _told(asked: Sequence[Asked]) -> Told:
+def _told(asked: Sequence[Asked]) -> SeenPositions:
     """Give what anybody had been told at any time."""
-    told = Told()
+    told = SeenPositions()
     for each in sorted(asked, key=lambda each: each.told_s):
         if isinstance(each.outcome, ReadOutcome | WriteOutcome):
-            told.tell(each.outcome.latest, each.told_s)
+            told.record(each.outcome.latest, each.told_s)
     return told
 
 
-def _known(asked: Sequence[Asked], told: Told, lease_s: float) -> dict[Key, Known]:
+def _known(asked: Sequence[Asked], told: SeenPositions, lease_s: float) -> dict[Key, Known]:
     """Give what anybody had been told when each read outside the order was asked for."""
     return {
         _key(each): Known(
             each.isolation,
             each.seen,
-            told.by(each.asked_s - (lease_s if each.isolation == "basic" else 0.0)),
+            told.highest_at(each.asked_s - (lease_s if each.isolation == "basic" else 0.0)),
         )
         for each in asked
         if each.isolation != "sequential"
     }
 
 
-def _numbers(q: Judgement, asked: Iterable[Asked]) -> Mapping[Key, int]:
+def _numbers(q: ReferenceLog, asked: Iterable[Asked]) -> Mapping[Key, int]:
     """Give the message number of each operation of which it is known, from its position if it has one."""
-    at = {appended.position: appended.message.number for appended in q.appended}
+    at = {appended.position: appended.message.number for appended in q.entries}
     found: dict[Key, int] = {}
     for each in asked:
         is_placed = each.isolation == "sequential" and isinstance(each.outcome, ReadOutcome | WriteOutcome)
@@ -284,7 +284,7 @@ def _numbers(q: Judgement, asked: Iterable[Asked]) -> Mapping[Key, int]:
 def check_real_time(asked: Sequence[Asked]) -> Violations:
     """What is asked for after anybody was told of a position has a higher one: the order is linearizable."""
     found: Violations = []
-    told = Told()
+    told = SeenPositions()
     events = [(each.told_s, 1, each) for each in asked] + [(each.asked_s, 0, each) for each in asked]
     floors: dict[int, int] = {}
     for when_s, is_told, each in sorted(events, key=lambda event: event[:2]):
@@ -292,7 +292,7 @@ def check_real_time(asked: Sequence[Asked]) -> Violations:
         if not isinstance(outcome, ReadOutcome | WriteOutcome) or each.isolation != "sequential":
             continue
         if is_told:
-            told.tell(outcome.position, when_s)
+            told.record(outcome.position, when_s)
             if outcome.position <= floors[id(each)]:
                 found.append(
                     f"real time: {each.client}'s {each.step} has {outcome.position}, and somebody "
@@ -303,18 +303,18 @@ def check_real_time(asked: Sequence[Asked]) -> Violations:
     return found
 
 
-def _check_told(q: Judgement, asked: Iterable[Asked], numbers: Mapping[Key, int]) -> Violations:
+def _check_told(q: ReferenceLog, asked: Iterable[Asked], numbers: Mapping[Key, int]) -> Violations:
     """What an error says of an operation's effect is what became of it."""
-    by_number = {(a.message.sender, a.message.number): a for a in q.appended}
+    by_number = {(a.message.sender, a.message.number): a for a in q.entries}
     found: Violations = []
     for each in asked:
         number = numbers.get(_key(each))
         if isinstance(each.outcome, OperationError) and number is not None and not each.step.is_read:
-            found += check_verdict_of(_key(each), each.outcome, by_number.get((each.client, number)))
+            found += check_applied(_key(each), each.outcome, by_number.get((each.client, number)))
     return found
 
 
-def check_replicas(model: Model, workload: Workload, replicas: Iterable[Replica]) -> Violations:
+def check_replicas(model: TableModel, workload: Workload, replicas: Iterable[Replica]) -> Violations:
     """Every replica of every range holds what the order makes of it, and every row is in some range."""
     found: Violations = []
     seen: set[int] = set()
@@ -366,11 +366,15 @@ def check_loads(
 
 
 def check_extracts(
-    q: Judgement, workload: Workload, extracts: Iterable[Extracted], loads: Sequence[Loaded], told: Told
+    q: ReferenceLog,
+    workload: Workload,
+    extracts: Iterable[Extracted],
+    loads: Sequence[Loaded],
+    told: SeenPositions,
 ) -> Violations:
     """Each extract is all of both tables at its position, behind what anybody had been told before."""
     found: Violations = []
-    model = Model()
+    model = TableModel()
     waiting = sorted(extracts, key=lambda each: each.position, reverse=True)
 
     def judge(before: int | None) -> None:
@@ -379,13 +383,13 @@ def check_extracts(
             wanted = tuple((key, *model.rows[key]) for key in sorted(model.rows))
             if each.accounts != wanted:
                 found.append(f"extract: at {each.position} are {each.accounts}, not {wanted}")
-            if each.position <= (known := told.by(each.asked_s)):
+            if each.position <= (known := told.highest_at(each.asked_s)):
                 found.append(f"extract: at {each.position}, and somebody had been told of {known} before")
             found.extend(_check_loaded(each, loads))
 
-    for appended in q.appended:
+    for appended in q.entries:
         judge(appended.position)
-        step = interpret(workload, appended)
+        step = step_of(workload, appended)
         if step is not None and not step.is_read:
             model.write(step)
     judge(None)

@@ -23,7 +23,7 @@ from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.quorum import Membership
 from crescando.nodes.__main__ import main
 from crescando.protocol import codec as wire
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.trace import RecordedBroadcast, Trace
 from crescando.types import ProcessId
@@ -37,13 +37,13 @@ _HEAD = struct.Struct("<I")
 class WrittenBroadcast(RecordedBroadcast):
     """An atomic broadcast member that writes down what it learns, and keeps none of it."""
 
-    def __init__(self, me: ProcessId, inner: Replica[Batch], folder: Path) -> None:
+    def __init__(self, me: ProcessId, inner: Replica[InstanceBatch], folder: Path) -> None:
         super().__init__(me, inner, Trace())
         self._file = os.open(
             folder / f"{me.node}#{me.incarnation}", os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600
         )
 
-    def flush(self, now_s: float) -> BroadcastOutput[Batch]:
+    def flush(self, now_s: float) -> BroadcastOutput[InstanceBatch]:
         output = super().flush(now_s)
         for instance, batch in output.learned:
             data = wire.encode(Decided(instance, (batch,), instance))
@@ -52,7 +52,7 @@ class WrittenBroadcast(RecordedBroadcast):
         return output
 
 
-def learned_in(path: Path) -> Iterator[tuple[int, Batch | None]]:
+def learned_in(path: Path) -> Iterator[tuple[int, InstanceBatch | None]]:
     """Give what a router wrote; the last piece may have been torn."""
     data, at = path.read_bytes(), 0
     while at + _HEAD.size <= len(data):

@@ -21,8 +21,8 @@ from crescando.client.store import Store
 from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
-from crescando.nodes.run_directory import Running, end_running, find_running, is_alive
-from crescando.protocol.discovery import Hosts
+from crescando.nodes.run_directory import RunRecord, find_running, is_alive, stop_cluster
+from crescando.protocol.discovery import ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import ProcessId
@@ -45,7 +45,7 @@ ROOT = Path(__file__).resolve().parents[3]
 class State:
     """How a cluster is, as its nodes say."""
 
-    hosts: dict[str, Hosts]
+    hosts: dict[str, ProcessState]
     members: tuple[ProcessId, ...]
     lead: ProcessId | None
     config: Rubberband | None
@@ -166,7 +166,7 @@ class Site:
         """Give what launcher and clients have said last."""
         return (self.folder / "launcher.log").read_text(errors="replace")[-4000:]
 
-    def running(self) -> Running:
+    def running(self) -> RunRecord:
         """Give the launcher's record."""
         found = find_running(folder=self.folder / ".crescando")
         assert found is not None, self.log()
@@ -177,7 +177,7 @@ class Site:
 
     def look(self) -> State:
         """Ask every node how it is."""
-        hosts: dict[str, Hosts] = {}
+        hosts: dict[str, ProcessState] = {}
         members: tuple[ProcessId, ...] = ()
         lead: ProcessId | None = None
         config: Rubberband | None = None
@@ -264,7 +264,7 @@ class Site:
                 # One that is stopped would not end.
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGCONT)
-            end_running(found, folder=self.folder / ".crescando")
+            stop_cluster(found, folder=self.folder / ".crescando")
         for process in (*self._clients, *((self._launcher,) if self._launcher is not None else ())):
             if process.poll() is None:
                 if process is not self._launcher:

@@ -11,17 +11,17 @@ import pytest
 from crescando.engine.statement.shape import (
     decode_call,
     decode_shapes,
-    encode_alike,
     encode_call,
+    encode_calls,
     encode_parameters,
 )
 from crescando.errors import ClosedError
-from crescando.protocol.requests import Alike, Isolation, LoadEnd, Request
-from crescando.roles.client.queue import Requests
+from crescando.protocol.requests import Isolation, LoadEnd, Request, RequestBatch
+from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
-from crescando.roles.client.tracking.payload import TOGETHER, Packing, Spread
-from crescando.roles.client.tracking.records import Asked, Behind, Waiting
+from crescando.roles.client.tracking.payload import ENCODE_BATCH, ReplicaOffsets, SubmissionBuilder
+from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
 from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.client.test_core import ME, S0, Desk, rows, wrote
@@ -31,7 +31,7 @@ from tests.scale import scaled
 RANGES: tuple[tuple[KeyRange, ...], ...] = ((FULL_RING,), (KeyRange(3, 3),), (KeyRange(1, 4), KeyRange(8, 9)))
 
 
-def alike(rng: random.Random, n: int, isolation: Isolation = "sequential") -> Alike:
+def alike(rng: random.Random, n: int, isolation: Isolation = "sequential") -> RequestBatch:
     """Give n updates, or n reads, of constants of any length."""
     if rng.random() < 0.5:
         request = read_all()
@@ -40,27 +40,27 @@ def alike(rng: random.Random, n: int, isolation: Isolation = "sequential") -> Al
         request = add(1, 1)
         parameters = [(rng.randrange(9), rng.choice((1, 200, 70_000, 1 << 40))) for _ in range(n)]
     ranges = [rng.choice(RANGES) for _ in range(n)] if rng.random() < 0.5 else [RANGES[0]] * n
-    return Alike(request.shape, parameters, ranges, isolation)
+    return RequestBatch(request.shape, parameters, ranges, isolation)
 
 
-def asked(rng: random.Random) -> list[Asked]:
+def asked(rng: random.Random) -> list[TokenBatch]:
     """Give single operations of all kinds, and operations of one shape, as they come."""
-    found: list[Asked] = []
+    found: list[TokenBatch] = []
     token = 0
     for _ in range(rng.randrange(1, 12)):
         n = rng.choice((2, 5, 60, 300, 700)) if rng.random() < 0.6 else 1
         if n > 1:
             kinds = (add(1, 1), read_all(), insert(3)) if rng.random() < 0.2 else (add(1, 1), read_all())
             mixed = [rng.choice(kinds) for _ in range(n)]
-            found.append(Asked(range(token, token + n), alike(rng, n) if rng.random() < 0.6 else mixed))
+            found.append(TokenBatch(range(token, token + n), alike(rng, n) if rng.random() < 0.6 else mixed))
         else:
-            found.append(Asked.of_one(token, rng.choice((add(1, 1), read_all(), insert(3)))))
+            found.append(TokenBatch.of_one(token, rng.choice((add(1, 1), read_all(), insert(3)))))
         token += n
     return found
 
 
-def singles(some: list[Asked]) -> list[Waiting]:
-    return [one for each in some for one in each.each()]
+def singles(some: list[TokenBatch]) -> list[TokenRequest]:
+    return [one for each in some for one in each.pairs()]
 
 
 def test_each_is_the_request_that_it_stands_for() -> None:
@@ -84,7 +84,7 @@ def test_each_is_the_request_that_it_stands_for() -> None:
 def test_payloads_end_to_end_are_those_made_one_by_one(seed: int) -> None:
     some = alike(random.Random(seed), 40)
 
-    payload, lengths = encode_alike(seed, some.parameters)
+    payload, lengths = encode_calls(seed, some.parameters)
 
     payloads = [encode_call(seed, encode_parameters(some.shape, each)) for each in some.parameters]
     assert payload == b"".join(payloads)
@@ -111,30 +111,32 @@ def test_submissions_hold_what_single_requests_would(seed: int) -> None:
     expected = singles(some)
 
     while waiting:
-        packing = Packing(waiting, n_max, bytes_max)
+        packing = SubmissionBuilder(waiting, n_max, bytes_max)
         n = len(packing)
         assert 0 < n <= n_max
-        sent_bytes = list(map(len, map(packing.submission(ME, 7, 0, Spread(seed)).payload_of, range(n))))
+        sent_bytes = list(
+            map(len, map(packing.submission(ME, 7, 0, ReplicaOffsets(seed)).payload_of, range(n)))
+        )
         assert sum(sent_bytes[:-1]) < bytes_max, "it was full before"
         mine, expected = expected[:n], expected[n:]
         assert list(packing.tokens) == [token for token, _ in mine]
         assert list(packing.requests) == [request for _, request in mine]
-        alone = Packing(deque(Asked.of_one(*each) for each in mine), n_max, 1 << 40)
-        sent, same = (told(each.submission(ME, 7, 0, Spread(seed))) for each in (packing, alone))
+        alone = SubmissionBuilder(deque(TokenBatch.of_one(*each) for each in mine), n_max, 1 << 40)
+        sent, same = (told(each.submission(ME, 7, 0, ReplicaOffsets(seed))) for each in (packing, alone))
         assert sent == same
-        run, other = packing.run(7), alone.run(7)
+        run, other = packing.sent_batch(7), alone.sent_batch(7)
         assert (run.states, run.ranges, list(run.tokens)) == (other.states, other.ranges, list(other.tokens))
     assert not expected
 
 
 def test_what_is_alike_is_no_longer_than_a_submission_and_stays_together() -> None:
     some = alike(random.Random(3), 100)
-    waiting: deque[Asked] = deque([Asked.of_one(0, read_all()), Asked(range(1, 101), some)])
+    waiting: deque[TokenBatch] = deque([TokenBatch.of_one(0, read_all()), TokenBatch(range(1, 101), some)])
 
     sizes = []
     while waiting:
-        packing = Packing(waiting, 70, 1 << 20)
-        sizes.append((len(packing), isinstance(packing.requests, Alike)))
+        packing = SubmissionBuilder(waiting, 70, 1 << 20)
+        sizes.append((len(packing), isinstance(packing.requests, RequestBatch)))
 
     assert sizes == [(1, False), (70, True), (30, True)]
 
@@ -144,20 +146,20 @@ def test_no_more_is_encoded_than_a_stretch_beyond_what_fits(monkeypatch: pytest.
 
     def counted(shape: int, parameters: list[tuple[object, ...]]) -> tuple[bytes, list[int]]:
         encoded.append(len(parameters))
-        return encode_alike(shape, parameters)
+        return encode_calls(shape, parameters)
 
-    monkeypatch.setattr("crescando.roles.client.tracking.payload.encode_alike", counted)
+    monkeypatch.setattr("crescando.roles.client.tracking.payload.encode_calls", counted)
     write = add(1, 1)
-    long = Alike(write.shape, [(1, "x" * 1_000)] * 2_000, [write.ranges] * 2_000, "sequential")
+    long = RequestBatch(write.shape, [(1, "x" * 1_000)] * 2_000, [write.ranges] * 2_000, "sequential")
 
-    packing = Packing(deque([Asked(range(2_000), long)]), 4_096, 10_000)
+    packing = SubmissionBuilder(deque([TokenBatch(range(2_000), long)]), 4_096, 10_000)
 
     assert len(packing) == 10
-    assert sum(encoded) <= len(packing) + TOGETHER
+    assert sum(encoded) <= len(packing) + ENCODE_BATCH
 
 
-def requests_of(*some: Asked, direct: DirectReads | None = None) -> Requests:
-    requests = Requests(direct)  # type: ignore[arg-type]
+def requests_of(*some: TokenBatch, direct: DirectReads | None = None) -> RequestQueue:
+    requests = RequestQueue(direct)  # type: ignore[arg-type]
     for each in some:
         (requests.append if each.requests[0].isolation == "sequential" else requests.append_direct)(each)
     return requests
@@ -173,7 +175,7 @@ def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) ->
 
     unwanted = {token for token, _ in expected if rng.random() < 0.3}
     gone = [token for token, request in expected if token in unwanted and request.shape.kind is READ]
-    assert requests.call_off(unwanted) == gone
+    assert requests.cancel(unwanted) == gone
     left = [token for token, _ in expected if token not in gone]
     assert len(requests) == len(left)
     packed: list[int] = []
@@ -185,16 +187,18 @@ def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) ->
 
 
 def test_reads_behind_alike_writes_wait_for_the_last_of_them() -> None:
-    seen: list[Behind] = []
+    seen: list[WriteBarrier] = []
 
     class Direct:
-        def request(self, _: object, behind: Behind) -> None:
+        def request(self, _: object, behind: WriteBarrier) -> None:
             seen.append(behind)
 
     write = add(1, 1)
-    writes = Asked(range(3), Alike(write.shape, [write.parameters] * 3, [write.ranges] * 3, "sequential"))
+    writes = TokenBatch(
+        range(3), RequestBatch(write.shape, [write.parameters] * 3, [write.ranges] * 3, "sequential")
+    )
     snapshot = msgspec.structs.replace(read_all(), isolation="snapshot")
-    requests = requests_of(writes, Asked.of_one(3, snapshot), direct=Direct())  # type: ignore[arg-type]
+    requests = requests_of(writes, TokenBatch.of_one(3, snapshot), direct=Direct())  # type: ignore[arg-type]
     assert seen[0].written is None
 
     requests.pack(10, 100, 1 << 20)
@@ -203,23 +207,25 @@ def test_reads_behind_alike_writes_wait_for_the_last_of_them() -> None:
     assert requests.last_write == 12
 
 
-def reads(tokens: range, isolation: Isolation) -> Asked:
+def reads(tokens: range, isolation: Isolation) -> TokenBatch:
     """Give reads of everything."""
     n = len(tokens)
-    return Asked(tokens, Alike(read_all().shape, [()] * n, [(FULL_RING,)] * n, isolation))
+    return TokenBatch(tokens, RequestBatch(read_all().shape, [()] * n, [(FULL_RING,)] * n, isolation))
 
 
 @pytest.mark.parametrize("n_writes", [0, 2])
 def test_reads_submitted_together_are_no_writes_to_wait_for(n_writes: int) -> None:
-    seen: list[Behind] = []
+    seen: list[WriteBarrier] = []
 
     class Direct:
-        def request(self, _: object, behind: Behind) -> None:
+        def request(self, _: object, behind: WriteBarrier) -> None:
             seen.append(behind)
 
-    mixed = Asked(range(3, 7), [read_all()] * (4 - n_writes) + [add(1, 1)] * n_writes)
+    mixed = TokenBatch(range(3, 7), [read_all()] * (4 - n_writes) + [add(1, 1)] * n_writes)
     snapshot = msgspec.structs.replace(read_all(), isolation="snapshot")
-    requests = requests_of(reads(range(3), "sequential"), mixed, Asked.of_one(7, snapshot), direct=Direct())  # type: ignore[arg-type]
+    requests = requests_of(
+        reads(range(3), "sequential"), mixed, TokenBatch.of_one(7, snapshot), direct=Direct()
+    )  # type: ignore[arg-type]
 
     requests.pack(10, 100, 1 << 20)
 
@@ -237,9 +243,9 @@ def test_reads_submitted_together_are_no_writes_to_wait_for(n_writes: int) -> No
 def test_a_batch_is_split_where_its_route_changes(route: str, odd: dict[str, object]) -> None:
     read, other = read_all(), msgspec.structs.replace(read_all(), **odd)
 
-    parts = Asked(range(4), [read, other, other, read]).split_by_route()
+    parts = TokenBatch(range(4), [read, other, other, read]).split_by_route()
 
-    assert [(name, part.each()) for name, part in parts] == [
+    assert [(name, part.pairs()) for name, part in parts] == [
         ("sequential", [(0, read)]),
         (route, [(1, other), (2, other)]),
         ("sequential", [(3, read)]),

@@ -21,14 +21,23 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.protocol.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, Queued, ReadReplica
+from crescando.protocol.messages import (
+    Attach,
+    Inquire,
+    InquiryReply,
+    OutcomesAck,
+    Ping,
+    Pong,
+    Queued,
+    ReadReplica,
+)
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.roles.client.core import Client
-from crescando.roles.client.outcomes import ASKED_MAX, PROMISED
+from crescando.roles.client.outcomes import INQUIRY_OPERATIONS_MAX, PROMISE_BACKOFF
 from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
-from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Welcome
+from crescando.routing.ecast.messages import ConfigRequest, ConfigState, RouterWelcome
 from crescando.routing.rubberband import Rubberband
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId, Scope
@@ -66,7 +75,7 @@ class Desk:
 
     def flush(self) -> Output:
         output = self.core.flush(self.now_s)
-        for completion in one_by_one(self.core.take_told()):
+        for completion in one_by_one(self.core.take_events()):
             self.told.setdefault(completion.token, []).append(completion)
         return output
 
@@ -124,7 +133,7 @@ OWNERS = ConfigState(9, b"", (), (S0, S1))
 
 
 def keys_of(outcome: ReadOutcome) -> list[int]:
-    return sorted(int(k) for piece in outcome.pieces for k in piece.columns[0].values)
+    return sorted(int(k) for piece in outcome.pages for k in piece.columns[0].values)
 
 
 # Submitting.
@@ -186,7 +195,7 @@ def test_a_configuration_message_goes_behind_everything_requested_before() -> No
     desk.multicast.n_unstable = 99
     desk.core.request(2, add(1, 1))
 
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.flush()
 
     assert desk.numbers()[1:] == [[2], [3]]
@@ -196,7 +205,7 @@ def test_a_configuration_message_goes_behind_everything_requested_before() -> No
 
 def test_a_refused_configuration_message_tells_its_reason() -> None:
     desk = Desk()
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.flush()
 
     desk.stable(2, NotStable(2, "refused", "the table exists"))
@@ -396,7 +405,7 @@ def test_another_owner_tells_what_a_write_did() -> None:
     desk.core.on_disconnected(S0, desk.now_s)
     (inquire,) = sent(desk.flush(), Inquire)
 
-    desk.tell(S1, Inquired(inquire.inquiry, (), (written(2, *add(1, 1).ranges, at=44),)))
+    desk.tell(S1, InquiryReply(inquire.inquiry, (), (written(2, *add(1, 1).ranges, at=44),)))
 
     assert isinstance(desk.outcome(2), WriteOutcome)
     assert desk.outcome(2).position == 44
@@ -409,7 +418,7 @@ def test_a_queued_write_is_waited_for() -> None:
     desk.core.on_disconnected(S0, desk.now_s)
     (inquire,) = sent(desk.flush(), Inquire)
 
-    desk.tell(S1, Inquired(inquire.inquiry, (Queued(2, (), True),), ()))
+    desk.tell(S1, InquiryReply(inquire.inquiry, (Queued(2, (), True),), ()))
     assert desk.outcome(2) is None
     desk.tell(S1, wrote(2, *add(1, 1).ranges))
 
@@ -424,7 +433,7 @@ def test_a_read_that_nobody_holds_is_sent_again() -> None:
     desk.core.on_disconnected(S0, desk.now_s)
     (inquire,) = sent(desk.flush(), Inquire)
 
-    desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
 
     assert desk.numbers()[-1] == [3]
     desk.tell(S1, rows(3, (FULL_RING,), 1, 2))
@@ -438,8 +447,8 @@ def test_a_read_that_is_queued_for_what_is_missing_is_waited_for() -> None:
     desk.tell(S1, rows(2, (HIGH,), 2))
     desk.pass_time(1.0)
 
-    desk.tell(S0, Inquired(1, (Queued(2, (LOW,), False),), ()))
-    desk.tell(S1, Inquired(1, (), ()))
+    desk.tell(S0, InquiryReply(1, (Queued(2, (LOW,), False),), ()))
+    desk.tell(S1, InquiryReply(1, (), ()))
 
     assert desk.core.resubmitted == 0
     desk.tell(S0, rows(2, (LOW,), 1))
@@ -452,8 +461,8 @@ def test_a_queued_read_that_covers_too_little_is_sent_again() -> None:
     desk.stable(2)
     desk.pass_time(1.0)
 
-    desk.tell(S0, Inquired(1, (Queued(2, (LOW,), False),), ()))
-    desk.tell(S1, Inquired(1, (), ()))
+    desk.tell(S0, InquiryReply(1, (Queued(2, (LOW,), False),), ()))
+    desk.tell(S1, InquiryReply(1, (), ()))
     desk.tell(ROUTER, OWNERS)
 
     assert desk.core.resubmitted == 1
@@ -464,7 +473,7 @@ def test_an_owner_that_goes_away_is_not_waited_for() -> None:
     desk.ask(read_all())
     desk.stable(2)
     desk.pass_time(1.0)
-    desk.tell(S1, Inquired(1, (), ()))
+    desk.tell(S1, InquiryReply(1, (), ()))
     assert desk.core.resubmitted == 0
 
     desk.core.on_disconnected(S0, desk.now_s)
@@ -479,7 +488,7 @@ def test_the_rest_of_an_old_read_is_ignored_when_it_arrives_late() -> None:
     desk.stable(2)
     desk.pass_time(1.0)
     for peer in (S0, S1):
-        desk.tell(peer, Inquired(1, (), ()))
+        desk.tell(peer, InquiryReply(1, (), ()))
     desk.tell(ROUTER, OWNERS)
     assert desk.core.resubmitted == 1
 
@@ -530,13 +539,13 @@ def test_an_owner_that_came_later_is_asked_before_anything_is_given_up() -> None
     output = desk.tell(ROUTER, ConfigState(9, b"", (), (S0, S1, LATER)))
     assert output.connect == [LATER]
     for peer in (S0, S1):
-        desk.tell(peer, Inquired(inquire.inquiry, (), ()))
+        desk.tell(peer, InquiryReply(inquire.inquiry, (), ()))
     assert desk.outcome(2) is None
 
     desk.core.on_connected(LATER, desk.now_s)
     output = desk.flush()
     (inquire,) = sent(output, Inquire, to=LATER)
-    desk.tell(LATER, Inquired(inquire.inquiry, (), (written(2, FULL_RING),)))
+    desk.tell(LATER, InquiryReply(inquire.inquiry, (), (written(2, FULL_RING),)))
 
     assert isinstance(desk.outcome(2), WriteOutcome)
 
@@ -547,13 +556,13 @@ def test_an_owner_that_is_none_any_more_is_not_waited_for() -> None:
     desk.stable(2)
     (inquire,) = sent(desk.pass_time(1.0), Inquire, to=S0)
     # S1 was not asked, so that this question proves nothing; the next one does.
-    desk.tell(S0, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S0, InquiryReply(inquire.inquiry, (), ()))
     desk.tell(ROUTER, OWNERS)
     assert desk.outcome(2) is None
     desk.tell(U1, Ping(desk.now_s, (U1,), (S0,)))
 
     (inquire,) = sent(desk.pass_time(1.0), Inquire, to=S0)
-    desk.tell(S0, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S0, InquiryReply(inquire.inquiry, (), ()))
     desk.tell(ROUTER, ConfigState(9, b"", (), (S0,)))
 
     assert isinstance(desk.outcome(2), CountUnknownError)
@@ -565,9 +574,9 @@ def test_a_write_that_no_owner_has_a_record_of_is_durable_and_its_count_unknown(
     desk.stable(2)
     (inquire,) = sent(desk.pass_time(1.0), Inquire, to=S0)
 
-    desk.tell(S0, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S0, InquiryReply(inquire.inquiry, (), ()))
     assert desk.outcome(2) is None
-    desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
     assert desk.outcome(2) is None, "there may be owners that it does not know"
     desk.tell(ROUTER, OWNERS)
 
@@ -588,7 +597,7 @@ def test_a_write_whose_other_owner_cannot_be_reached_is_asked_about_for_a_while(
 
     while desk.outcome(2) is None:
         for _, inquire in wake(desk, desk.now_s + 0.1):
-            desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+            desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
         assert desk.now_s < begin_s + 2 * LIMITS.give_up_s
 
     assert isinstance(desk.outcome(2), CountUnknownError)
@@ -601,11 +610,11 @@ def test_an_owner_that_comes_back_before_tells_what_the_write_did() -> None:
     desk.stable(2)
     desk.core.on_disconnected(S0, desk.now_s)
     for _, inquire in wake(desk, LIMITS.give_up_s - 1.0):
-        desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+        desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
 
     desk.core.on_connected(S0, desk.now_s)
     question = sent(desk.flush(), Inquire, to=S0)[-1]
-    desk.tell(S0, Inquired(question.inquiry, (), (written(2, *add(1, 1).ranges),)))
+    desk.tell(S0, InquiryReply(question.inquiry, (), (written(2, *add(1, 1).ranges),)))
 
     assert isinstance(desk.outcome(2), WriteOutcome)
 
@@ -632,7 +641,7 @@ def test_an_owner_that_keeps_silent_in_an_open_session_is_not_waited_for_without
 
     for _ in range(200):
         for _, inquire in wake(desk, desk.now_s + 0.5):
-            desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+            desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
 
     assert isinstance(desk.outcome(2), CountUnknownError)
 
@@ -642,7 +651,7 @@ def test_a_read_is_sent_again_although_one_owner_keeps_silent() -> None:
     desk.ask(read_all())
     desk.stable(2)
     for _, inquire in wake(desk, 1.0):
-        desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+        desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
     assert desk.core.resubmitted == 0
 
     wake(desk, 1.0 + LIMITS.answer_s)
@@ -658,7 +667,7 @@ def test_what_an_owner_promises_is_waited_for_however_long_it_takes() -> None:
     for _ in range(200):
         for peer, inquire in wake(desk, desk.now_s + 0.5):
             queued = (Queued(2, (FULL_RING,), True),) if peer == S1 else ()
-            desk.tell(peer, Inquired(inquire.inquiry, queued, ()))
+            desk.tell(peer, InquiryReply(inquire.inquiry, queued, ()))
 
     assert desk.now_s >= 100.0
     assert desk.outcome(2) is None
@@ -673,8 +682,8 @@ def test_an_owner_that_promised_is_not_asked_again_and_again_unless_its_session_
     for _ in range(40):
         for peer, inquire in wake(desk, desk.now_s + LIMITS.inquire_s):
             n_asked += peer == S1
-            desk.tell(peer, Inquired(inquire.inquiry, (Queued(2, (FULL_RING,), True),), ()))
-    assert n_asked == 40 // (1 + PROMISED)
+            desk.tell(peer, InquiryReply(inquire.inquiry, (Queued(2, (FULL_RING,), True),), ()))
+    assert n_asked == 40 // (1 + PROMISE_BACKOFF)
 
     desk.core.on_disconnected(S0, desk.now_s)
     assert sent(desk.flush(), Inquire, to=S1)
@@ -682,7 +691,7 @@ def test_an_owner_that_promised_is_not_asked_again_and_again_unless_its_session_
 
 def test_of_thousands_that_are_slow_the_oldest_are_asked_about_until_something_is_lost() -> None:
     desk = Desk()
-    n = 3 * ASKED_MAX
+    n = 3 * INQUIRY_OPERATIONS_MAX
     desk.ask(*[add(1, 1)] * n)
     desk.stable(1 + n)
 
@@ -691,15 +700,17 @@ def test_of_thousands_that_are_slow_the_oldest_are_asked_about_until_something_i
         return [number for inquire in found for number in inquire.numbers], found[-1]
 
     numbers, inquire = asked(desk.now_s + LIMITS.inquire_s)
-    assert numbers == list(range(2, 2 + ASKED_MAX))
+    assert numbers == list(range(2, 2 + INQUIRY_OPERATIONS_MAX))
     for owner in (S0, S1):
-        desk.tell(owner, Inquired(inquire.inquiry, tuple(Queued(k, (FULL_RING,), True) for k in numbers), ()))
+        desk.tell(
+            owner, InquiryReply(inquire.inquiry, tuple(Queued(k, (FULL_RING,), True) for k in numbers), ())
+        )
     numbers, inquire = asked(desk.now_s + LIMITS.inquire_s)
-    assert numbers == list(range(2 + ASKED_MAX, 2 + 2 * ASKED_MAX))
+    assert numbers == list(range(2 + INQUIRY_OPERATIONS_MAX, 2 + 2 * INQUIRY_OPERATIONS_MAX))
 
     # Nobody answers: then all of those whose turn it is not yet are asked about at once.
     numbers, _ = asked(desk.now_s + LIMITS.answer_s + 2 * LIMITS.inquire_s)
-    assert set(numbers) >= set(range(2 + 2 * ASKED_MAX, 2 + n))
+    assert set(numbers) >= set(range(2 + 2 * INQUIRY_OPERATIONS_MAX, 2 + n))
 
 
 def test_a_pause_of_its_own_is_not_time_spent_asking() -> None:
@@ -710,11 +721,11 @@ def test_a_pause_of_its_own_is_not_time_spent_asking() -> None:
     desk.flush()
 
     (inquire,) = sent(desk.pass_time(1000.0), Inquire, to=S1)
-    desk.tell(S1, Inquired(inquire.inquiry, (), ()))
+    desk.tell(S1, InquiryReply(inquire.inquiry, (), ()))
     assert desk.outcome(2) is None
     desk.core.on_connected(S0, desk.now_s)
     question = sent(desk.flush(), Inquire, to=S0)[-1]
-    desk.tell(S0, Inquired(question.inquiry, (), (written(2, *add(1, 1).ranges),)))
+    desk.tell(S0, InquiryReply(question.inquiry, (), (written(2, *add(1, 1).ranges),)))
 
     assert isinstance(desk.outcome(2), WriteOutcome)
 
@@ -737,11 +748,11 @@ def test_owners_are_told_what_has_been_answered() -> None:
     desk.ask(add(1, 1), add(2, 1))
     desk.stable(3)
 
-    assert not sent(desk.tell(S0, wrote(2, *add(1, 1).ranges)), Answered)
+    assert not sent(desk.tell(S0, wrote(2, *add(1, 1).ranges)), OutcomesAck)
     desk.now_s = desk.tell(S0, wrote(3, *add(1, 1).ranges)).wake_at_s
     output = desk.flush()
 
-    assert {(peer, m.upto) for peer, m in output.send if isinstance(m, Answered)} == {(S0, 3), (S1, 3)}
+    assert {(peer, m.upto) for peer, m in output.send if isinstance(m, OutcomesAck)} == {(S0, 3), (S1, 3)}
 
 
 def test_consecutive_blocking_calls_send_nothing_to_storage_processes() -> None:
@@ -758,7 +769,7 @@ def test_consecutive_blocking_calls_send_nothing_to_storage_processes() -> None:
 def test_what_an_expelled_client_has_not_ordered_is_void() -> None:
     desk = Desk()
     desk.ask(add(1, 1), add(2, 1))
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.flush()
     desk.multicast.n_unstable = 99
     desk.core.request(88, add(3, 1))
@@ -781,7 +792,7 @@ def test_an_expelled_client_takes_no_more() -> None:
     desk.flush()
 
     desk.core.request(5, add(1, 1))
-    desk.core.configure(6, b"x")
+    desk.core.submit_config(6, b"x")
     desk.flush()
 
     for token in (5, 6):
@@ -805,7 +816,7 @@ def test_what_an_expelled_client_is_never_told_of_is_unknown() -> None:
     desk = Desk()
     desk.core.on_connected(ROUTER, 0.0)
     desk.ask(add(1, 1), read_all())
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.multicast.events.append(ExpelledEvent(500, 4))
     desk.flush()
 
@@ -829,7 +840,7 @@ def test_what_an_expelled_client_is_told_to_be_stable_is_asked_about() -> None:
     desk.stable(2)
 
     (inquire,) = sent(desk.pass_time(1.0), Inquire, to=S0)
-    desk.tell(S0, Inquired(inquire.inquiry, (), (written(2, *add(1, 1).ranges),)))
+    desk.tell(S0, InquiryReply(inquire.inquiry, (), (written(2, *add(1, 1).ranges),)))
 
     assert isinstance(desk.outcome(2), WriteOutcome)
 
@@ -850,7 +861,7 @@ def test_nor_does_a_client_that_was_never_told_of_anything() -> None:
     desk = Desk()
     desk.multicast.acknowledged = 0
     desk.ask(add(1, 1), read_all())
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.flush()
 
     desk.multicast.events.append(ExpelledEvent(500, 0))
@@ -864,7 +875,7 @@ def test_an_expelled_client_asks_no_router_for_the_configuration() -> None:
     desk.multicast.events.append(ExpelledEvent(500, 1))
     desk.flush()
 
-    desk.core.ask_config(6)
+    desk.core.query_config(6)
     desk.flush()
 
     assert isinstance(desk.outcome(6), ClosedError)
@@ -929,12 +940,12 @@ def test_sessions_are_kept_with_the_storages_that_any_super_names() -> None:
 
 def test_the_configuration_is_asked_of_the_leader_and_again_of_its_successor() -> None:
     desk = Desk()
-    desk.core.ask_config(77)
+    desk.core.query_config(77)
     assert sent(desk.flush(), ConfigRequest, to=ROUTER)
     other = ProcessId("router", "r2", 1)
     desk.multicast.lead = other
 
-    output = desk.tell(other, Welcome(Ballot(2, other), True, other, 0))
+    output = desk.tell(other, RouterWelcome(Ballot(2, other), True, other, 0))
     assert sent(output, ConfigRequest, to=other)
 
     desk.tell(other, ConfigState(9, b"config"))
@@ -943,7 +954,7 @@ def test_the_configuration_is_asked_of_the_leader_and_again_of_its_successor() -
 
 def test_a_replica_is_asked_directly_and_answers_under_a_negative_number() -> None:
     desk = Desk()
-    desk.core.ask(77, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
+    desk.core.send_request(77, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
     (request,) = sent(desk.flush(), ReadReplica, to=S1)
 
     desk.tell(S1, rows(-request.request, (LOW,), 3, at=12))
@@ -955,7 +966,7 @@ def test_a_replica_is_asked_directly_and_answers_under_a_negative_number() -> No
 @pytest.mark.parametrize("how", ["no session", "goes away", "fails"])
 def test_a_replica_that_cannot_answer_is_an_error(how: str) -> None:
     desk = Desk(connected=() if how == "no session" else (S0, S1))
-    desk.core.ask(77, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
+    desk.core.send_request(77, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
     desk.flush()
 
     if how == "goes away":
@@ -970,9 +981,9 @@ def test_a_replica_that_cannot_answer_is_an_error(how: str) -> None:
 def test_two_replica_reads_do_not_answer_each_other() -> None:
     desk = Desk()
     for token, process in ((70, S0), (71, S1)):
-        desk.core.ask(token, process, lambda number: ReadReplica(number, 0, LOW, (0,)))
+        desk.core.send_request(token, process, lambda number: ReadReplica(number, 0, LOW, (0,)))
     desk.core.on_disconnected(S0, 0.0)
-    desk.core.ask(72, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
+    desk.core.send_request(72, S1, lambda number: ReadReplica(number, 0, LOW, (0,)))
     requests = [m.request for m in sent(desk.flush(), ReadReplica)]
 
     assert len(set(requests)) == 3

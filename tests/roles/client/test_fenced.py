@@ -4,9 +4,9 @@ import pytest
 
 from crescando.consensus.base import Ballot
 from crescando.roles.client.fenced import FencedClient
-from crescando.roles.client.tracking.records import Asked, one_by_one
+from crescando.roles.client.tracking.records import TokenBatch, one_by_one
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.messages import Expelled, Route, Stable, Welcome
+from crescando.routing.ecast.messages import Expelled, RouteRequest, RouterWelcome, Stable
 from crescando.routing.rubberband import Rubberband
 from tests.roles.client.test_core import ME, ROUTER, S0
 from tests.roles.storage.test_core import add, read_all
@@ -15,16 +15,16 @@ from tests.roles.storage.test_core import add, read_all
 def receive(core, message):
     """Deliver a router's message; return the message numbers that the client then sends."""
     core.on_message(ROUTER, message, 0.0)
-    routed = [each.submission for _, each in core.flush(0.0).send if isinstance(each, Route)]
+    routed = [each.submission for _, each in core.flush(0.0).send if isinstance(each, RouteRequest)]
     return [number for each in routed for number in range(each.first, each.last + 1)]
 
 
 def welcome(learned):
-    return Welcome(Ballot(1, ROUTER), True, ROUTER, learned)
+    return RouterWelcome(Ballot(1, ROUTER), True, ROUTER, learned)
 
 
 def errors(core):
-    return {each.token: each.error.applied for each in one_by_one(core.take_told()) if each.error}
+    return {each.token: each.error.applied for each in one_by_one(core.take_events()) if each.error}
 
 
 @pytest.fixture
@@ -36,8 +36,8 @@ def core():
     core.on_connected(ROUTER, 0.0)
     assert receive(core, welcome(0)) == [1]
     core.confirm_join(-1)
-    core.request_batch(Asked((2, 3), [add(1, 1)] * 2))
-    core.configure(4, b"drop")
+    core.request_batch(TokenBatch((2, 3), [add(1, 1)] * 2))
+    core.submit_config(4, b"drop")
     core.request(5, read_all())
     core.flush(0.0)
     return core
@@ -63,7 +63,7 @@ def test_an_expulsion_returns_what_is_certainly_not_in_the_log(core, learned, un
 def test_a_restart_ends_sent_work_with_what_is_known(core):
     receive(core, Stable(2, (), 1 << 20))
     core.request(6, add(1, 1))
-    core.end("restarted")
+    core.close("restarted")
     assert [token for token, _ in core.take_unsent()] == [6]
     assert errors(core) == {2: "yes", 3: "unknown", 4: "unknown", 5: "no"}
     assert core.is_idle

@@ -7,9 +7,9 @@ import pytest
 from crescando.errors import CrescandoError, OperationError, ReadLostError, RefusedError
 from crescando.process import Output
 from crescando.protocol.messages import Ping, Pong, ReadReplica
-from crescando.roles.client.liveness import LOOKS, Contact
+from crescando.roles.client.liveness import POLLS_PER_TIMEOUT, StorageWatch
 from crescando.roles.limits import ClientLimits
-from crescando.routing.ecast.messages import Quorum
+from crescando.routing.ecast.messages import QuorumStatus
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.client.reads.test_snapshot import SNAPSHOT, asked, connected
 from tests.roles.client.test_core import LIMITS, ROUTER, S0, S1, Desk, wrote
@@ -17,26 +17,26 @@ from tests.roles.stage import sent
 from tests.roles.storage.test_core import add, read_all
 
 PATIENCE_S, ALONE_S = 10.0, 60.0
-STEP_S = PATIENCE_S / LOOKS
+STEP_S = PATIENCE_S / POLLS_PER_TIMEOUT
 
 
 class Watch:
     """A contact with two processes, of which some answer what they are asked."""
 
     def __init__(self, *, answering: tuple[ProcessId, ...] = (S0,)) -> None:
-        self.contact = Contact((S0, S1), PATIENCE_S, ALONE_S)
+        self.contact = StorageWatch((S0, S1), PATIENCE_S, ALONE_S)
         self.answering = answering
         self.now_s = 100.0
         for process in (S0, S1):
             self.contact.on_connected(process, self.now_s)
-            self.contact.hear(process, self.now_s)
+            self.contact.on_message(process, self.now_s)
 
     def run(self, seconds: float, next_number: int = 5) -> None:
         end_s = self.now_s + seconds
         while True:
-            for peer in self.contact.look(self.now_s, next_number):
+            for peer in self.contact.poll(self.now_s, next_number):
                 if peer in self.answering:
-                    self.contact.hear(peer, self.now_s)
+                    self.contact.on_message(peer, self.now_s)
             if self.now_s >= end_s:
                 return
             self.now_s = min(end_s, self.now_s + STEP_S / 2)
@@ -47,19 +47,19 @@ def test_nobody_is_silent_who_answers() -> None:
 
     watch.run(100.0)
 
-    assert not watch.contact.silent
-    assert watch.contact.hopeless == 0
+    assert not watch.contact.unresponsive
+    assert watch.contact.expired_below == 0
 
 
 def test_one_that_does_not_answer_in_an_open_session_is_silent_after_a_while() -> None:
     watch = Watch()
 
     watch.run(PATIENCE_S - STEP_S)
-    assert not watch.contact.silent
+    assert not watch.contact.unresponsive
     watch.run(2 * STEP_S)
 
-    assert watch.contact.silent == {S1}
-    assert watch.contact.hopeless == 5
+    assert watch.contact.unresponsive == {S1}
+    assert watch.contact.expired_below == 5
 
 
 def test_what_was_submitted_later_is_not_hopeless_yet() -> None:
@@ -68,24 +68,24 @@ def test_what_was_submitted_later_is_not_hopeless_yet() -> None:
 
     watch.run(PATIENCE_S / 2 + STEP_S, next_number=9)
 
-    assert watch.contact.hopeless == 5
+    assert watch.contact.expired_below == 5
     watch.run(PATIENCE_S / 2, next_number=9)
-    assert watch.contact.hopeless == 9
+    assert watch.contact.expired_below == 9
 
 
 def test_one_whose_session_ended_is_silent_and_heard_again_when_it_speaks() -> None:
     watch = Watch()
     watch.contact.on_disconnected(S1, watch.now_s)
     watch.run(PATIENCE_S + STEP_S)
-    assert watch.contact.silent == {S1}
+    assert watch.contact.unresponsive == {S1}
 
     watch.contact.on_connected(S1, watch.now_s)
-    watch.contact.hear(S1, watch.now_s)
+    watch.contact.on_message(S1, watch.now_s)
     watch.answering = (S0, S1)
     watch.run(5.0)
 
-    assert not watch.contact.silent
-    assert watch.contact.hopeless == 0
+    assert not watch.contact.unresponsive
+    assert watch.contact.expired_below == 0
 
 
 def test_a_client_without_any_session_is_more_patient_and_lets_everybody_come_back() -> None:
@@ -93,14 +93,14 @@ def test_a_client_without_any_session_is_more_patient_and_lets_everybody_come_ba
     for process in (S0, S1):
         watch.contact.on_disconnected(process, watch.now_s)
     watch.run(ALONE_S - STEP_S)
-    assert not watch.contact.silent
+    assert not watch.contact.unresponsive
 
     watch.contact.on_connected(S0, watch.now_s)
     watch.run(PATIENCE_S - STEP_S)
-    assert not watch.contact.silent
+    assert not watch.contact.unresponsive
     watch.run(2 * STEP_S)
 
-    assert watch.contact.silent == {S1}
+    assert watch.contact.unresponsive == {S1}
 
 
 def test_sessions_that_begin_again_and_again_without_a_word_are_no_sign_of_life() -> None:
@@ -112,8 +112,8 @@ def test_sessions_that_begin_again_and_again_without_a_word_are_no_sign_of_life(
         watch.contact.on_connected(S1, watch.now_s)
         watch.run(STEP_S)
 
-    assert watch.contact.silent == {S1}
-    assert watch.contact.hopeless == 5
+    assert watch.contact.unresponsive == {S1}
+    assert watch.contact.expired_below == 5
 
 
 def test_nor_are_they_for_a_client_that_hears_nobody() -> None:
@@ -127,22 +127,22 @@ def test_nor_are_they_for_a_client_that_hears_nobody() -> None:
 
     watch.run(2 * STEP_S)
 
-    assert watch.contact.silent == {S0, S1}
-    assert watch.contact.hopeless == 5
+    assert watch.contact.unresponsive == {S0, S1}
+    assert watch.contact.expired_below == 5
 
 
 def test_a_client_that_hears_nobody_is_alone_though_its_sessions_last() -> None:
     watch = Watch(answering=())
 
     watch.run(ALONE_S - STEP_S)
-    assert not watch.contact.silent
-    watch.contact.hear(S0, watch.now_s)
+    assert not watch.contact.unresponsive
+    watch.contact.on_message(S0, watch.now_s)
     watch.answering = (S0,)
     watch.run(PATIENCE_S - STEP_S)
-    assert not watch.contact.silent, "the other has as long to come back"
+    assert not watch.contact.unresponsive, "the other has as long to come back"
     watch.run(2 * STEP_S)
 
-    assert watch.contact.silent == {S1}
+    assert watch.contact.unresponsive == {S1}
 
 
 def test_alone_for_very_long_it_waits_for_nobody() -> None:
@@ -152,8 +152,8 @@ def test_alone_for_very_long_it_waits_for_nobody() -> None:
 
     watch.run(ALONE_S + STEP_S)
 
-    assert watch.contact.silent == {S0, S1}
-    assert watch.contact.hopeless == 5
+    assert watch.contact.unresponsive == {S0, S1}
+    assert watch.contact.expired_below == 5
 
 
 def test_a_pause_of_this_very_process_is_held_against_nobody() -> None:
@@ -163,8 +163,8 @@ def test_a_pause_of_this_very_process_is_held_against_nobody() -> None:
     watch.now_s += 1000.0
     watch.run(0.0)
 
-    assert not watch.contact.silent
-    assert watch.contact.hopeless == 0
+    assert not watch.contact.unresponsive
+    assert watch.contact.expired_below == 0
 
 
 def test_while_nothing_waits_there_is_nothing_to_wake_for() -> None:
@@ -172,7 +172,7 @@ def test_while_nothing_waits_there_is_nothing_to_wake_for() -> None:
     watch.run(STEP_S)
     assert watch.contact.wake_at_s is not None
 
-    watch.contact.rest()
+    watch.contact.stop()
 
     assert watch.contact.wake_at_s is None
 
@@ -185,7 +185,7 @@ def silence(desk: Desk, *, of: ProcessId, seconds: float = LIMITS.give_up_s + 2 
     end_s = desk.now_s + seconds
     outputs = []
     while desk.now_s < end_s:
-        outputs += [desk.pass_time(STEP_S / 2), desk.tell(ROUTER, Quorum(True))]
+        outputs += [desk.pass_time(STEP_S / 2), desk.tell(ROUTER, QuorumStatus(True))]
         for peer, message in [*outputs[-2].send, *outputs[-1].send]:
             if isinstance(message, Ping) and peer != of:
                 outputs.append(desk.tell(peer, Pong(message.sent_s)))
@@ -195,7 +195,7 @@ def silence(desk: Desk, *, of: ProcessId, seconds: float = LIMITS.give_up_s + 2 
 def test_what_a_silent_process_may_never_confirm_is_unknown() -> None:
     desk = connected(ROUTER, limits=LIMITS)
     desk.ask(add(1, 1), read_all())
-    desk.core.configure(77, b"create")
+    desk.core.submit_config(77, b"create")
     desk.flush()
 
     silence(desk, of=S1)
@@ -234,7 +234,7 @@ def test_what_was_confirmed_is_not_unknown() -> None:
 
 def test_a_read_of_a_replica_that_keeps_silent_ends() -> None:
     desk = connected(ROUTER, limits=LIMITS)
-    desk.core.ask(900, S1, lambda number: ReadReplica(number, 0, FULL_RING, (0,)))
+    desk.core.send_request(900, S1, lambda number: ReadReplica(number, 0, FULL_RING, (0,)))
     desk.flush()
 
     silence(desk, of=S1)
@@ -247,7 +247,7 @@ def test_a_replica_may_be_read_although_nothing_was_asked_of_anybody_for_long() 
     desk = connected(ROUTER, limits=LIMITS)
     desk.pass_time(2 * LIMITS.alone_s)
 
-    desk.core.ask(900, S1, lambda number: ReadReplica(number, 0, FULL_RING, (0,)))
+    desk.core.send_request(900, S1, lambda number: ReadReplica(number, 0, FULL_RING, (0,)))
     desk.flush()
 
     assert desk.outcome(900) is None

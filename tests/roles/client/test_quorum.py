@@ -7,7 +7,7 @@ from crescando.errors import NoQuorumError
 from crescando.roles.client.liveness import QuorumWatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
-from crescando.routing.ecast.messages import Pulse, Quorum
+from crescando.routing.ecast.messages import Pulse, QuorumStatus
 from crescando.types import ProcessId
 from tests.roles.client.test_core import ROUTER, Desk
 from tests.roles.storage.test_core import add, read_all
@@ -20,7 +20,7 @@ def watch_of(*routers: ProcessId) -> QuorumWatch:
     watch = QuorumWatch(2.0, 10.0)
     for router in routers:
         watch.on_connected(router)
-    assert not watch.look(0.0)
+    assert not watch.poll(0.0)
     return watch
 
 
@@ -28,8 +28,8 @@ def look_until(watch: QuorumWatch, now_s: float, end_s: float) -> bool:
     """Look whenever the watch asks for it."""
     while watch.wake_at_s is not None and watch.wake_at_s <= end_s:
         now_s = watch.wake_at_s
-        watch.look(now_s)
-    return watch.look(end_s)
+        watch.poll(now_s)
+    return watch.poll(end_s)
 
 
 def test_a_router_that_hangs_is_not_hoped_for_without_end() -> None:
@@ -40,8 +40,8 @@ def test_a_router_that_hangs_is_not_hoped_for_without_end() -> None:
     assert look_until(watch, 9.9, 10.1)
 
     assert "has responded for 10 s" in str(watch.error("no"))
-    watch.hear(ROUTER)
-    assert not watch.look(10.2)
+    watch.on_message(ROUTER)
+    assert not watch.poll(10.2)
 
 
 def test_a_leader_that_speaks_is_hoped_for() -> None:
@@ -49,7 +49,7 @@ def test_a_leader_that_speaks_is_hoped_for() -> None:
     watch.on_quorum(OTHER, is_there=False)
 
     for second in range(1, 100):
-        watch.hear(ROUTER)
+        watch.on_message(ROUTER)
         assert not look_until(watch, second - 1.0, float(second))
 
 
@@ -58,7 +58,7 @@ def test_one_that_says_there_is_no_leader_gives_no_hope_by_speaking() -> None:
     watch.on_quorum(OTHER, is_there=False)
 
     for second in range(1, 12):
-        watch.hear(OTHER)
+        watch.on_message(OTHER)
         look_until(watch, second - 1.0, float(second))
 
     assert watch.is_lost
@@ -67,8 +67,8 @@ def test_one_that_says_there_is_no_leader_gives_no_hope_by_speaking() -> None:
 def test_a_pause_of_its_own_is_no_silence_of_the_routers() -> None:
     watch = watch_of(ROUTER)
 
-    assert not watch.look(1000.0)
-    assert not watch.look(1001.0)
+    assert not watch.poll(1000.0)
+    assert not watch.poll(1001.0)
 
 
 def test_without_a_router_that_speaks_everything_ends_though_the_sessions_last() -> None:
@@ -106,5 +106,5 @@ def test_a_leader_speaks_no_more_to_one_that_was_expelled() -> None:
         desk.pass_time(0.5)
 
     assert desk.outcome(2) is None
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
     assert isinstance(desk.outcome(2), NoQuorumError)

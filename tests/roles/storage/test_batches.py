@@ -9,7 +9,7 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.engine.statement.operations import Operations
-from crescando.protocol.messages import Forget
+from crescando.protocol.messages import CancelReads
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.scheduler import decoding
@@ -87,14 +87,16 @@ def test_what_comes_as_columns_is_answered_as_if_it_came_one_by_one(
                 if isinstance(step, list)
                 for entry in step
             )
-            desk.tell(client, Forget(tuple(unwanted)))
+            desk.tell(client, CancelReads(tuple(unwanted)))
             if runs_now:
                 answer |= told(desk.run())
         numbers[client] += len(requests)
     for desk, answer in zip(desks, answers, strict=True):
         answer |= told(desk.run())
         for client in (ALICE, BOB):
-            assert not any(not is_write for _, is_write in desk.core.reporter.ledger(client).scopes.values())
+            assert not any(
+                not is_write for _, is_write in desk.core.reporter.outcome_cache(client).scopes.values()
+            )
 
     one_by_one, as_columns = answers
     called_off = one_by_one.keys() ^ as_columns.keys()

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.protocol.messages import Answered, Forget, Inquire, Inquired
+from crescando.protocol.messages import CancelReads, Inquire, InquiryReply, OutcomesAck
 from crescando.roles.storage.cycles import Execution
-from crescando.roles.storage.outcome_cache import FORGOTTEN_MAX
+from crescando.roles.storage.outcome_cache import CANCELLED_MAX
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, add, insert, read_all
 from tests.roles.storage.test_reads import inject, part
@@ -28,9 +28,9 @@ def test_a_read_that_waits_is_dropped_and_nothing_is_known_of_it() -> None:
     desk.deliver(BOB, 2, read_all())
     desk.flush()
 
-    desk.tell(ALICE, Forget((2,)))
+    desk.tell(ALICE, CancelReads((2,)))
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2, 3))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2, 3))), InquiryReply)
     assert [queued.number for queued in answer.queued] == [3]
     assert desk.core.n_queued == 3, "the insert is being executed"
     assert sorted(told(desk.run())) == [("alice", 3), ("bob", 2)]
@@ -42,9 +42,9 @@ def test_a_write_happens_whatever_its_client_says() -> None:
     desk.deliver(ALICE, 1, insert(1))
     desk.flush()
     desk.deliver(ALICE, 2, add(5, 1))
-    desk.tell(ALICE, Forget((2,)))
+    desk.tell(ALICE, CancelReads((2,)))
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2,))), InquiryReply)
     desk.run()
 
     assert [queued.number for queued in answer.queued] == [2]
@@ -53,7 +53,7 @@ def test_a_write_happens_whatever_its_client_says() -> None:
 
 def test_a_read_that_is_called_off_before_it_comes_never_runs() -> None:
     desk = Desk()
-    desk.tell(ALICE, Forget((2, -7)))
+    desk.tell(ALICE, CancelReads((2, -7)))
     desk.deliver(ALICE, 1, insert(1), read_all(), read_all())
     desk.flush()
     inject(desk, 77, part(desk, 77, read_all(), first=7), part(desk, 77, read_all(), first=7, client=BOB))
@@ -72,7 +72,7 @@ def test_a_read_of_the_running_cycle_is_left_at_the_next_block() -> None:
     assert work.cancelled is not None
     assert work.cancelled() == frozenset()
 
-    desk.tell(ALICE, Forget((2,)))
+    desk.tell(ALICE, CancelReads((2,)))
 
     assert work.cancelled() == {(ALICE, 2)}
     assert told(desk.run()) == [("alice", 3)]
@@ -81,13 +81,13 @@ def test_a_read_of_the_running_cycle_is_left_at_the_next_block() -> None:
     assert (desk.work[0].cancelled or set)() == frozenset()
 
 
-@pytest.mark.parametrize("n", [FORGOTTEN_MAX * 3])
+@pytest.mark.parametrize("n", [CANCELLED_MAX * 3])
 def test_what_is_remembered_of_them_is_bounded_and_ends(n: int) -> None:
     desk = Desk()
-    desk.tell(ALICE, Forget(tuple(range(10, 10 + n))))
-    ledger = desk.core.reporter.ledger(ALICE)
-    assert len(ledger.forgotten) == FORGOTTEN_MAX
+    desk.tell(ALICE, CancelReads(tuple(range(10, 10 + n))))
+    ledger = desk.core.reporter.outcome_cache(ALICE)
+    assert len(ledger.cancelled) == CANCELLED_MAX
 
-    desk.tell(ALICE, Answered(10 + n))
+    desk.tell(ALICE, OutcomesAck(10 + n))
 
-    assert not ledger.forgotten
+    assert not ledger.cancelled

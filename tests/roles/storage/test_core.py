@@ -18,13 +18,22 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters, encode_shapes
 from crescando.process import Output
-from crescando.protocol.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, ReadReplica, Taken
+from crescando.protocol.messages import (
+    Attach,
+    Inquire,
+    InquiryReply,
+    OutcomesAck,
+    PageCredit,
+    Ping,
+    Pong,
+    ReadReplica,
+)
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Execution
-from crescando.roles.storage.outbox import PIECES_OPEN_MAX
+from crescando.roles.storage.outbox import PAGES_IN_FLIGHT_MAX
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Delivery, Message, gather, submission
 from crescando.routing.ecast.messages import Lease, LeaseRequest
@@ -86,7 +95,7 @@ class Desk:
             ME, multicast=self.multicast, config=config, config_type=Rubberband, limits=limits
         )
         self.engine = ScanEngine(block_rows=8)
-        self.engine.set_arcs(config.owned_arcs(ME))
+        self.engine.set_ranges(config.owned_arcs(ME))
         self.instance = 0
         self.now_s = 0.0
         self.core.on_start(0.0)
@@ -412,7 +421,7 @@ def test_a_write_without_a_scope_is_not_reported_but_known() -> None:
 
     assert desk.run() == []
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(5, (1,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(5, (1,))), InquiryReply)
     assert answer.inquiry == 5
     assert answer.queued == ()
     assert [(w.number, sum(c.affected for c in w.counts)) for w in reports(answer.written)] == [(1, 20)]
@@ -426,7 +435,7 @@ def test_a_client_without_a_session_gets_nothing_and_may_ask_later() -> None:
 
     desk.tell(ALICE, Attach())
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2))), InquiryReply)
     assert [w.number for w in reports(answer.written)] == [1]
     assert answer.queued == ()
 
@@ -440,10 +449,10 @@ def test_a_refused_write_is_told_again_to_a_client_that_was_away() -> None:
 
     desk.tell(ALICE, Attach())
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), InquiryReply)
     assert [(failed.number, failed.kind) for failed in answer.failed] == [(1, "invalid")]
-    desk.tell(ALICE, Answered(1))
-    (forgotten,) = sent(desk.tell(ALICE, Inquire(2, (1,))), Inquired)
+    desk.tell(ALICE, OutcomesAck(1))
+    (forgotten,) = sent(desk.tell(ALICE, Inquire(2, (1,))), InquiryReply)
     assert forgotten.failed == ()
 
 
@@ -456,7 +465,7 @@ def test_what_is_queued_is_promised_and_then_reported_for_all_it_owns() -> None:
     desk.deliver(ALICE, 1, insert(*range(20)), read_all(), scope=(first,))
     desk.flush()
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2, 3))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2, 3))), InquiryReply)
 
     assert [(q.number, q.scope, q.is_write) for q in answer.queued] == [
         (1, (first,), True),
@@ -477,12 +486,12 @@ def test_a_promise_about_a_write_that_is_refused_is_kept_no_longer() -> None:
     desk.deliver(ALICE, 1, Request(stale, write.parameters, write.ranges))
     desk.flush()
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), InquiryReply)
     results = desk.run()
 
     assert [q.number for q in answer.queued] == [1]
     assert [f.number for r in results for f in r.failed] == [1]
-    assert not any(ledger.report_all for ledger in desk.core.reporter.ledgers)
+    assert not any(ledger.report_all for ledger in desk.core.reporter.caches)
 
 
 def test_outcomes_are_forgotten_once_the_client_has_them() -> None:
@@ -490,10 +499,10 @@ def test_outcomes_are_forgotten_once_the_client_has_them() -> None:
     desk.deliver(ALICE, 1, insert(1), insert(2), insert(3))
     desk.run()
 
-    desk.tell(ALICE, Answered(2))
-    desk.tell(ALICE, Answered(1))
+    desk.tell(ALICE, OutcomesAck(2))
+    desk.tell(ALICE, OutcomesAck(1))
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2, 3))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1, 2, 3))), InquiryReply)
     assert [w.number for w in reports(answer.written)] == [3]
 
 
@@ -503,7 +512,7 @@ def test_outcomes_that_a_client_never_takes_are_bounded() -> None:
         desk.deliver(ALICE, number, insert(number))
         desk.run()
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, tuple(range(1, 8)))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, tuple(range(1, 8)))), InquiryReply)
 
     assert [written.number for written in reports(answer.written)] == [5, 6, 7]
 
@@ -515,7 +524,7 @@ def vote_out(desk: Desk, client: ProcessId, number: int = 2) -> None:
 
 
 def known_of(desk: Desk, client: ProcessId, *numbers: int) -> list[int]:
-    (answer,) = sent(desk.tell(client, Inquire(1, numbers)), Inquired)
+    (answer,) = sent(desk.tell(client, Inquire(1, numbers)), InquiryReply)
     return [written.number for written in reports(answer.written)]
 
 
@@ -529,13 +538,13 @@ def test_a_client_that_was_voted_out_may_come_back_and_ask_for_a_while() -> None
 
     # The second was still queued when it was voted out.
     assert known_of(desk, ALICE, 1, 2) == [1, 2]
-    desk.tell(ALICE, Answered(1))
+    desk.tell(ALICE, OutcomesAck(1))
     assert known_of(desk, ALICE, 1, 2) == [2]
     assert (desk.flush().wake_at_s or math.inf) <= limits.gone_s
     desk.core.flush(limits.gone_s)
 
     assert known_of(desk, ALICE, 2) == []
-    assert len(desk.core.reporter.ledgers) == 0
+    assert len(desk.core.reporter.caches) == 0
 
 
 def test_of_those_that_were_voted_out_so_much_is_kept_and_the_longest_gone_is_forgotten_first() -> None:
@@ -558,13 +567,13 @@ def test_nothing_is_kept_of_a_client_that_left_or_to_which_nothing_is_owed() -> 
     desk.deliver(ALICE, 1, insert(1))
     desk.deliver(BOB, 1, insert(2))
     desk.run()
-    desk.tell(BOB, Answered(1))
+    desk.tell(BOB, OutcomesAck(1))
 
     desk.deliver(ALICE, 2, encode_message(Leave(ALICE)))
     vote_out(desk, BOB)
 
     assert not desk.core.config.is_member(ALICE)
-    assert len(desk.core.reporter.ledgers) == 0
+    assert len(desk.core.reporter.caches) == 0
 
 
 def test_one_client_is_told_nothing_about_anothers_operations() -> None:
@@ -572,7 +581,7 @@ def test_one_client_is_told_nothing_about_anothers_operations() -> None:
     desk.deliver(ALICE, 1, insert(1))
     desk.run()
 
-    (answer,) = sent(desk.tell(BOB, Inquire(1, (1,))), Inquired)
+    (answer,) = sent(desk.tell(BOB, Inquire(1, (1,))), InquiryReply)
 
     assert (answer.queued, answer.written) == ((), ())
 
@@ -633,7 +642,7 @@ def test_an_expelled_process_stops() -> None:
 
 def test_a_client_that_takes_nothing_holds_up_nobody_but_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PIECE_BYTES", 24)
+        monkeypatch.setattr(module, "PART_BYTES", 24)
     desk = Desk()
     desk.deliver(ALICE, 1, *(insert(k) for k in range(1, 8)))
     desk.run()
@@ -642,31 +651,31 @@ def test_a_client_that_takes_nothing_holds_up_nobody_but_itself(monkeypatch: pyt
     desk.deliver(BOB, 1, add(1, 1))
     sent_first = desk.run()
     pieces = [results for results in sent_first if results.rows]
-    assert len(pieces) == PIECES_OPEN_MAX
+    assert len(pieces) == PAGES_IN_FLIGHT_MAX
     assert [counts(results) for results in sent_first if results.to == BOB] == [[(1, 1)]]
 
     # Who asks meanwhile hears that the answer is on its way.
-    (inquired,) = sent(desk.tell(ALICE, Inquire(1, (8,))), Inquired)
+    (inquired,) = sent(desk.tell(ALICE, Inquire(1, (8,))), InquiryReply)
     assert [queued.number for queued in inquired.queued] == [8]
     while pieces[-1].rows[0].has_more:
-        pieces += sent(desk.tell(ALICE, Taken(1)), Results)
+        pieces += sent(desk.tell(ALICE, PageCredit(1)), Results)
     assert [results.rows[0].part for results in pieces] == list(range(len(pieces)))
     assert sum(len(results.rows[0].columns[0]) for results in pieces) == 7
-    (inquired,) = sent(desk.tell(ALICE, Inquire(2, (8,))), Inquired)
+    (inquired,) = sent(desk.tell(ALICE, Inquire(2, (8,))), InquiryReply)
     assert inquired.queued == ()
 
 
 def test_what_waits_for_a_client_ends_with_its_session(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PIECE_BYTES", 24)
+        monkeypatch.setattr(module, "PART_BYTES", 24)
     desk = Desk()
     desk.deliver(ALICE, 1, *(insert(k) for k in range(1, 9)), read_all())
     desk.run()
 
     desk.core.on_disconnected(ALICE, 0.0)
-    (inquired,) = sent(desk.tell(ALICE, Inquire(1, (9,))), Inquired)
+    (inquired,) = sent(desk.tell(ALICE, Inquire(1, (9,))), InquiryReply)
     assert inquired.queued == ()
-    assert sent(desk.tell(ALICE, Taken(4)), Results) == []
+    assert sent(desk.tell(ALICE, PageCredit(4)), Results) == []
 
 
 def test_whoever_is_told_little_is_told_first() -> None:
@@ -687,7 +696,7 @@ def entering(worked_s: float, took_s: float) -> int:
         desk.flush()
         while desk.work:
             result = desk.work.pop().run(desk.engine)
-            told = dataclasses.replace(result, took_s=took_s, worked_s=worked_s)
+            told = dataclasses.replace(result, took_s=took_s, cpu_s=worked_s)
             desk.core.on_executed(told, desk.now_s)
             desk.flush()
     desk.deliver(ALICE, first, *[read_all()] * 600)

@@ -2,7 +2,7 @@
 
 from crescando.engine.base import Results
 from crescando.engine.scan import generations
-from crescando.protocol.messages import Forget, Inquire, Inquired
+from crescando.protocol.messages import CancelReads, Inquire, InquiryReply
 from crescando.roles.storage.scheduler.deferred import GATHERING_CYCLES, SCANS_MAX
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
@@ -54,7 +54,7 @@ def test_a_write_completes_before_an_earlier_long_read_that_does_not_see_it():
 
     assert [counts(each) for each in desk.run()] == [[(1, 1)]]
 
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2,))), InquiryReply)
     assert [each.number for each in answer.queued] == [2]
     assert (desk.core.is_idle, desk.core.n_queued) == (False, 2)
     assert desk.core.n_bytes_queued > 0
@@ -83,7 +83,7 @@ def test_cancellation_reaches_running_waiting_and_not_yet_deferred_reads():
     desk.deliver(ALICE, 6, read_all())
     assert desk.flush().execute is not None
 
-    assert not sent(desk.tell(ALICE, Forget((2, 4, 6))), Results)
+    assert not sent(desk.tell(ALICE, CancelReads((2, 4, 6))), Results)
 
     assert sorted(number for _, number, _ in totals(desk.run() + desk.finish())) == [3, 5]
     assert desk.core.is_idle
@@ -95,7 +95,7 @@ def test_a_scan_whose_reads_are_all_cancelled_ends_with_its_slice():
     desk.run()
     desk.slice()
 
-    desk.tell(ALICE, Forget((2, 3)))
+    desk.tell(ALICE, CancelReads((2, 3)))
 
     assert desk.slice() == []
     assert desk.core.is_idle

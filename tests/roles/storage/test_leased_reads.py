@@ -12,10 +12,10 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.protocol.messages import Attach, BasicRefused, Forget, Ping, Pong, ReadBasic, ReadReplica
+from crescando.protocol.messages import Attach, BasicRefused, CancelReads, Ping, Pong, ReadBasic, ReadReplica
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.leased_reads import RENEWALS, Serving, ServingLease, covers
+from crescando.roles.storage.leased_reads import RENEWALS, LeasedReads, ServingLease, _is_whole_ranges
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused
@@ -86,22 +86,22 @@ def grant(desk: Desk, *, position: int = -1, after_s: float = 0.0) -> None:
 
 def test_a_lease_is_counted_from_the_sending_of_the_request() -> None:
     lease = ServingLease(1.5)
-    ((_, request),) = lease.ask(10.0, ROUTER)
+    ((_, request),) = lease.request(10.0, ROUTER)
 
     lease.on_lease(Lease(request.sent_s, 5))
 
-    assert lease.holds(11.49), "however late the answer came"
-    assert not lease.holds(11.5)
+    assert lease.is_valid(11.49), "however late the answer came"
+    assert not lease.is_valid(11.5)
 
 
 def test_nothing_is_served_before_the_first_answer_nor_for_a_request_that_was_not_made() -> None:
     lease = ServingLease(1.5)
-    assert not lease.holds(0.0)
-    lease.ask(10.0, ROUTER)
+    assert not lease.is_valid(0.0)
+    lease.request(10.0, ROUTER)
 
     lease.on_lease(Lease(1_000.0, 5))
 
-    assert not lease.holds(10.1)
+    assert not lease.is_valid(10.1)
 
 
 def test_a_lease_is_renewed_before_it_ends_and_asked_of_a_new_leader_at_once() -> None:
@@ -109,25 +109,25 @@ def test_a_lease_is_renewed_before_it_ends_and_asked_of_a_new_leader_at_once() -
     other = ProcessId("router", "r2", 1)
 
     for tick in range(300):
-        asked += [tick / 100 for _ in lease.ask(tick / 100, ROUTER)]
+        asked += [tick / 100 for _ in lease.request(tick / 100, ROUTER)]
     gaps = np.diff(asked)
 
     assert len(asked) == pytest.approx(2 * RENEWALS, abs=1), "few messages, none per read"
     assert gaps.max() < 1.5 / 2
-    assert lease.ask(3.0001, other)
-    assert not lease.ask(3.0002, None)
-    assert lease.ask(3.0003, other), "whether it has lost what it was asked is unknown"
+    assert lease.request(3.0001, other)
+    assert not lease.request(3.0002, None)
+    assert lease.request(3.0003, other), "whether it has lost what it was asked is unknown"
 
 
 def test_an_older_answer_takes_nothing_back() -> None:
     lease = ServingLease(1.5)
-    lease.ask(1.0, ROUTER)
-    lease.ask(1.4, ROUTER)
+    lease.request(1.0, ROUTER)
+    lease.request(1.4, ROUTER)
 
     lease.on_lease(Lease(1.4, 9))
     lease.on_lease(Lease(1.0, 5))
 
-    assert lease.holds(2.8)
+    assert lease.is_valid(2.8)
     assert lease.floor == 9
 
 
@@ -187,7 +187,7 @@ def test_a_read_that_waits_in_vain_is_refused_and_another_replica_may_know_more(
     (refused,) = sent(output, BasicRefused, to=ALICE)
     assert refused.numbers == (1,)
     assert refused.is_busy
-    assert not refused.layout
+    assert not refused.config
     assert "not received the log beyond position -1" in refused.reason
     assert not desk.run()
 
@@ -214,7 +214,7 @@ def test_who_does_not_own_a_range_says_who_does() -> None:
 
     (refused,) = sent(output, BasicRefused, to=ALICE)
     assert (refused.position, refused.is_busy) == (9, False)
-    assert Rubberband.decode(refused.layout) == desk.core.config
+    assert Rubberband.decode(refused.config) == desk.core.config
     assert not desk.work
     assert not sent(ask(desk, scope=mine, first=2), BasicRefused)
     assert desk.work
@@ -277,14 +277,14 @@ def test_what_is_held_is_bounded() -> None:
         refused += len(sent(ask(desk, *[read_all()] * 50, seen=80, first=first), BasicRefused))
 
     assert refused > 50
-    assert sum(held.ask.reads.n_bytes for held in desk.core._serving._held) <= 20_000
+    assert sum(held.request.reads.n_bytes for held in desk.core._leased_reads._waiting) <= 20_000
 
 
 def test_a_read_that_is_called_off_while_it_is_held_never_runs() -> None:
     desk = served()
     ask(desk, seen=80)
 
-    desk.tell(ALICE, Forget((-1,)))
+    desk.tell(ALICE, CancelReads((-1,)))
     reach(desk, 80)
 
     assert not desk.run()
@@ -312,7 +312,7 @@ def _spread() -> Rubberband:
 def _arcs(config: Any) -> tuple[Scope, Scope]:
     """Give a scope that this process owns, and one that it does not."""
     owned = config.owned_arcs(ME)
-    other = [arc for arc in config.ring.arcs if arc not in owned]
+    other = [arc for arc in config.ring.key_ranges if arc not in owned]
     return (owned[0],), (other[0],)
 
 
@@ -464,13 +464,13 @@ def test_a_process_that_wakes_from_a_long_pause_shows_nothing_of_before() -> Non
 class Planted(Desk):
     """A storage process with another judge of what may be shown."""
 
-    def __init__(self, serving: type[Serving], *, config: Rubberband = CONFIG) -> None:
+    def __init__(self, serving: type[LeasedReads], *, config: Rubberband = CONFIG) -> None:
         super().__init__(config=config)
-        self.core._serving = serving(ME, self.core.limits)
+        self.core._leased_reads = serving(ME, self.core.limits)
         grant(self)
 
 
-class CountedFromTheReply(Serving):
+class CountedFromTheReply(LeasedReads):
     def __init__(self, me: ProcessId, limits: StorageLimits) -> None:
         super().__init__(me, limits)
         self.lease = _FromReply(limits.lease_s)
@@ -479,23 +479,23 @@ class CountedFromTheReply(Serving):
 class _FromReply(ServingLease):
     is_told = False
 
-    def holds(self, now_s: float) -> bool:
+    def is_valid(self, now_s: float) -> bool:
         if self.is_told:
             self._until_s, self.is_told = now_s + self.length_s, False
-        return super().holds(now_s)
+        return super().is_valid(now_s)
 
-    def on_lease(self, answer: Lease) -> None:
+    def on_lease(self, reply: Lease) -> None:
         self.is_told = True
 
 
-class CheckedAtAdmissionOnly(Serving):
-    def screen(self, send: Any, now_s: float) -> Any:
+class CheckedAtAdmissionOnly(LeasedReads):
+    def check_lease(self, send: Any, now_s: float) -> Any:
         return send
 
 
-class SessionIgnored(Serving):
-    def take(self, client: ProcessId, ask: ReadBasic) -> bool:
-        return super().take(client, msgspec.structs.replace(ask, seen=-1))
+class SessionIgnored(LeasedReads):
+    def take(self, client: ProcessId, request: ReadBasic) -> bool:
+        return super().take(client, msgspec.structs.replace(request, seen=-1))
 
 
 def shows_after_a_slow_answer(desk: Desk) -> bool:
@@ -525,8 +525,8 @@ def shows_what_its_session_has_left_behind(desk: Desk) -> bool:
         (SessionIgnored, shows_what_its_session_has_left_behind),
     ],
 )
-def test_a_planted_judge_shows_what_is_over(plant: type[Serving], scene: Callable[[Desk], bool]) -> None:
-    assert not scene(served(Planted(Serving)))
+def test_a_planted_judge_shows_what_is_over(plant: type[LeasedReads], scene: Callable[[Desk], bool]) -> None:
+    assert not scene(served(Planted(LeasedReads)))
     assert scene(served(Planted(plant)))
 
 
@@ -549,14 +549,14 @@ def test_a_scope_is_owned_if_it_is_made_of_whole_owned_arcs() -> None:
             for arc in arcs
         )
 
-        assert covers(owned, scope) == (positions <= inside and is_whole), (owned, scope)
+        assert _is_whole_ranges(owned, scope) == (positions <= inside and is_whole), (owned, scope)
 
 
 def test_the_whole_ring_is_owned_arc_by_arc() -> None:
-    assert covers((FULL_RING,), (FULL_RING,))
-    assert covers((KeyRange(0, 9), KeyRange(10, RING_MAX)), (FULL_RING,))
-    assert not covers((KeyRange(0, 9), KeyRange(11, RING_MAX)), (FULL_RING,))
-    assert not covers((), ())
+    assert _is_whole_ranges((FULL_RING,), (FULL_RING,))
+    assert _is_whole_ranges((KeyRange(0, 9), KeyRange(10, RING_MAX)), (FULL_RING,))
+    assert not _is_whole_ranges((KeyRange(0, 9), KeyRange(11, RING_MAX)), (FULL_RING,))
+    assert not _is_whole_ranges((), ())
 
 
 def test_a_storage_process_answers_whom_it_must_whatever_it_shows() -> None:

@@ -70,7 +70,7 @@ def test_whatever_comes_when_is_known_until_the_client_has_it(seed: int) -> None
             note(piece)
         elif n:
             answered = rng.randrange(answered, n + 1)
-            book.forget(answered)
+            book.acknowledge(answered)
             wanted = {number: counts for number, counts in wanted.items() if number > answered}
         assert known(book, *range(1, n + 1)) == wanted
         assert len(book.written) == sum(map(len, book.written))
@@ -99,7 +99,7 @@ def test_outcomes_travel_as_far_as_they_concern_the_range_and_lie_before_it_was_
     monkeypatch.setattr(ledger, "SLICE", 2)
     monkeypatch.setattr(reporting, "SLICE", 2)
     sender, receiver = reporter(CLIENT), reporter(CLIENT)
-    book = sender.ledger(CLIENT)
+    book = sender.outcome_cache(CLIENT)
     book.keep_written(written(range(1, 6), 0, 1), 100)
     book.keep_late(written([2, 4], 2), 100)
     for number in (6, 7):
@@ -110,10 +110,10 @@ def test_outcomes_travel_as_far_as_they_concern_the_range_and_lie_before_it_was_
     assert all(isinstance(each, Outcomes) and each.client == CLIENT for each in sent)
     assert max(sum(map(len, each.written)) for each in sent) == 2
     for each in sent:
-        receiver.keep_moved(each, 0.0)
-        receiver.keep_moved(each, 0.0)
+        receiver.keep_transferred(each, 0.0)
+        receiver.keep_transferred(each, 0.0)
 
-    told = receiver.ledger(CLIENT)
+    told = receiver.outcome_cache(CLIENT)
     assert known(told, *range(1, 8)) == {
         n: {ARCS[1]: 10 * n + 1} | ({ARCS[2]: 10 * n + 2} if n in (2, 4) else {}) for n in range(1, 6)
     }
@@ -138,7 +138,7 @@ def test_outcomes_that_returned_much_travel_apart(monkeypatch: pytest.MonkeyPatc
     rows = Column(DataType.INT64, np.arange(50))
     sender = reporter(CLIENT)
     many = [Written.of(n, 10 * n, [Count(ARCS[0], 50, 0, None, (rows,))]) for n in range(1, 6)]
-    sender.ledger(CLIENT).keep_written(join_written(many), 100)
+    sender.outcome_cache(CLIENT).keep_written(join_written(many), 100)
 
     sent = sender.outcomes((ARCS[0],), 1000)
 
@@ -149,8 +149,8 @@ def test_outcomes_that_returned_much_travel_apart(monkeypatch: pytest.MonkeyPatc
 
 def test_outcomes_of_a_client_that_was_cut_off_are_kept_for_a_while() -> None:
     receiver = reporter(CLIENT)
-    receiver.keep_moved(Outcomes(GONE, (written([3], 1),), ()), 5.0)
+    receiver.keep_transferred(Outcomes(GONE, (written([3], 1),), ()), 5.0)
 
-    assert known(receiver.ledger(GONE), 3)
-    receiver.ledgers.flush(5.0 + StorageLimits().gone_s)
-    assert len(receiver.ledgers) == 0
+    assert known(receiver.outcome_cache(GONE), 3)
+    receiver.caches.flush(5.0 + StorageLimits().gone_s)
+    assert len(receiver.caches) == 0

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.engine.statement.shape import Kind, encode_shapes
-from crescando.protocol.messages import Inquire, Inquired
+from crescando.protocol.messages import Inquire, InquiryReply
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.routing.base import ReadsEvent
@@ -127,5 +127,5 @@ def test_an_inquiry_knows_nothing_of_reads_outside_the_order() -> None:
 
     output = desk.tell(ALICE, Inquire(1, (1, -1)))
 
-    (answer,) = sent(output, Inquired)
+    (answer,) = sent(output, InquiryReply)
     assert answer.queued == ()

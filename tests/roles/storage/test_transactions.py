@@ -7,8 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.statement.shape import STEPS_MAX, Call, encode_call, encode_parameters, encode_shapes
-from crescando.protocol.messages import Inquire, Inquired
+from crescando.engine.statement.shape import (
+    STEPS_MAX,
+    CallPayload,
+    encode_call,
+    encode_parameters,
+    encode_shapes,
+)
+from crescando.protocol.messages import Inquire, InquiryReply
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
 from crescando.routing.batch import Message
@@ -18,8 +24,8 @@ from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, Desk, add, add_to_all, counts, insert, read_all
 
 
-def call(request: Request, shape: int) -> Call:
-    return Call(shape, encode_parameters(request.shape, request.parameters))
+def call(request: Request, shape: int) -> CallPayload:
+    return CallPayload(shape, encode_parameters(request.shape, request.parameters))
 
 
 def transaction(*requests: Request) -> tuple[bytes, bytes]:
@@ -65,7 +71,7 @@ def test_whoever_reports_nothing_tells_of_it_when_asked() -> None:
     desk = Desk()
     deliver(desk, 1, insert(1), add(1, 1), scope=())
     assert not [written for results in desk.run() for written in results.written]
-    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), Inquired)
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (1,))), InquiryReply)
     (written,) = reports(answer.written)
     assert sorted({count.step for count in written.counts}) == [0, 1]
 
@@ -77,9 +83,9 @@ def malformed() -> dict[str, tuple[bytes, bytes, MessageKind]]:
     elsewhere = add(1, 1)
     foreign = msgspec.structs.replace(elsewhere.shape, table=7)
     swapped = transaction(Request(foreign, elsewhere.parameters, elsewhere.ranges), insert(1))
-    nested = encode_call(0, b"", (Call(0, b"", (Call(0, b""),)),))
-    many = encode_call(0, b"", (Call(0, b""),) * STEPS_MAX)
-    junk = encode_call(1, call(add(1, 1), 1).parameters, (Call(0, b"\xc1"),))
+    nested = encode_call(0, b"", (CallPayload(0, b"", (CallPayload(0, b""),)),))
+    many = encode_call(0, b"", (CallPayload(0, b""),) * STEPS_MAX)
+    junk = encode_call(1, call(add(1, 1), 1).parameters, (CallPayload(0, b"\xc1"),))
     return {
         "a read among its writes": (*with_read, MessageKind.WRITE),
         "reads in the guise of reads": (*reads, MessageKind.READ),

@@ -12,7 +12,7 @@ import random
 from collections import deque
 from dataclasses import dataclass, field
 
-from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
+from crescando.roles.supervisor.repair import Healer, HealingPolicy, RepairScheduler
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
 from crescando.routing.rubberband import (
@@ -40,7 +40,7 @@ class Voter:
     """A super: what it has delivered and submitted, and when it dies."""
 
     me: ProcessId
-    healing: Healing[Rubberband]
+    healing: RepairScheduler[Rubberband]
     n_delivered: int = 0
     next_number: int = 1
     sent: deque[Message] = field(default_factory=deque)
@@ -75,7 +75,8 @@ class Walk:
         self.configs = [self.config]
         self.ordered: list[Message] = []
         self.voters = [
-            Voter(super_(i), Healing(super_(i), healer or RingHealer(), self.policy)) for i in range(3)
+            Voter(super_(i), RepairScheduler(super_(i), healer or RingHealer(), self.policy))
+            for i in range(3)
         ]
         self.dead: set[ProcessId] = set()
         self.mute: set[ProcessId] = set()
@@ -122,7 +123,9 @@ class Walk:
         gone = self.dead | self.mute | {process}
         rings = [self.config.ring]
         for ring in rings:
-            if any(set(ring.owners(arc)) & self.config.storages <= gone for arc in range(len(ring.arcs))):
+            if any(
+                set(ring.owners(arc)) & self.config.storages <= gone for arc in range(len(ring.key_ranges))
+            ):
                 return False
         return True
 
@@ -157,15 +160,15 @@ class Walk:
             message = self.ordered[voter.n_delivered]
             voter.n_delivered += 1
             if message.sender == voter.me:
-                voter.healing.delivered(message.number)
+                voter.healing.on_delivered(message.number)
             body = decode_message(message.payload)
             if isinstance(body, Reconfigure):
-                voter.healing.began(body.transformation)
+                voter.healing.on_began(body.transformation)
         config = self.configs[voter.n_delivered]
         avoided = frozenset(voter.accused)
-        cure = voter.healing.look(config, config.supers, avoided, self.now_s)
+        cure = voter.healing.poll(config, config.supers, avoided, self.now_s)
         if cure is not None:
-            voter.healing.submitted(self._submit(voter.me, cure))
+            voter.healing.on_submitted(self._submit(voter.me, cure))
 
     def _promise(self) -> None:
         """Let receivers be ready some time after their change has begun."""
@@ -202,7 +205,7 @@ class Walk:
         except Refusal:
             for voter in self.voters:
                 if voter.me == message.sender:
-                    voter.healing.settle(message.number - 1, (message.number,), self.now_s)
+                    voter.healing.on_stable(message.number - 1, (message.number,), self.now_s)
             return
         if not before.is_member(message.sender) and not isinstance(body, Join):
             return
@@ -232,7 +235,9 @@ class Walk:
         n_gone = len(before.changes) + isinstance(body, Reconfigure) - len(after.changes)
         if n_gone and after.ring == before.ring:
             self.n_dropped += n_gone
-        if any(after.storages.isdisjoint(after.ring.owners(arc)) for arc in range(len(after.ring.arcs))):
+        if any(
+            after.storages.isdisjoint(after.ring.owners(arc)) for arc in range(len(after.ring.key_ranges))
+        ):
             self.violations.append("a range has no live owner")
         if after.ring.replication != self.f:
             self.violations.append(f"replication is {after.ring.replication}, not {self.f}")

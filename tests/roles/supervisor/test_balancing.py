@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crescando.errors import SpecError
-from crescando.protocol.messages import Weigh, Weighs
+from crescando.protocol.messages import SizeReply, SizeRequest
 from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.routing.rubberband import Rebalance, Reconfigure
 from crescando.types import ProcessId
@@ -25,17 +25,17 @@ class Scales:
         self.watch = Watch(RING, me=me, balancing=policy)
         self.alive = tuple(process for process in ALIVE if process != me)
 
-    def questions(self, seconds: float) -> dict[ProcessId, Weigh]:
-        found: dict[ProcessId, Weigh] = {}
+    def questions(self, seconds: float) -> dict[ProcessId, SizeRequest]:
+        found: dict[ProcessId, SizeRequest] = {}
         for _ in range(round(seconds * 2)):
             output = self.watch.pass_time(0.5, alive=self.alive)
-            found |= {peer: message for peer, message in output.send if isinstance(message, Weigh)}
+            found |= {peer: message for peer, message in output.send if isinstance(message, SizeRequest)}
         return found
 
-    def answer(self, questions: dict[ProcessId, Weigh], heavy: ProcessId, rows: int = 1_000) -> None:
+    def answer(self, questions: dict[ProcessId, SizeRequest], heavy: ProcessId, rows: int = 1_000) -> None:
         for process, question in questions.items():
             weights = tuple((rows if process == heavy else 1, 1) for _ in question.ranges)
-            self.watch.core.on_message(process, Weighs(question.request, weights), self.watch.now_s)
+            self.watch.core.on_message(process, SizeReply(question.request, weights), self.watch.now_s)
         self.watch.core.flush(self.watch.now_s)
 
     def moves(self) -> list[Reconfigure]:
@@ -99,14 +99,14 @@ def test_what_is_no_answer_to_the_question_is_ignored() -> None:
     questions = scales.questions(11.0)
     core, now_s = scales.watch.core, scales.watch.now_s
     for process, question in questions.items():
-        core.on_message(process, Weighs(question.request - 1, ((10**6, 1),) * len(question.ranges)), now_s)
-        core.on_message(process, Weighs(question.request, ()), now_s)
-        core.on_message(process, Weighs(question.request, ((10**6, 1),)), now_s)
-    core.on_message(storage(9), Weighs(1, ((1, 1),)), now_s)
+        core.on_message(process, SizeReply(question.request - 1, ((10**6, 1),) * len(question.ranges)), now_s)
+        core.on_message(process, SizeReply(question.request, ()), now_s)
+        core.on_message(process, SizeReply(question.request, ((10**6, 1),)), now_s)
+    core.on_message(storage(9), SizeReply(1, ((1, 1),)), now_s)
     core.flush(now_s)
 
     assert scales.moves() == []
-    assert not sent(core.flush(now_s), Weigh)
+    assert not sent(core.flush(now_s), SizeRequest)
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ import msgspec
 import numpy as np
 
 from crescando.process import Output
-from crescando.protocol.messages import Ping, Pong, Watched
+from crescando.protocol.messages import Ping, Pong, WatchReply
 from crescando.protocol.messages import Watch as Question
 from crescando.roles.supervisor.balancing import BalancingPolicy
-from crescando.roles.supervisor.core import Super, SuperTiming
+from crescando.roles.supervisor.core import SuperTiming, Supervisor
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import gather, submission
@@ -18,7 +18,7 @@ from crescando.routing.happenings import Event, Joined
 from crescando.routing.rubberband import ConfigMessage, Join, Rubberband, Suspect, Trust, decode_message
 from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.healing import RingHealer
-from crescando.routing.rubberband.history import happenings_of
+from crescando.routing.rubberband.history import ring_events_of
 from crescando.types import ProcessId, position
 from tests.roles.stage import ScriptedMulticast, sent
 from tests.routing.worlds import CLIENT, config_message, simple, storage, super_
@@ -38,13 +38,13 @@ def super_core(
     config: Rubberband | None,
     healing: HealingPolicy | None = None,
     balancing: BalancingPolicy | None = None,
-) -> Super[Rubberband]:
-    return Super(
+) -> Supervisor[Rubberband]:
+    return Supervisor(
         me,
         multicast=multicast,
         config=config,
         config_type=Rubberband,
-        observe=happenings_of,
+        observe=ring_events_of,
         healer=RingHealer(),
         healing=healing,
         balancer=RingBalancer(),
@@ -246,7 +246,7 @@ def test_one_that_is_no_member_any_more_is_left_alone() -> None:
     watch.deliver(PEER, Suspect(S0))
 
     watch.core.flush(watch.now_s)
-    assert not watch.core.following.is_member(S0)
+    assert not watch.core.follower.is_member(S0)
     watch.pass_time(4.0, alive=(S1, PEER, CLIENT, FIRST))
 
     assert watch.votes() == []
@@ -276,7 +276,7 @@ def test_one_that_starts_later_joins_and_watches_nobody_before_it_is_told_of_any
     watch.deliver(ME, Join(ME), config=CONFIG.encode())
     output = watch.core.flush(watch.now_s)
 
-    assert watch.core.following.config == CONFIG
+    assert watch.core.follower.config == CONFIG
     assert set(output.connect) == {S0, S1, PEER}
     watch.pass_time(4.0, alive=(S1, PEER, CLIENT, FIRST))
     assert watch.votes() == [Join(ME), Suspect(S0)]
@@ -397,13 +397,13 @@ def test_what_concerns_routers_goes_to_the_multicast() -> None:
 def test_whoever_asks_is_told_what_happened() -> None:
     watch = Watch()
     watch.core.on_message(CLIENT, Question(7, -1), watch.now_s)
-    assert not sent(watch.core.flush(watch.now_s), Watched)
+    assert not sent(watch.core.flush(watch.now_s), WatchReply)
 
     watch.deliver(storage(7), Join(storage(7)))
-    (told,) = sent(watch.core.flush(watch.now_s), Watched, to=CLIENT)
+    (told,) = sent(watch.core.flush(watch.now_s), WatchReply, to=CLIENT)
 
     at = position(1, 0)
-    assert told == Watched(7, -1, at, (Event(at, Joined(storage(7))),))
+    assert told == WatchReply(7, -1, at, (Event(at, Joined(storage(7))),))
 
 
 def test_one_that_joined_knows_what_happened_since() -> None:
@@ -411,6 +411,6 @@ def test_one_that_joined_knows_what_happened_since() -> None:
     watch.core.on_message(CLIENT, Question(7, -1), watch.now_s)
     watch.deliver(ME, Join(ME), config=CONFIG.encode())
 
-    (told,) = sent(watch.core.flush(watch.now_s), Watched)
+    (told,) = sent(watch.core.flush(watch.now_s), WatchReply)
 
-    assert told == Watched(7, position(1, 0), position(1, 0), ())
+    assert told == WatchReply(7, position(1, 0), position(1, 0), ())

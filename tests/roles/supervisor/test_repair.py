@@ -8,9 +8,9 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.roles.supervisor.repair import Healer, HealingPolicy
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband import Reconfigure, Replace, Rubberband
-from crescando.routing.rubberband.healing import NEVER, RingHealer
+from crescando.routing.rubberband.healing import NO_ATTEMPTS, RingHealer
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import ProcessId
 from tests.roles.supervisor.healing_walk import Walk
@@ -206,19 +206,19 @@ def found_in(seeds: int, faults: Callable[[int], list[str]]) -> list[str]:
 class Tireless(RingHealer):
     """Does not see that a cure has begun: all supers propose it again and again."""
 
-    def wounded(self, config: Rubberband, /) -> frozenset[ProcessId]:
+    def unrepaired(self, config: Rubberband, /) -> frozenset[ProcessId]:
         return frozenset(config.ring.processes) - config.storages
 
-    def cure(
+    def plan_repair(
         self,
         config: Rubberband,
         /,
         *,
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
-        tried: Mapping[Hashable, int] = NEVER,
+        tried: Mapping[Hashable, int] = NO_ATTEMPTS,
     ) -> Reconfigure | None:
-        failed = self.wounded(config)
+        failed = self.unrepaired(config)
         standbys = sorted(config.storages - set(config.ring.processes) - avoided)
         if not failed or not standbys:
             return None
@@ -233,17 +233,17 @@ class Tireless(RingHealer):
 class Hopeful(RingHealer):
     """Plans copies from processes that do not answer, though they are members."""
 
-    def cure(
+    def plan_repair(
         self,
         config: Rubberband,
         /,
         *,
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
-        tried: Mapping[Hashable, int] = NEVER,
+        tried: Mapping[Hashable, int] = NO_ATTEMPTS,
     ) -> Reconfigure | None:
         standbys = [process for process in config.standbys if process not in avoided]
-        for process in sorted(self.wounded(config)):
+        for process in sorted(self.unrepaired(config)):
             if standbys:
                 failed = frozenset(config.target.processes) - config.storages
                 try:
@@ -257,22 +257,22 @@ class Hopeful(RingHealer):
 class Zealous(RingHealer):
     """Takes whoever does not answer for failed."""
 
-    def wounded(self, config: Rubberband, /) -> frozenset[ProcessId]:
-        return super().wounded(config) | config.pending
+    def unrepaired(self, config: Rubberband, /) -> frozenset[ProcessId]:
+        return super().unrepaired(config) | config.pending
 
-    def cure(
+    def plan_repair(
         self,
         config: Rubberband,
         /,
         *,
         may_shrink: frozenset[ProcessId] = frozenset(),
         avoided: frozenset[ProcessId] = frozenset(),
-        tried: Mapping[Hashable, int] = NEVER,
+        tried: Mapping[Hashable, int] = NO_ATTEMPTS,
     ) -> Reconfigure | None:
         if config.pending and config.standbys:
             process = min(config.pending)
             return Reconfigure(Replace(process, config.standbys[0]), (), config.layout)
-        return super().cure(config, may_shrink=may_shrink, avoided=avoided, tried=tried)
+        return super().plan_repair(config, may_shrink=may_shrink, avoided=avoided, tried=tried)
 
 
 def test_planted_supers_that_act_for_ever_are_found() -> None:
@@ -288,10 +288,10 @@ def test_planted_cures_of_the_silent_are_found() -> None:
 
 
 def test_planted_suspicion_by_one_super_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    def convicted(self: Membership) -> tuple[ProcessId, ...]:
+    def convicted(self: AppMembership) -> tuple[ProcessId, ...]:
         return tuple(sorted({accused for accused, _ in self.votes}))
 
-    monkeypatch.setattr(Membership, "convicted", convicted)
+    monkeypatch.setattr(AppMembership, "convicted", convicted)
 
     assert "no majority has voted" in found_in(200, faults_of)[0]
 

@@ -10,7 +10,7 @@ from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
 from crescando.routing.base import MulticastEvent
 from crescando.routing.batch import Message, Submission, submission
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.rubberband import ConfigMessage, Join
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 from tests.routing.worlds import CLIENT, after, config_message, data_message, simple, storage, super_
@@ -22,7 +22,7 @@ CONFIG = after(simple(3, 2), (OTHER, Join(OTHER)))
 
 ARCS = {
     owners: KeyRange(arc.low, arc.low)
-    for arc in CONFIG.ring.arcs
+    for arc in CONFIG.ring.key_ranges
     for owners in [frozenset(CONFIG.live_owners(arc))]
 }
 """A point of the ring per pair of owners."""
@@ -48,8 +48,8 @@ def configure(number: int, body: ConfigMessage, *, sender: ProcessId = CLIENT) -
     return config_message(sender, body, number)
 
 
-def batch(*submissions: Submission) -> Batch:
-    return Batch(submissions)
+def batch(*submissions: Submission) -> InstanceBatch:
+    return InstanceBatch(submissions)
 
 
 def of(*messages: Message, acknowledged: int = 0) -> Submission:
@@ -77,11 +77,11 @@ class ScriptedOrder:
         self.round = 0
         self.answers = True
         self.answered = 0
-        self.open: deque[Batch] = deque()
-        self.proposed: list[Batch] = []
+        self.open: deque[InstanceBatch] = deque()
+        self.proposed: list[InstanceBatch] = []
         self.observed: list[Ballot] = []
         self.snapshots: list[tuple[ProcessId, int, Any]] = []
-        self.output: BroadcastOutput[Batch] = BroadcastOutput()
+        self.output: BroadcastOutput[InstanceBatch] = BroadcastOutput()
 
     @property
     def n_open(self) -> int:
@@ -99,20 +99,20 @@ class ScriptedOrder:
     def can_propose(self) -> bool:
         return self.is_leader and self.n_open < self.window
 
-    def propose(self, value: Batch) -> int:
+    def propose(self, value: InstanceBatch) -> int:
         self.open.append(value)
         self.proposed.append(value)
         return self.learned + len(self.open)
 
-    def open_values(self) -> list[Batch]:
+    def open_values(self) -> list[InstanceBatch]:
         return list(self.open)
 
-    def learn(self, value: Batch | None) -> None:
+    def learn(self, value: InstanceBatch | None) -> None:
         """Let the next instance be decided."""
         self.learned += 1
         self.output.learned.append((self.learned, value))
 
-    def decide(self) -> Batch:
+    def decide(self) -> InstanceBatch:
         """Let the oldest proposal be decided."""
         value = self.open.popleft()
         self.learn(value)
@@ -154,7 +154,7 @@ class ScriptedOrder:
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None: ...
 
-    def flush(self, now_s: float) -> BroadcastOutput[Batch]:
+    def flush(self, now_s: float) -> BroadcastOutput[InstanceBatch]:
         output, self.output = self.output, BroadcastOutput()
         return output
 

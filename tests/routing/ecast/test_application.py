@@ -16,13 +16,13 @@ from crescando.routing.ecast.messages import (
     Deliver,
     Expelled,
     Fenced,
-    Hello,
     Outdated,
     Pulse,
     Resume,
-    Route,
+    RouteRequest,
+    RouterHello,
+    RouterWelcome,
     Stable,
-    Welcome,
 )
 from crescando.routing.ecast.stability import entry_of
 from crescando.types import NO_POSITION, ProcessId, position
@@ -45,7 +45,7 @@ def connected(me: ProcessId = CLIENT) -> Application:
 def led(me: ProcessId = CLIENT, *, learned: int = 0) -> Application:
     """Give one that takes r1 for the leader."""
     app = connected(me)
-    app.on_message(R1, Welcome(B1, True, R1, learned), 0.0)
+    app.on_message(R1, RouterWelcome(B1, True, R1, learned), 0.0)
     app.flush(0.0)
     return app
 
@@ -63,7 +63,7 @@ def routed(output: Output) -> list[tuple[ProcessId, int, int]]:
     return [
         (peer, message.submission.first, message.submission.last)
         for peer, message in output.send
-        if isinstance(message, Route)
+        if isinstance(message, RouteRequest)
     ]
 
 
@@ -85,7 +85,7 @@ def test_sessions_with_all_routers_are_asked_for_and_begin_with_hello() -> None:
 
     app.on_connected(R2, 0.0)
 
-    assert app.flush(0.0).send == [(R2, Hello())]
+    assert app.flush(0.0).send == [(R2, RouterHello())]
 
 
 @pytest.mark.parametrize("wrong", [of(write(2)), of(write(1, sender=S0))])
@@ -98,7 +98,7 @@ def test_nothing_is_sent_before_a_leader_has_said_where_it_stands() -> None:
     app = connected()
     app.submit(of(write(1), write(2)))
 
-    app.on_message(R2, Welcome(B1, False, R1, 0), 0.0)
+    app.on_message(R2, RouterWelcome(B1, False, R1, 0), 0.0)
 
     assert routed(app.flush(0.0)) == []
 
@@ -119,7 +119,7 @@ def test_a_new_leader_is_sent_everything_from_its_watermark_on() -> None:
         app.submit(of(write(number), write(number + 1)))
     app.flush(0.0)
 
-    app.on_message(R2, Welcome(B2, True, R2, 3), 0.0)
+    app.on_message(R2, RouterWelcome(B2, True, R2, 3), 0.0)
 
     assert routed(app.flush(0.0)) == [(R2, 4, 4), (R2, 5, 6)]
 
@@ -129,7 +129,7 @@ def test_a_leader_that_missed_something_is_sent_it_again() -> None:
     app.submit(of(write(1), write(2), write(3)))
     app.flush(0.0)
 
-    app.on_message(R1, Welcome(B1, True, R1, 1), 0.0)
+    app.on_message(R1, RouterWelcome(B1, True, R1, 1), 0.0)
 
     assert routed(app.flush(0.0)) == [(R1, 2, 3)]
 
@@ -141,18 +141,18 @@ def test_what_is_sent_again_carries_the_newest_acknowledgement() -> None:
     app.flush(0.0)
     app.on_message(R1, Stable(1, ()), 0.0)
 
-    app.on_message(R2, Welcome(B2, True, R2, 1), 0.0)
+    app.on_message(R2, RouterWelcome(B2, True, R2, 1), 0.0)
 
-    (again,) = sent(app.flush(0.0), Route)
+    (again,) = sent(app.flush(0.0), RouteRequest)
     assert again.submission.acknowledged == 1
 
 
 def test_a_deposed_leader_is_not_followed_back() -> None:
     app = led()
-    app.on_message(R2, Welcome(B2, True, R2, 0), 0.0)
+    app.on_message(R2, RouterWelcome(B2, True, R2, 0), 0.0)
     app.submit(of(write(1)))
 
-    app.on_message(R1, Welcome(B1, True, R1, 0), 0.0)
+    app.on_message(R1, RouterWelcome(B1, True, R1, 0), 0.0)
 
     assert app.lead == R2
     assert routed(app.flush(0.0)) == [(R2, 1, 1)]
@@ -161,7 +161,7 @@ def test_a_deposed_leader_is_not_followed_back() -> None:
 def test_a_leader_that_says_it_does_not_lead_is_believed() -> None:
     app = led()
 
-    app.on_message(R1, Welcome(B2, False, R2, 0), 0.0)
+    app.on_message(R1, RouterWelcome(B2, False, R2, 0), 0.0)
     app.submit(of(write(1)))
 
     assert app.lead is None
@@ -246,7 +246,7 @@ def test_after_a_reset_the_session_resumes_where_delivery_stands() -> None:
     app.on_connected(R1, 0.1)
     app.flush(0.1)
 
-    app.on_message(R1, Welcome(B1, True, R1, 0), 0.1)
+    app.on_message(R1, RouterWelcome(B1, True, R1, 0), 0.1)
 
     assert sent(app.flush(0.1), Resume) == [Resume(B1, position(1, 0), position(1, 0))]
 
@@ -282,7 +282,7 @@ def test_a_resumption_confirms_nothing_that_is_held_and_the_end_of_the_hold_does
     app.on_message(R1, deliver(2, position(1, 0)), 0.0)
     app.flush(0.0)
 
-    app.on_message(R2, Welcome(B2, True, R2, 0), 0.0)
+    app.on_message(R2, RouterWelcome(B2, True, R2, 0), 0.0)
     output = app.flush(0.0)
     assert output.send == [(R2, Resume(B2, position(2, 0), position(1, 0)))]
 
@@ -307,7 +307,7 @@ def test_one_that_lost_its_state_ends_and_calls_nothing_of_its_own_void() -> Non
 def test_only_the_leader_s_grants_count() -> None:
     app = connected()
     size = of(write(1)).n_bytes
-    app.on_message(R1, Welcome(B1, True, R1, 0, size), 0.0)
+    app.on_message(R1, RouterWelcome(B1, True, R1, 0, size), 0.0)
     for number in (1, 2, 3, 4):
         app.submit(of(write(number)))
     assert routed(app.flush(0.0)) == [(R1, 1, 1)]
@@ -402,7 +402,7 @@ def test_messages_of_others_than_routers_are_ignored() -> None:
         deliver(1, NO_POSITION),
         Stable(9, ()),
         Expelled(1, 0),
-        Welcome(Ballot(9, stranger), True, stranger, 0),
+        RouterWelcome(Ballot(9, stranger), True, stranger, 0),
     ):
         app.on_message(stranger, message, 0.0)
 

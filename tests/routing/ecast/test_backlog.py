@@ -8,18 +8,18 @@ import pytest
 from crescando.consensus.base import Ballot
 from crescando.process import Output
 from crescando.routing.ecast import mseq as mseq_module
-from crescando.routing.ecast.backlog import REFUSING_MAX, Refusing
+from crescando.routing.ecast.backlog import REFUSING_MAX, RefusedInstances
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import (
     Confirm,
     Deliver,
-    Hello,
     Outdated,
     Pulse,
     Resume,
+    RouterHello,
+    RouterWelcome,
     Stable,
     StableUpTo,
-    Welcome,
 )
 from crescando.routing.ecast.snapshot import take_snapshot
 from crescando.routing.rubberband import Suspect
@@ -48,7 +48,7 @@ def lead(desk: Desk) -> None:
 
 def refusals(desk: Desk) -> list[tuple[int, str]]:
     """Give what the client is told to be refused when it comes to this leader."""
-    stables = to(desk.take(CLIENT, Hello()), CLIENT, Stable)
+    stables = to(desk.take(CLIENT, RouterHello()), CLIENT, Stable)
     return [(e.number, e.verdict) for stable in stables for e in stable.exceptions]
 
 
@@ -211,10 +211,10 @@ def test_what_lies_below_a_snapshot_is_not_taken_to_be_known() -> None:
 
 
 def test_the_list_of_refusing_instances_is_bounded_and_says_how_far_back_it_reaches() -> None:
-    refusing = Refusing()
+    refusing = RefusedInstances()
     noted = np.arange(10, 10 + 2 * (REFUSING_MAX + 5), 2).tolist()
     for instance in (*noted[1::2], *noted[::2], *noted[5:20]):
-        refusing.note(instance)
+        refusing.add(instance)
 
     assert refusing.instances() == tuple(noted[5:])
     assert refusing.since == noted[4] + 1
@@ -241,7 +241,7 @@ def sliced_follower(n: int, n_messages: int = 1) -> Desk:
 
 
 def leads(output: Output) -> bool:
-    return any(message.is_leader for message in to(output, CLIENT, Welcome))
+    return any(message.is_leader for message in to(output, CLIENT, RouterWelcome))
 
 
 @pytest.mark.parametrize(("n", "n_messages", "a_turn"), [(11, 1, 4), (8, 6, 2), (3, 50, 1), (4, 1, 4)])
@@ -300,7 +300,7 @@ def test_what_comes_meanwhile_is_turned_away_and_taken_later() -> None:
     desk.order.lead()
     desk.flush()
 
-    (welcome,) = to(desk.route(of(write(10))), CLIENT, Welcome)
+    (welcome,) = to(desk.route(of(write(10))), CLIENT, RouterWelcome)
 
     assert not welcome.is_leader
     assert desk.order.proposed == []

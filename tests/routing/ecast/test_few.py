@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from crescando.routing import batch as batches
 from crescando.routing.base import Refusal, Routes
-from crescando.routing.batch import fault_of
-from crescando.routing.ecast.split import Shares
+from crescando.routing.batch import submission_error
+from crescando.routing.ecast.split import RunSplit
 from crescando.types import FULL_RING, KeyRange
 from tests.protocol.test_codec import same
 from tests.routing.ecast.parties import S0, S1, S2, of, read, write
@@ -44,14 +44,14 @@ def test_few_messages_are_judged_as_many(data: st.DataObject) -> None:
         range_high=column(wide, "u8") + np.uint64(data.draw(small)),
     )
 
-    told = fault_of(messages)
+    told = submission_error(messages)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(batches, "FEW", -1)
-        assert fault_of(messages) == told
+        assert submission_error(messages) == told
         # Nor does it matter that each message has one point, as most have.
         patch.setattr(batches, "_POINTS_MAX", 0)
-        assert fault_of(messages) == told
+        assert submission_error(messages) == told
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -66,15 +66,15 @@ def test_messages_that_all_go_one_way_are_split_like_any(n: int, data: st.DataOb
     positions = np.arange(70 + start, 70 + n)
     group = np.zeros(n - start, np.int64)
 
-    one = Shares(messages, start, Routes(group, (target,)), positions)
+    one = RunSplit(messages, start, Routes(group, (target,)), positions)
     # A second route that no message takes makes them go the long way.
-    other = Shares(messages, start, Routes(group, (target, Refusal("nobody"))), positions)
+    other = RunSplit(messages, start, Routes(group, (target, Refusal("nobody"))), positions)
 
-    assert (one.last, one.weights) == (other.last, other.weights)
+    assert (one.last, one.sizes) == (other.last, other.sizes)
     assert all(same(one.of(process), other.of(process)) for process in target)
 
 
 def test_what_is_refused_alone_goes_nowhere() -> None:
-    shares = Shares(of(write(1)), 0, Routes(np.zeros(1, np.int64), (Refusal("no"),)), np.arange(1))
+    shares = RunSplit(of(write(1)), 0, Routes(np.zeros(1, np.int64), (Refusal("no"),)), np.arange(1))
 
-    assert (shares.last, shares.weights) == ({}, {})
+    assert (shares.last, shares.sizes) == ({}, {})

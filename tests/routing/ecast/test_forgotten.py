@@ -7,7 +7,7 @@ import pytest
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.messages import Expelled, Pulse, Route, Stable, StableUpTo, Welcome
+from crescando.routing.ecast.messages import Expelled, Pulse, RouteRequest, RouterWelcome, Stable, StableUpTo
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import Join, Leave, Suspect
 from crescando.types import NO_POSITION, ProcessId, position
@@ -116,10 +116,12 @@ def test_a_former_member_that_is_forgotten_is_told_that_it_is_none(
     desk = Desk()
     forget_departed(desk, monkeypatch)
 
-    output = desk.take(OTHER, Route(of(write(acknowledged + 1, sender=OTHER), acknowledged=acknowledged)))
+    output = desk.take(
+        OTHER, RouteRequest(of(write(acknowledged + 1, sender=OTHER), acknowledged=acknowledged))
+    )
 
     assert to(output, OTHER, Expelled) == [Expelled(desk.router.mseq.position, 0)]
-    assert not to(output, OTHER, Welcome)
+    assert not to(output, OTHER, RouterWelcome)
 
 
 def test_a_silent_former_member_that_is_forgotten_is_told_so_with_the_next_sign_of_life(
@@ -143,9 +145,9 @@ def test_one_that_has_yet_to_join_is_not_taken_for_a_former_member() -> None:
     (waiting,) = [m for peer, m in pulse(desk) if peer == STRANGER]
     assert isinstance(waiting, Pulse)
     assert waiting.idle == NO_POSITION, "it would look like a former member ever after"
-    output = desk.take(STRANGER, Route(of(write(2, sender=STRANGER))))
+    output = desk.take(STRANGER, RouteRequest(of(write(2, sender=STRANGER))))
 
-    assert [m.learned for m in to(output, STRANGER, Welcome)] == [0]
+    assert [m.learned for m in to(output, STRANGER, RouterWelcome)] == [0]
 
 
 def test_a_leader_that_has_not_learned_everything_yet_takes_nobody_for_forgotten() -> None:
@@ -155,9 +157,9 @@ def test_a_leader_that_has_not_learned_everything_yet_takes_nobody_for_forgotten
     desk.flush()
     desk.hello(STRANGER)
 
-    output = desk.take(STRANGER, Route(of(write(9, sender=STRANGER), acknowledged=8)))
+    output = desk.take(STRANGER, RouteRequest(of(write(9, sender=STRANGER), acknowledged=8)))
 
-    assert to(output, STRANGER, Welcome)
+    assert to(output, STRANGER, RouterWelcome)
     assert not to(output, STRANGER, Expelled)
 
 

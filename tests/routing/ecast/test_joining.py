@@ -8,10 +8,10 @@ import pytest
 
 from crescando.protocol import codec as wire
 from crescando.routing.batch import Delivery, Submission
-from crescando.routing.ecast.messages import Deliver, Hello, Resume
+from crescando.routing.ecast.messages import Deliver, Resume, RouterHello
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.snapshot import restore, take_snapshot
-from crescando.routing.ecast.stability import Window, entry_of
+from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.routing.rubberband import CreateTable, Join, Rubberband, Suspect
 from crescando.types import NO_POSITION, ProcessId
 from tests.routing.ecast.parties import CLIENT, CONFIG, S0, S1, U0, batch, configure, of, write
@@ -91,7 +91,7 @@ def test_a_leader_tells_it_again_in_a_new_session() -> None:
 
     desk.router.on_disconnected(NEW, 0.0)
     desk.router.on_connected(NEW, 0.0)
-    again = desk.take(NEW, Hello(), Resume(desk.order.ballot, NO_POSITION, NO_POSITION))
+    again = desk.take(NEW, RouterHello(), Resume(desk.order.ballot, NO_POSITION, NO_POSITION))
 
     assert to(again, NEW, Deliver)[0].parts[0].config == AFTER.encode()
 
@@ -111,7 +111,7 @@ def test_a_new_leader_tells_it_though_the_configuration_has_gone_on() -> None:
 
 
 def test_a_router_that_took_a_snapshot_over_tells_it_too() -> None:
-    mseq, window = MSeq(CONFIG), Window[Rubberband]()
+    mseq, window = MSeq(CONFIG), SendWindow[Rubberband]()
     window.add(entry_of(1, mseq.learn(1, batch(of(write(1)), JOIN)).runs, set()))
     mseq.learn(2, batch(of(configure(2, CreateTable(schema("a"))))))
 

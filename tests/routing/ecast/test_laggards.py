@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from crescando.routing.ecast.laggards import Laggards
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.laggards import LagMonitor
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import MSeq
-from crescando.routing.ecast.stability import Window, entry_of
+from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.routing.rubberband import Rubberband
 from crescando.types import position
 from tests.routing.ecast.parties import CONFIG, S0, S1, S2, of, point, write
@@ -16,14 +16,14 @@ class Watch:
 
     def __init__(self, max_lag_s: float = 10.0) -> None:
         self.mseq: MSeq[Rubberband] = MSeq(CONFIG)
-        self.window: Window[Rubberband] = Window()
-        self.laggards = Laggards(max_lag_s)
+        self.window: SendWindow[Rubberband] = SendWindow()
+        self.laggards = LagMonitor(max_lag_s)
         self.now_s = 100.0
         self.instance = 0
 
     def learn(self) -> None:
         self.instance += 1
-        learned = self.mseq.learn(self.instance, Batch((of(write(self.instance, point(S0, S1))),)))
+        learned = self.mseq.learn(self.instance, InstanceBatch((of(write(self.instance, point(S0, S1))),)))
         self.window.add(entry_of(self.instance, learned.runs, set()))
 
     def confirm(self, *processes: object, upto: int | None = None) -> None:
@@ -33,7 +33,7 @@ class Watch:
     def pass_time(self, seconds: float) -> tuple[object, ...]:
         for _ in range(round(seconds * 10)):
             self.now_s += 0.1
-            self.laggards.look(self.window, self.now_s)
+            self.laggards.check(self.window, self.now_s)
         return self.laggards.overdue(self.now_s)
 
 
@@ -83,7 +83,7 @@ def test_a_pause_of_the_router_is_not_held_against_anybody() -> None:
 def test_one_that_has_lost_its_state_is_reported_at_once_until_it_is_gone() -> None:
     watch = Watch()
     watch.window.outbox(S2)
-    watch.laggards.accuse(S2)
+    watch.laggards.mark_outdated(S2)
 
     assert watch.pass_time(0.1) == (S2,)
     watch.window.suspect(S2)

@@ -59,7 +59,7 @@ def test_without_a_majority_nobody_is_answered(stage: Stage) -> None:
         stage.flush()
 
     assert not leases(stage)
-    assert len(stage.router.leases._held[S0]) <= REQUESTS_MAX
+    assert len(stage.router.leases._waiting[S0]) <= REQUESTS_MAX
 
 
 def test_requests_that_come_faster_than_rounds_are_answered_all_the_same(stage: Stage) -> None:
@@ -98,7 +98,7 @@ def test_what_was_asked_under_another_leadership_is_not_answered(stage: Stage) -
     stage.flush()
 
     assert not leases(stage)
-    assert not stage.router.leases.proof
+    assert not stage.router.leases.needed_round
 
 
 def test_a_process_that_was_declared_failed_is_told_so(stage: Stage) -> None:

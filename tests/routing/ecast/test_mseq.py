@@ -10,7 +10,7 @@ from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
 from crescando.routing.broadcast import Broadcast
 from crescando.routing.ecast import mseq as module
-from crescando.routing.ecast.mseq import Departure, Learned, MSeq
+from crescando.routing.ecast.mseq import Departure, LearnedBatch, MSeq
 from crescando.routing.rubberband import CreateTable, DropTable, Join, Leave, Rubberband, Suspect
 from crescando.types import NO_POSITION, MessageKind, ProcessId, position
 from tests.routing.ecast.parties import CONFIG, OTHER, S0, U0, batch, configure, of, read, write
@@ -29,7 +29,7 @@ def mseq(config: Config = CONFIG) -> MSeq[Config]:
     return MSeq(config)
 
 
-def numbers(learned: Learned[Config]) -> list[tuple[ProcessId, int]]:
+def numbers(learned: LearnedBatch[Config]) -> list[tuple[ProcessId, int]]:
     """Give what was appended, in order."""
     return [
         (run.submission.sender, run.submission.first + index)
@@ -38,7 +38,7 @@ def numbers(learned: Learned[Config]) -> list[tuple[ProcessId, int]]:
     ]
 
 
-def routes(learned: Learned[Config]) -> list[object]:
+def routes(learned: LearnedBatch[Config]) -> list[object]:
     """Give where each appended message went."""
     targets = [run.routes.routes[group] for run in learned.runs for group in run.routes.group]
     return [target.reason if isinstance(target, Refusal) else dict(target) for target in targets]

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
-from crescando.routing.ecast.outgoing import Outgoing
+from crescando.routing.ecast.outgoing import SendQueue
 from crescando.routing.rubberband import CreateTable, Suspect
 from tests.routing.ecast.parties import OTHER, configure, of, write
 from tests.routing.worlds import schema
@@ -17,8 +17,8 @@ from tests.routing.worlds import schema
 SIZE = of(write(1)).n_bytes
 
 
-def filled(*submissions: Submission, credit: int, learned: int = 0) -> Outgoing:
-    outgoing = Outgoing()
+def filled(*submissions: Submission, credit: int, learned: int = 0) -> SendQueue:
+    outgoing = SendQueue()
     for submission in submissions:
         outgoing.add(submission)
     outgoing.restart(learned, credit)
@@ -33,9 +33,9 @@ def test_without_credit_one_message_of_data_is_on_its_way_at_a_time() -> None:
     outgoing = filled(of(configure(1, Suspect(OTHER)), write(2), write(3)), credit=0)
 
     assert numbers(outgoing.take()) == [1, 2]
-    outgoing.settle(1)
+    outgoing.drop_stable(1)
     assert outgoing.take() == []
-    outgoing.settle(2)
+    outgoing.drop_stable(2)
     assert numbers(outgoing.take()) == [3]
 
 
@@ -44,10 +44,10 @@ def test_only_so_much_is_sent_as_credit_allows_and_the_rest_follows_when_it_is_s
 
     assert numbers(outgoing.take()) == [1, 2, 3]
     assert outgoing.take() == []
-    outgoing.settle(2)
+    outgoing.drop_stable(2)
 
     assert numbers(outgoing.take()) == [4, 5]
-    assert outgoing.on_way_bytes == 3 * SIZE
+    assert outgoing.in_flight_bytes == 3 * SIZE
     assert len(outgoing) == 5
 
 
@@ -60,7 +60,7 @@ def test_a_large_submission_is_sent_in_parts() -> None:
         part = numbers(outgoing.take())
         assert len(part) == 10
         sent += part
-        outgoing.settle(sent[-1])
+        outgoing.drop_stable(sent[-1])
 
     assert sent == list(range(1, 31))
 
@@ -70,9 +70,9 @@ def test_one_message_larger_than_the_credit_goes_alone() -> None:
     outgoing = filled(of(write(1)), of(large), of(write(3)), credit=2 * SIZE)
 
     assert numbers(outgoing.take()) == [1]
-    outgoing.settle(1)
+    outgoing.drop_stable(1)
     assert numbers(outgoing.take()) == [2]
-    outgoing.settle(2)
+    outgoing.drop_stable(2)
     assert numbers(outgoing.take()) == [3]
 
 
@@ -96,7 +96,7 @@ def test_data_before_a_configuration_message_holds_it_back_for_the_order_of_one_
     outgoing = filled(of(write(1)), of(write(2), configure(3, Suspect(OTHER))), credit=SIZE)
 
     assert numbers(outgoing.take()) == [1]
-    outgoing.settle(1)
+    outgoing.drop_stable(1)
     assert numbers(outgoing.take()) == [2, 3]
 
 
@@ -105,7 +105,7 @@ def test_a_smaller_grant_stops_at_once_and_a_larger_one_goes_on() -> None:
     assert len(outgoing.take()) == 4
 
     outgoing.credit = 2 * SIZE
-    outgoing.settle(2)
+    outgoing.drop_stable(2)
     assert outgoing.take() == []
 
     outgoing.credit = 6 * SIZE
@@ -121,15 +121,15 @@ def test_a_new_leader_is_sent_everything_above_what_it_has() -> None:
     assert numbers(outgoing.take()) == [3, 4, 5]
     outgoing.restart(5, 1 << 20)
     assert outgoing.take() == []
-    assert outgoing.on_way_bytes > 0
-    outgoing.settle(5)
-    assert (len(outgoing), outgoing.on_way_bytes) == (0, 0)
+    assert outgoing.in_flight_bytes > 0
+    outgoing.drop_stable(5)
+    assert (len(outgoing), outgoing.in_flight_bytes) == (0, 0)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_whatever_happens_numbers_go_in_order_and_within_credit(seed: int) -> None:
     rng = random.Random(seed)
-    outgoing = Outgoing()
+    outgoing = SendQueue()
     next_number, sent, stable = 1, 0, 0
     for _ in range(300):
         roll = rng.random()
@@ -151,7 +151,7 @@ def test_whatever_happens_numbers_go_in_order_and_within_credit(seed: int) -> No
                 sent = part.last
         elif roll < 0.9:
             stable = rng.randint(stable, sent)
-            outgoing.settle(stable)
+            outgoing.drop_stable(stable)
         elif roll < 0.95:
             outgoing.credit = rng.choice((SIZE, 10 * SIZE, 1 << 20))
         else:
@@ -160,32 +160,32 @@ def test_whatever_happens_numbers_go_in_order_and_within_credit(seed: int) -> No
         assert outgoing._data_bytes >= 0 <= outgoing._config_bytes
     outgoing.credit = 1 << 30
     assert numbers(outgoing.take()) == list(range(sent + 1, next_number))
-    outgoing.settle(next_number - 1)
-    assert (len(outgoing), outgoing.on_way_bytes) == (0, 0)
+    outgoing.drop_stable(next_number - 1)
+    assert (len(outgoing), outgoing.in_flight_bytes) == (0, 0)
 
 
 def test_a_part_that_was_stable_when_a_leadership_begins_uses_up_no_credit() -> None:
     """It becomes stable once only: counted as on its way it would hold the rest back for ever."""
     outgoing = filled(of(*(write(n) for n in range(1, 7))), credit=6 * SIZE)
     outgoing.take()
-    outgoing.settle(4)
+    outgoing.drop_stable(4)
 
     outgoing.restart(4, SIZE)
 
     assert numbers(outgoing.take()) == [5]
-    assert outgoing.on_way_bytes <= SIZE
-    outgoing.settle(5)
+    assert outgoing.in_flight_bytes <= SIZE
+    outgoing.drop_stable(5)
     assert numbers(outgoing.take()) == [6]
 
 
 def test_what_becomes_stable_while_it_waits_is_not_sent_again() -> None:
     outgoing = filled(of(*(write(n) for n in range(1, 7))), credit=0)
 
-    outgoing.settle(4)
+    outgoing.drop_stable(4)
 
     assert numbers(outgoing.take()) == [5]
-    outgoing.settle(5)
+    outgoing.drop_stable(5)
     assert numbers(outgoing.take()) == [6]
-    outgoing.settle(6)
+    outgoing.drop_stable(6)
     assert len(outgoing) == 0
-    assert outgoing.on_way_bytes == 0
+    assert outgoing.in_flight_bytes == 0

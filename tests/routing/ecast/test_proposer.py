@@ -11,9 +11,9 @@ import pytest
 
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES, RouterLimits
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.proposer import Proposer
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.stability import SendWindow
 from crescando.routing.rubberband import CreateTable, Rubberband, Suspect
 from crescando.types import ProcessId
 from tests.routing.ecast.parties import (
@@ -45,18 +45,18 @@ class Line:
         self.order.window = window
         self.limits = RouterLimits(**limits)
         self.proposer: Proposer[Rubberband] = Proposer(self.order, self.limits)
-        self.window: Window[Rubberband] = Window()
+        self.window: SendWindow[Rubberband] = SendWindow()
 
     def put(self, *submissions: Submission) -> None:
         for submission in submissions:
             assert self.proposer.put(submission)
 
-    def propose(self) -> list[Batch]:
+    def propose(self) -> list[InstanceBatch]:
         before = len(self.order.proposed)
         self.proposer.propose(self.window, CONFIG)
         return self.order.proposed[before:]
 
-    def batches(self, n: int) -> list[Batch]:
+    def batches(self, n: int) -> list[InstanceBatch]:
         """Propose and decide so many times."""
         found = []
         for _ in range(n):
@@ -66,7 +66,7 @@ class Line:
         return found
 
 
-def numbers(batches: list[Batch], sender: ProcessId) -> list[int]:
+def numbers(batches: list[InstanceBatch], sender: ProcessId) -> list[int]:
     """Give the numbers of a sender in the order of their proposal."""
     return [
         number
@@ -184,7 +184,7 @@ def test_a_slow_destination_holds_back_what_is_for_it_and_the_same_sender_s_late
 
     assert numbers(found, CLIENT) == [1]
     assert numbers(found, OTHER) == [1]
-    assert line.proposer.held == {CLIENT}
+    assert line.proposer.blocked == {CLIENT}
 
 
 def test_what_was_held_goes_in_order_when_the_destination_has_caught_up() -> None:
@@ -199,7 +199,7 @@ def test_what_was_held_goes_in_order_when_the_destination_has_caught_up() -> Non
     found = line.batches(3)
 
     assert numbers(found, CLIENT) == [2, 3, 4]
-    assert line.proposer.held == frozenset()
+    assert line.proposer.blocked == frozenset()
 
 
 def test_what_is_held_does_not_make_others_worth_an_instance() -> None:
@@ -258,7 +258,7 @@ def test_a_forgotten_sender_leaves_nothing_behind() -> None:
         line.proposer.forget(sender)
 
     assert line.proposer.n_bytes == 0
-    assert line.proposer.held == frozenset()
+    assert line.proposer.blocked == frozenset()
     assert line.proposer.taken(CLIENT) == 0
     line.put(of(write(1, FAST)))
     assert numbers(line.batches(1), CLIENT) == [1]
@@ -310,7 +310,7 @@ def test_everything_is_proposed_once_and_in_order_whatever_is_slow_when(seed: in
 def test_a_new_leadership_counts_what_it_proposes_again() -> None:
     line = Line(window=0)
     line.order.open = deque(
-        [Batch((of(write(1), write(2)),)), Batch((of(configure(1, Suspect(S2), sender=U0)),))]
+        [InstanceBatch((of(write(1), write(2)),)), InstanceBatch((of(configure(1, Suspect(S2), sender=U0)),))]
     )
 
     proposer: Proposer[Rubberband] = Proposer(line.order, line.limits)

@@ -20,13 +20,13 @@ from crescando.routing.ecast.messages import (
     Deliver,
     DeliverRead,
     Fenced,
-    Hello,
-    Inject,
-    Quorum,
+    QuorumStatus,
     ReadRefused,
     Resume,
-    Route,
-    Welcome,
+    RouteRequest,
+    RouterHello,
+    RouterWelcome,
+    SnapshotReadRequest,
 )
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.snapshot import take_snapshot
@@ -65,7 +65,7 @@ class Stage:
         self.router.on_start(0.0)
         for peer in (CLIENT, OTHER, *STORAGES):
             self.router.on_connected(peer, 0.0)
-            self.tell(peer, Hello())
+            self.tell(peer, RouterHello())
 
     def lead(self) -> None:
         self.order.lead()
@@ -88,7 +88,7 @@ class Stage:
         self, *ranges: KeyRange, first: int = 1, seen: int = -1, written: int = 0, client: Any = CLIENT
     ) -> None:
         messages = [read(number, at, sender=client) for number, at in enumerate(ranges, first)]
-        self.tell(client, Inject(submission(messages), seen, written))
+        self.tell(client, SnapshotReadRequest(submission(messages), seen, written))
 
     def of(self, kind: type[Any], *, to: ProcessId | None = None) -> list[Any]:
         return [message for peer, message in self.sent if isinstance(message, kind) and to in (None, peer)]
@@ -131,7 +131,7 @@ def test_the_reads_of_a_turn_are_one_message_a_destination(stage: Stage) -> None
     router = stage.router
     for client in (CLIENT, OTHER):
         asked = submission([read(number, sender=client) for number in range(1, 50)])
-        router.on_message(client, Inject(asked, -1, 0), 0.0)
+        router.on_message(client, SnapshotReadRequest(asked, -1, 0), 0.0)
     stage.flush()
 
     for storage in stage.destinations():
@@ -230,7 +230,7 @@ def test_a_new_leader_first_learns_what_its_predecessors_may_have_decided() -> N
 
 
 def test_own_proposals_do_not_hold_reads_up(stage: Stage) -> None:
-    stage.tell(CLIENT, Route(of(write(1))))
+    stage.tell(CLIENT, RouteRequest(of(write(1))))
     assert stage.order.n_open
 
     stage.ask(FULL_RING)
@@ -271,7 +271,7 @@ def test_a_refusal_of_the_config_is_final(stage: Stage) -> None:
     bad = write(1, table=9)
     message = submission([read(1)])
     asked = msgspec.structs.replace(message, table=np.array([bad.table], np.int64))
-    stage.tell(CLIENT, Inject(asked, -1, 0))
+    stage.tell(CLIENT, SnapshotReadRequest(asked, -1, 0))
 
     (refused,) = stage.of(ReadRefused)
     assert refused.is_final
@@ -282,7 +282,7 @@ def test_a_refusal_of_the_config_is_final(stage: Stage) -> None:
 def test_what_is_no_honest_read_ends_the_session(stage: Stage, kind: Any) -> None:
     asked = submission([write(1)]) if kind is write else submission([read(1, sender=OTHER)])
 
-    stage.router.on_message(CLIENT, Inject(asked, -1, 0), 0.0)
+    stage.router.on_message(CLIENT, SnapshotReadRequest(asked, -1, 0), 0.0)
 
     assert CLIENT in stage.router.flush(0.0).reset
     assert not stage.of(DeliverRead)
@@ -362,7 +362,7 @@ def test_a_client_whose_reads_are_stuck_leaves_room_for_others(limits: RouterLim
 
     for number in range(1, 30):
         stage.ask(FULL_RING, first=number, seen=1 << 40)
-    n_stuck = stage.router.reads.allowance.n_reads
+    n_stuck = stage.router.reads.quota.n_reads
     stage.ask(FULL_RING, client=OTHER)
 
     assert n_stuck == 6
@@ -378,7 +378,7 @@ def test_one_message_larger_than_a_clients_share_is_taken_if_it_has_nothing_else
     stage.ask(FULL_RING, FULL_RING, first=3)
 
     assert not stage.of(ReadRefused)
-    assert len(stage.router.reads.allowance) == 0
+    assert len(stage.router.reads.quota) == 0
 
 
 def crowded_stage(limits: RouterLimits) -> Stage:
@@ -404,7 +404,7 @@ def test_reads_that_wait_for_a_destination_count_until_they_are_sent() -> None:
 
     assert refused == [(3,)]
     assert len(stage.of(ReadRefused)) == 1
-    assert (stage.router.reads.allowance.n_reads, stage.router.reads.allowance.n_bytes) == (0, 0)
+    assert (stage.router.reads.quota.n_reads, stage.router.reads.quota.n_bytes) == (0, 0)
 
 
 def test_what_waits_for_one_destination_is_bounded_and_holds_up_nothing_for_others() -> None:
@@ -413,13 +413,13 @@ def test_what_waits_for_one_destination_is_bounded_and_holds_up_nothing_for_othe
     router = stage.router
     for number in range(1, 41):
         # All in one turn: each must see what those before it have taken.
-        router.on_message(CLIENT, Inject(submission([read(number, point(S0, S1))]), -1, 0), 0.0)
+        router.on_message(CLIENT, SnapshotReadRequest(submission([read(number, point(S0, S1))]), -1, 0), 0.0)
     stage.flush()
     stage.ask(point(S1, S2), first=99)
 
     refused = stage.of(ReadRefused)
-    assert router.reads.allowance.n_bytes <= 2 * (room + 2 * HEADER_BYTES)
-    assert len(refused) == 40 - router.reads.allowance.n_reads
+    assert router.reads.quota.n_bytes <= 2 * (room + 2 * HEADER_BYTES)
+    assert len(refused) == 40 - router.reads.quota.n_reads
     assert not any(message.is_final or message.pauses for message in refused)
     assert S2 in stage.destinations()
 
@@ -429,7 +429,7 @@ def test_what_is_given_up_counts_no_more(how: str) -> None:
     stage = crowded_stage(RouterLimits(credit_bytes=1))
     stage.ask(point(S0, S1), first=1)
     stage.ask(point(S0, S1), first=2, seen=1 << 40)
-    assert stage.router.reads.allowance.n_reads == 2
+    assert stage.router.reads.quota.n_reads == 2
 
     if how == "leadership":
         stage.order.depose(Ballot(9, R2))
@@ -437,7 +437,7 @@ def test_what_is_given_up_counts_no_more(how: str) -> None:
     for peer in {"client": (CLIENT,), "destination": (S0, S1, CLIENT), "leadership": ()}[how]:
         stage.router.on_disconnected(peer, 0.0)
 
-    assert stage.router.reads.allowance.n_reads == {"client": 1, "destination": 0, "leadership": 0}[how]
+    assert stage.router.reads.quota.n_reads == {"client": 1, "destination": 0, "leadership": 0}[how]
 
 
 # Destinations.
@@ -470,7 +470,7 @@ def test_a_destination_runs_reads_behind_what_it_has_delivered() -> None:
 @pytest.mark.parametrize("heard", ["welcome", "deliver"])
 def test_a_destination_that_knows_a_higher_ballot_refuses(heard: str) -> None:
     app = application()
-    app.on_message(R2, Welcome(Ballot(2, R2), True, R2, 0, 1), 0.0)
+    app.on_message(R2, RouterWelcome(Ballot(2, R2), True, R2, 0, 1), 0.0)
     if heard == "deliver":
         app.on_message(R2, Deliver(Ballot(2, R2), 1, -1, -1, ()), 0.0)
     app.flush(0.0)
@@ -538,7 +538,7 @@ def test_an_old_leaders_read_that_arrives_late_is_found_if_it_runs(kind: type[Ap
             bench.connect(party, router)
     bench.settle()
 
-    bench.cores[R1].on_message(CLIENT, Inject(submission([read(1)]), -1, 0), 0.0)
+    bench.cores[R1].on_message(CLIENT, SnapshotReadRequest(submission([read(1)]), -1, 0), 0.0)
     bench.turn(R1)
     late = {s: [m for m in bench.links[R1, s] if isinstance(m, DeliverRead)] for s in STORAGES}
     for storage in STORAGES:
@@ -565,13 +565,13 @@ def test_application_processes_are_told_of_a_long_absence_of_leaders_and_of_its_
     stage = Stage(RouterLimits(leaderless_s=2.0))
     stage.now_s = 1.9
     stage.flush()
-    assert not stage.of(Quorum)
+    assert not stage.of(QuorumStatus)
 
     stage.now_s = 2.0
     stage.flush()
     stage.lead()
 
-    assert [m.is_there for m in stage.of(Quorum, to=CLIENT)] == [False, True]
+    assert [m.has_leader for m in stage.of(QuorumStatus, to=CLIENT)] == [False, True]
 
 
 def test_a_leader_without_a_majority_is_none(stage: Stage) -> None:
@@ -582,7 +582,7 @@ def test_a_leader_without_a_majority_is_none(stage: Stage) -> None:
     stage.now_s += 2.0
     stage.flush()
 
-    assert [m.is_there for m in stage.of(Quorum, to=S0)] == [False]
+    assert [m.has_leader for m in stage.of(QuorumStatus, to=S0)] == [False]
 
 
 def test_a_leader_without_a_majority_does_not_ask_for_turns_without_end(stage: Stage) -> None:

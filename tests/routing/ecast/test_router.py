@@ -13,21 +13,21 @@ from crescando.process import Output
 from crescando.routing.batch import Submission
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import (
-    Batch,
     ConfigRequest,
     ConfigState,
     Confirm,
     Deliver,
     Expelled,
     Fenced,
-    Hello,
+    InstanceBatch,
     Outdated,
     Pulse,
     Resume,
-    Route,
+    RouteRequest,
+    RouterHello,
+    RouterWelcome,
     Stable,
     StableUpTo,
-    Welcome,
 )
 from crescando.routing.ecast.router import PULSES_MAX, Router
 from crescando.routing.ecast.snapshot import take_snapshot
@@ -72,7 +72,7 @@ class Desk:
 
     def hello(self, peer: ProcessId) -> None:
         self.router.on_connected(peer, self.now_s)
-        self.router.on_message(peer, Hello(), self.now_s)
+        self.router.on_message(peer, RouterHello(), self.now_s)
 
     def take(self, peer: ProcessId, *messages: Any) -> Output:
         for message in messages:
@@ -87,7 +87,7 @@ class Desk:
     def route(self, *submissions: Submission) -> Output:
         """Take submissions of their senders, and propose them."""
         for submission in submissions:
-            self.router.on_message(submission.sender, Route(submission), self.now_s)
+            self.router.on_message(submission.sender, RouteRequest(submission), self.now_s)
         return self.flush()
 
     def order_now(self, *submissions: Submission) -> Output:
@@ -118,9 +118,9 @@ def test_a_leader_welcomes_with_the_learned_watermark() -> None:
     desk = Desk()
     desk.order_now(of(write(1), write(2)))
 
-    (welcome,) = to(desk.take(CLIENT, Hello()), CLIENT, Welcome)
+    (welcome,) = to(desk.take(CLIENT, RouterHello()), CLIENT, RouterWelcome)
 
-    assert welcome == Welcome(desk.order.ballot, True, R1, 2)
+    assert welcome == RouterWelcome(desk.order.ballot, True, R1, 2)
 
 
 def test_a_follower_names_the_leader_and_takes_nothing() -> None:
@@ -129,7 +129,7 @@ def test_a_follower_names_the_leader_and_takes_nothing() -> None:
 
     output = desk.route(of(write(1)))
 
-    assert to(output, CLIENT, Welcome) == [Welcome(Ballot(3, R2), False, R2, 0)]
+    assert to(output, CLIENT, RouterWelcome) == [RouterWelcome(Ballot(3, R2), False, R2, 0)]
     assert desk.order.proposed == []
 
 
@@ -259,7 +259,7 @@ def broken(**changes: Any) -> Submission:
 def test_a_malformed_submission_ends_its_sender_s_session_and_nothing_else(submission: Submission) -> None:
     desk = Desk()
 
-    desk.router.on_message(CLIENT, Route(submission), 0.0)
+    desk.router.on_message(CLIENT, RouteRequest(submission), 0.0)
     output = desk.route(of(write(1, sender=OTHER)))
 
     assert output.reset == [CLIENT]
@@ -325,7 +325,7 @@ def test_a_sender_that_skips_a_number_is_told_where_to_go_on() -> None:
 
     output = desk.route(of(write(3)))
 
-    assert to(output, CLIENT, Welcome) == [Welcome(desk.order.ballot, True, R1, 1)]
+    assert to(output, CLIENT, RouterWelcome) == [RouterWelcome(desk.order.ballot, True, R1, 1)]
     assert desk.proposed() == [[(CLIENT, 1, 1)]]
 
 
@@ -337,7 +337,7 @@ def test_a_hole_in_the_order_makes_its_sender_send_again() -> None:
 
     output = desk.flush()
 
-    assert to(output, CLIENT, Welcome) == [Welcome(desk.order.ballot, True, R1, 0)]
+    assert to(output, CLIENT, RouterWelcome) == [RouterWelcome(desk.order.ballot, True, R1, 0)]
     desk.route(of(write(1), write(2)))
     assert desk.proposed()[-1] == [(CLIENT, 1, 2)]
 
@@ -510,7 +510,7 @@ def test_a_slow_destination_delays_nobody_who_does_not_address_it() -> None:
 def test_credit_is_told_with_every_answer_and_shrinks_as_the_window_fills() -> None:
     desk = Desk(limits=RouterLimits(window_bytes=1 << 20, sender_bytes=1 << 20))
     desk.resume()
-    (first,) = to(desk.take(CLIENT, Hello()), CLIENT, Welcome)
+    (first,) = to(desk.take(CLIENT, RouterHello()), CLIENT, RouterWelcome)
     assert first.credit == (1 << 20) // len(EVERYBODY)
 
     numbers = iter(range(1, 1 << 20))
@@ -697,7 +697,7 @@ def test_a_new_leader_says_where_it_stands_and_sends_only_to_those_that_answer()
 
     desk.order.lead(5)
     output = desk.flush()
-    assert to(output, CLIENT, Welcome) == [Welcome(Ballot(5, R1), True, R1, 1)]
+    assert to(output, CLIENT, RouterWelcome) == [RouterWelcome(Ballot(5, R1), True, R1, 1)]
     assert to(output, S0, Deliver) == []
 
     assert [m.ballot for m in to(desk.resume(S0), S0, Deliver)] == [Ballot(5, R1)]
@@ -709,7 +709,7 @@ def test_a_new_leader_counts_what_it_proposes_again_as_taken() -> None:
 
     desk.order.lead(5)
 
-    assert to(desk.flush(), CLIENT, Welcome)[0].learned == 2
+    assert to(desk.flush(), CLIENT, RouterWelcome)[0].learned == 2
 
 
 def test_a_deposed_leader_forwards_and_answers_nothing() -> None:
@@ -721,7 +721,7 @@ def test_a_deposed_leader_forwards_and_answers_nothing() -> None:
     desk.order.learn(batch(of(write(1))))
     output = desk.flush()
 
-    assert [type(m) for _, m in output.send] == [Welcome] * len(EVERYBODY)
+    assert [type(m) for _, m in output.send] == [RouterWelcome] * len(EVERYBODY)
     assert not any(m.is_leader for _, m in output.send)
     assert desk.take(S0, Confirm(position(1, 0))).send == []
 
@@ -736,7 +736,7 @@ def test_what_waited_at_a_deposed_leader_is_forgotten() -> None:
     desk.order.window = 8
     desk.order.lead(10)
 
-    assert to(desk.flush(), CLIENT, Welcome)[0].learned == 0
+    assert to(desk.flush(), CLIENT, RouterWelcome)[0].learned == 0
     assert desk.order.proposed == []
 
 
@@ -858,7 +858,7 @@ def test_a_leader_that_takes_a_snapshot_over_begins_its_sessions_anew() -> None:
     desk.order.output.install = (2, take_snapshot(donor.router.mseq, donor.router.window))
     output = desk.flush()
 
-    assert to(output, CLIENT, Welcome) == [Welcome(desk.order.ballot, True, R1, 2)]
+    assert to(output, CLIENT, RouterWelcome) == [RouterWelcome(desk.order.ballot, True, R1, 2)]
     assert [m.instance for m in to(desk.resume(S0), S0, Deliver)] == [1, 2]
 
 
@@ -870,7 +870,7 @@ def test_an_instance_without_a_batch_is_passed_over() -> None:
     output = desk.order_now(of(write(1, point(S0, S1))))
 
     assert [m.instance for m in to(output, S0, Deliver)] == [2]
-    assert isinstance(desk.order.proposed[0], Batch)
+    assert isinstance(desk.order.proposed[0], InstanceBatch)
 
 
 # Turns.
@@ -898,7 +898,7 @@ def test_a_broadcast_that_says_when_it_is_quiet_is_asked_after_an_input_or_in_ti
     class Telling(ScriptedOrder):
         is_quiet = False
 
-        def flush(self, now_s: float) -> BroadcastOutput[Batch]:
+        def flush(self, now_s: float) -> BroadcastOutput[InstanceBatch]:
             asked.append(now_s)
             output = super().flush(now_s)
             output.wake_at_s = 5.0
@@ -911,7 +911,7 @@ def test_a_broadcast_that_says_when_it_is_quiet_is_asked_after_an_input_or_in_ti
     router.flush(0.0)
 
     router.on_connected(S0, 1.0)
-    router.on_message(S0, Hello(), 1.0)
+    router.on_message(S0, RouterHello(), 1.0)
     assert router.flush(1.0).wake_at_s == 5.0
     router.on_message(R2, "anything", 2.0)
     router.flush(2.0)

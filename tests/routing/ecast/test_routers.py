@@ -6,8 +6,8 @@ from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.fellows import CALL_S
-from crescando.routing.ecast.messages import Hello, Pulse, Routers, Welcome
+from crescando.routing.ecast.fellows import NOTIFY_S
+from crescando.routing.ecast.messages import Pulse, RouterHello, Routers, RouterWelcome
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import CreateTable, Rubberband
 from crescando.types import ProcessId
@@ -66,18 +66,18 @@ def test_one_that_is_no_member_asks_everybody() -> None:
 def test_a_process_is_told_the_routers_when_it_says_hello() -> None:
     router, _ = led_router(R1)
     router.on_connected(S0, 0.0)
-    router.on_message(S0, Hello(), 0.0)
+    router.on_message(S0, RouterHello(), 0.0)
 
     sent = [message for to, message in router.flush(0.0).send if to == S0]
 
-    assert [type(message) for message in sent[:2]] == [Welcome, Routers]
+    assert [type(message) for message in sent[:2]] == [RouterWelcome, Routers]
     assert Routers(0, 0, (R1, R2)) in sent
 
 
 def test_everybody_is_told_of_a_change_and_the_new_router_asks_for_the_session() -> None:
     router, order = led_router(R1)
     router.on_connected(S0, 0.0)
-    router.on_message(S0, Hello(), 0.0)
+    router.on_message(S0, RouterHello(), 0.0)
     router.flush(0.0)
 
     grow(order, R1, R2, R3)
@@ -166,14 +166,14 @@ def test_a_later_epoch_begins_its_list_anew() -> None:
     app.on_connected(R2, 0.0)
 
     assert app.routers == (R2,)
-    assert (R2, Hello(1)) in app.flush(0.0).send
+    assert (R2, RouterHello(1)) in app.flush(0.0).send
 
 
 def test_a_router_of_an_epoch_that_is_over_welcomes_nobody_who_knows() -> None:
     router, _ = led_router(R1)
     router.on_connected(S0, 0.0)
 
-    router.on_message(S0, Hello(1), 0.0)
+    router.on_message(S0, RouterHello(1), 0.0)
 
     output = router.flush(0.0)
     assert output.reset == [S0]
@@ -207,7 +207,7 @@ def test_one_that_is_called_on_says_hello_to_a_router_it_never_heard_of() -> Non
 
     app.on_connected(R3, 0.0)
 
-    assert app.flush(0.0).send == [(R3, Hello(0))]
+    assert app.flush(0.0).send == [(R3, RouterHello(0))]
 
 
 def test_a_leader_calls_on_former_members_one_after_the_other() -> None:
@@ -215,8 +215,8 @@ def test_a_leader_calls_on_former_members_one_after_the_other() -> None:
     order.former = (R3, R4, R5)
     router.on_connected(R5, 0.0)
 
-    called = [router.flush(CALL_S * turn).connect for turn in range(1, 5)]
-    early = router.flush(CALL_S * 4 + CALL_S / 2).connect
+    called = [router.flush(NOTIFY_S * turn).connect for turn in range(1, 5)]
+    early = router.flush(NOTIFY_S * 4 + NOTIFY_S / 2).connect
 
     assert called == [[R3], [R4], [R3], [R4]], "not one with which there is a session"
     assert early == []
@@ -225,11 +225,11 @@ def test_a_leader_calls_on_former_members_one_after_the_other() -> None:
 def test_a_former_member_that_refuses_is_not_asked_again_at_once() -> None:
     router, order = led_router(R1)
     order.former = (R3,)
-    router.flush(CALL_S)
+    router.flush(NOTIFY_S)
 
-    router.on_refused(R3, CALL_S)
+    router.on_refused(R3, NOTIFY_S)
 
-    assert [router.flush(CALL_S + late_s).connect for late_s in (0.1, 0.5, 1.0)] == [[], [], []]
+    assert [router.flush(NOTIFY_S + late_s).connect for late_s in (0.1, 0.5, 1.0)] == [[], [], []]
 
 
 def test_a_follower_calls_nobody() -> None:
@@ -237,4 +237,4 @@ def test_a_follower_calls_nobody() -> None:
     order.former = (R3,)
     order.depose(Ballot(3, R1))
 
-    assert [router.flush(CALL_S * turn).connect for turn in range(1, 4)] == [[], [], []]
+    assert [router.flush(NOTIFY_S * turn).connect for turn in range(1, 4)] == [[], [], []]

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from crescando.consensus.membership import MembershipsState
+from crescando.consensus.membership import MembershipState
 from crescando.consensus.multipaxos.messages import Snapshot
 from crescando.protocol import codec as wire
 from crescando.routing.base import Config
 from crescando.routing.batch import submission
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.snapshot import RouterSnapshot, restore, take_snapshot
-from crescando.routing.ecast.stability import Window, entry_of
+from crescando.routing.ecast.stability import SendWindow, entry_of
 from crescando.routing.rubberband import Rubberband
 from crescando.types import MessageKind, ProcessId, position
 from tests.routing.ecast.parties import CONFIG, batch, of, write
@@ -26,10 +26,10 @@ from tests.routing.worlds import CLIENT, random_config_message, random_data_mess
 class Half:
     """The replicated and the local half of a router: what a snapshot holds."""
 
-    def __init__(self, mseq: MSeq[Any], window: Window[Any]) -> None:
+    def __init__(self, mseq: MSeq[Any], window: SendWindow[Any]) -> None:
         self.mseq, self.window = mseq, window
 
-    def learn(self, instance: int, value: Batch) -> object:
+    def learn(self, instance: int, value: InstanceBatch) -> object:
         learned = self.mseq.learn(instance, value)
         entry = entry_of(instance, learned.runs, learned.suspected)
         touched = self.window.add(entry)
@@ -60,7 +60,7 @@ class Half:
         )
 
 
-MEMBERSHIPS = MembershipsState(8, 1, (), (), ())
+MEMBERSHIPS = MembershipState(8, 1, (), (), ())
 
 
 def through_the_wire(snapshot: RouterSnapshot) -> RouterSnapshot:
@@ -105,7 +105,7 @@ class Script:
 @pytest.mark.parametrize("seed", range(24))
 def test_a_restored_router_goes_on_exactly_as_the_original(seed: int) -> None:
     script = Script(seed)
-    original = Half(MSeq(script.config), Window())
+    original = Half(MSeq(script.config), SendWindow())
     for _ in range(script.rng.randint(0, 25)):
         script.step(original)
 
@@ -120,7 +120,7 @@ def test_a_restored_router_goes_on_exactly_as_the_original(seed: int) -> None:
 
 def test_a_snapshot_of_a_restored_router_is_the_same() -> None:
     script = Script(99)
-    original = Half(MSeq(script.config), Window())
+    original = Half(MSeq(script.config), SendWindow())
     for _ in range(30):
         script.step(original)
     snapshot = take_snapshot(original.mseq, original.window)
@@ -144,7 +144,7 @@ def test_the_configs_in_use_are_carried_once_each() -> None:
 def test_a_new_router_s_snapshot_is_restored_as_one() -> None:
     mseq: MSeq[Config] = MSeq(CONFIG)
 
-    restored, window = restore(take_snapshot(mseq, Window()), Rubberband)
+    restored, window = restore(take_snapshot(mseq, SendWindow()), Rubberband)
 
     assert restored.config == CONFIG
     assert restored.position == mseq.position

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.routing.base import Config
 from crescando.routing.broadcast import Broadcast
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.mseq import MSeq
-from crescando.routing.ecast.stability import Entry, Window, entry_of
+from crescando.routing.ecast.stability import SendWindow, WindowEntry, entry_of
 from crescando.routing.rubberband import CreateTable, Join, Reconfigure, Replace, Suspect
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import FULL_RING, KeyRange, ProcessId, position
@@ -38,10 +38,10 @@ class Learner:
 
     def __init__(self, config: Config = CONFIG) -> None:
         self.mseq: MSeq[Config] = MSeq(config)
-        self.window: Window[Config] = Window()
+        self.window: SendWindow[Config] = SendWindow()
         self.instance = 0
 
-    def learn(self, value: Batch) -> Entry[Config]:
+    def learn(self, value: InstanceBatch) -> WindowEntry[Config]:
         self.instance += 1
         learned = self.mseq.learn(self.instance, value)
         entry = entry_of(self.instance, learned.runs, learned.suspected)

@@ -10,7 +10,7 @@ from crescando.consensus.base import Ballot
 from crescando.routing.base import StableEvent
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.messages import Batch, Fenced
+from crescando.routing.ecast.messages import Fenced, InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import Join, Rubberband
 from crescando.types import ProcessId
@@ -43,7 +43,7 @@ class SharedOrder:
         self.decided = 0
 
     def decide(self, router: ProcessId) -> None:
-        value: Batch = self.members[router].open.popleft()
+        value: InstanceBatch = self.members[router].open.popleft()
         self.decided += 1
         for member in self.members.values():
             member.learn(value)
@@ -143,7 +143,7 @@ def test_a_late_decision_of_the_old_leader_behind_a_hole_is_skipped_until_sent_a
     lead(world, order, R1, 1)
     submit(world, 1)
     submit(world, 2)
-    order.members[R1].propose(Batch((of(write(2)),)))
+    order.members[R1].propose(InstanceBatch((of(write(2)),)))
     order.drop(R1)
     lead(world, order, R2, 2)
 
@@ -218,7 +218,7 @@ def test_a_join_that_fell_into_a_hole_is_sent_again_with_what_followed_it() -> N
     newcomer.submit(of(configure(1, Join(newcomer.me), sender=newcomer.me)))
     newcomer.submit(of(write(2, sender=newcomer.me)))
     # What the old leader proposed behind a hole is found and proposed again by the new one.
-    order.members[R2].open.append(Batch((of(write(2, sender=newcomer.me)),)))
+    order.members[R2].open.append(InstanceBatch((of(write(2, sender=newcomer.me)),)))
     lead(world, order, R2, 2)
 
     while order.members[R2].open:

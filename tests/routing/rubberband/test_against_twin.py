@@ -94,7 +94,7 @@ def test_bounds_on_memory_change_no_route(seed: int, monkeypatch: pytest.MonkeyP
     expected = [twin_destset(view_of(config), message) for message in messages]
 
     monkeypatch.setattr(run, "ROWS_MAX", 7)
-    monkeypatch.setattr(cover, "ROUTES_KEPT_MAX", 3)
+    monkeypatch.setattr(cover, "CACHED_ROUTES_MAX", 3)
 
     assert list(map(plain, outcomes(config.route(submission(messages), 0, 200)))) == expected
     assert [plain(destset(config, message)) for message in messages] == expected
@@ -272,7 +272,7 @@ def test_point_reads_go_to_one_process_and_point_writes_to_f(n: int, f: int) -> 
 def test_routes_that_are_remembered_are_those_that_would_be_found(seed: int) -> None:
     rng = random.Random(seed)
     config = random_config(rng)
-    batches = [submission(messages_of(rng, config, MESSAGES)) for _ in range(cover.RUNS_KEPT_MAX + 2)]
+    batches = [submission(messages_of(rng, config, MESSAGES)) for _ in range(cover.CACHED_RUNS_MAX + 2)]
     first = [outcomes(config.route(batch, 0, MESSAGES)) for batch in batches]
 
     for _ in range(60):

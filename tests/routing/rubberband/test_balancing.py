@@ -9,8 +9,8 @@ from itertools import pairwise
 import pytest
 
 from crescando.routing.rubberband import Ready, Rebalance, Reconfigure, Rubberband, Suspect
-from crescando.routing.rubberband.balancing import PARTS, RingBalancer
-from crescando.routing.rubberband.placement import Weights, loads
+from crescando.routing.rubberband.balancing import SUBRANGES, RingBalancer
+from crescando.routing.rubberband.placement import RangeSizes, rows_per_process
 from crescando.types import KeyRange
 from tests.routing.worlds import CLIENT, config_message, simple, storage, super_
 from tests.scale import scaled
@@ -37,7 +37,7 @@ class Rows:
     def heaviest(self, config: Rubberband) -> int:
         """Count, exactly, what the process holds that holds most."""
         ring = config.ring
-        return max(sum(self.weigh(arc)[0] for arc in ring.owned_arcs(p)) for p in ring.processes)
+        return max(sum(self.weigh(arc)[0] for arc in ring.owned_ranges(p)) for p in ring.processes)
 
 
 def move(config: Rubberband, rows: Rows, *, rows_min: int = 0) -> Reconfigure | None:
@@ -108,11 +108,11 @@ def test_every_range_is_asked_of_one_owner_in_parts() -> None:
     parts = sorted(part for parts in asked.values() for part in parts)
     assert parts[0].low == 0
     assert all(one.high + 1 == other.low for one, other in pairwise(parts))
-    assert len(parts) > 4 * PARTS
+    assert len(parts) > 4 * SUBRANGES
     for process, its in asked.items():
         assert all(process in config.live_owners(part) for part in its)
-    weights = Weights.of(dict.fromkeys(parts, (1, 1)))
-    assert sum(loads(config.ring, weights).values()) == 2 * len(parts)
+    weights = RangeSizes.of(dict.fromkeys(parts, (1, 1)))
+    assert sum(rows_per_process(config.ring, weights).values()) == 2 * len(parts)
 
 
 def test_nothing_is_asked_while_a_process_is_missing_or_a_change_under_way() -> None:

@@ -16,13 +16,13 @@ from crescando.routing.base import Config, Refusal, VectorConfig
 from crescando.routing.batch import Message, submission
 from crescando.routing.rubberband import (
     AddColumn,
+    AppMembership,
     ConfigMessage,
     CreateTable,
     DropColumn,
     DropTable,
     Join,
     Leave,
-    Membership,
     MessageId,
     Rubberband,
     Suspect,
@@ -579,4 +579,4 @@ def test_bytes_and_orders_do_not_depend_on_the_hash_seed() -> None:
 
 def test_membership_refuses_a_role_it_does_not_know() -> None:
     with pytest.raises(ValueError, match="router"):
-        Membership().joined(ProcessId("router", "r"))
+        AppMembership().joined(ProcessId("router", "r"))

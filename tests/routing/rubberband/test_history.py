@@ -13,8 +13,8 @@ from crescando.routing.happenings import (
     Began,
     Dropped,
     Ended,
+    EventBody,
     Failed,
-    Happening,
     Joined,
     Left,
     Readied,
@@ -38,7 +38,7 @@ from crescando.routing.rubberband import (
     Suspect,
     Trust,
 )
-from crescando.routing.rubberband.history import AFTERWARDS, happenings_of
+from crescando.routing.rubberband.history import DEPENDENCY_DROPPED, ring_events_of
 from crescando.routing.rubberband.keyspace import Transformation, transformed
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import ProcessId
@@ -69,7 +69,7 @@ class Account:
     changes: dict[MessageId, Transformation] = field(default_factory=dict)
     n_ready: dict[MessageId, int] = field(default_factory=dict)
 
-    def take(self, what: Happening) -> None:
+    def take(self, what: EventBody) -> None:
         match what:
             case Joined(process):
                 self.members.add(process)
@@ -116,7 +116,7 @@ def test_whoever_is_told_everything_knows_what_there_is(seed: int) -> None:
         except Refusal:
             continue
         after = config.apply(message)
-        for what in happenings_of(config, message, after):
+        for what in ring_events_of(config, message, after):
             account.take(what)
         assert account.agrees(after), f"seed {seed}, message {number}: {message}"
         config = after
@@ -130,12 +130,12 @@ class World:
         self.number = 0
         self.tell(NEW, Join(NEW), number=1)
 
-    def tell(self, sender: ProcessId, body: object, *, number: int | None = None) -> list[Happening]:
+    def tell(self, sender: ProcessId, body: object, *, number: int | None = None) -> list[EventBody]:
         self.number += 1
         message = config_message(sender, body, number or 10 + self.number)  # type: ignore[arg-type]
         self.config.destset(message)
         before, self.config = self.config, self.config.apply(message)
-        return list(happenings_of(before, message, self.config))
+        return list(ring_events_of(before, message, self.config))
 
     def begin(self, transformation: Transformation) -> MessageId:
         plan = make_plan(self.config.target, transformation)
@@ -143,9 +143,9 @@ class World:
         assert isinstance(began, Began)
         return began.change
 
-    def ready(self, change: MessageId) -> list[Happening]:
+    def ready(self, change: MessageId) -> list[EventBody]:
         """Let every copy of a change arrive; gives what the last one did."""
-        found: list[Happening] = []
+        found: list[EventBody] = []
         (copies,) = [known.copies for known in self.config.changes if known.id == change]
         for index, copy in enumerate(copies):
             found = self.tell(copy.receiver, Ready(change, index))
@@ -175,7 +175,7 @@ def test_one_that_is_the_last_of_a_range_is_unavailable_until_it_answers() -> No
     (told,) = world.tell(super_(0), Suspect(B))
 
     # A was the only other owner of its own partition.
-    assert told == Unavailable(B, (world.config.ring.arcs[0],))
+    assert told == Unavailable(B, (world.config.ring.key_ranges[0],))
     assert world.tell(super_(0), Trust(B)) == [Available(B)]
 
 
@@ -208,7 +208,7 @@ def test_changes_that_are_dropped_say_why() -> None:
 
     told = world.tell(CLIENT, DropChange(first, "changed my mind"))
 
-    assert told == [Dropped(first, "changed my mind"), Dropped(second, AFTERWARDS)]
+    assert told == [Dropped(first, "changed my mind"), Dropped(second, DEPENDENCY_DROPPED)]
 
 
 def test_a_change_whose_receiver_fails_is_dropped_after_the_failure() -> None:
@@ -229,7 +229,7 @@ def test_a_change_whose_sender_answers_no_more_is_dropped() -> None:
 
     told = world.tell(super_(0), Suspect(B))
 
-    assert told[0] == Unavailable(B, (world.config.ring.arcs[0],))
+    assert told[0] == Unavailable(B, (world.config.ring.key_ranges[0],))
     assert told[1:] == [Dropped(began.change, f"{B} is not responding")]
 
 

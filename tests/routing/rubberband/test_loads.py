@@ -97,7 +97,7 @@ def test_the_job_that_committed_longest_ago_is_forgotten_first(monkeypatch: pyte
 
 def test_jobs_that_nobody_named_displace_none_that_can_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loads_module, "JOBS_MAX", 2)
-    monkeypatch.setattr(loads_module, "NAMELESS_MAX", 1)
+    monkeypatch.setattr(loads_module, "UNNAMED_JOBS_MAX", 1)
     loads = NO_LOADS
     for number, job in enumerate(("a", "~1", "b", "~2", "~3", "c", "a")):
         at = LoadId(CLIENT, number)

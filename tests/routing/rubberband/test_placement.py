@@ -10,12 +10,12 @@ import pytest
 
 from crescando.routing.rubberband.keyspace import Expand, Rebalance, transformed
 from crescando.routing.rubberband.placement import (
-    Weights,
+    RangeSizes,
     _candidates,
     best_position,
     cut,
     cut_at,
-    loads,
+    rows_per_process,
 )
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange
@@ -33,8 +33,8 @@ def a_ring(rng: random.Random, n: int, replication: int) -> Ring:
     return Ring(tuple(sorted(some(rng, n))), tuple(map(storage, range(n))), replication)
 
 
-def weighed(rows: list[int], parts: tuple[KeyRange, ...]) -> Weights:
-    return Weights.of(
+def weighed(rows: list[int], parts: tuple[KeyRange, ...]) -> RangeSizes:
+    return RangeSizes.of(
         {part: (n := sum(part.low <= row <= part.high for row in rows), 10 * n) for part in parts}
     )
 
@@ -48,24 +48,24 @@ def test_what_processes_hold_is_counted_row_by_row(seed: int) -> None:
 
     counted: Counter[object] = Counter()
     for row in rows:
-        arc = next(place for place, (low, high) in enumerate(ring.arcs) if low <= row <= high)
+        arc = next(place for place, (low, high) in enumerate(ring.key_ranges) if low <= row <= high)
         counted.update(ring.owners(arc))
 
-    assert loads(ring, weights) == {process: counted[process] for process in ring.processes}
+    assert rows_per_process(ring, weights) == {process: counted[process] for process in ring.processes}
     assert weights.n_rows == 300
-    assert sum(map(weights.bytes_in, ring.arcs)) == 3000
+    assert sum(map(weights.bytes_in, ring.key_ranges)) == 3000
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_share_of_a_range_lies_below_the_position_that_is_told(seed: int) -> None:
     rng = random.Random(seed)
     parts = cut_at(some(rng, 12))
-    weights = Weights.of({part: (rng.choice((0, 0, rng.randrange(10_000))), 0) for part in parts})
+    weights = RangeSizes.of({part: (rng.choice((0, 0, rng.randrange(10_000))), 0) for part in parts})
     low, high = sorted(some(rng, 2))
     key_range = KeyRange(low, high)
 
     for part in range(9):
-        at = weights.share(key_range, part, 8)
+        at = weights.quantile(key_range, part, 8)
 
         assert low <= at <= high
         if weights.rows_in(key_range):
@@ -89,10 +89,10 @@ def test_a_newcomer_halves_the_heaviest_of_single_copies(seed: int) -> None:
     ring = a_ring(rng, 4, 1)
     rows = [rng.randrange(RING_MAX) for _ in range(2000)]
     weights = weighed(rows, tuple(part for arc in cut_at(ring.ids) for part in cut(arc, 64)))
-    before = sorted(loads(ring, weights).values())
+    before = sorted(rows_per_process(ring, weights).values())
 
     at = best_position(ring, storage(9), weights)
-    after = loads(transformed(ring, Expand(storage(9), at)), weights)
+    after = rows_per_process(transformed(ring, Expand(storage(9), at)), weights)
 
     second = before[-2]
     assert max(after.values()) <= max(second, before[-1] // 2 + before[-1] // 16)
@@ -113,7 +113,7 @@ def test_no_position_of_many_tried_at_random_is_much_better(seed: int, replicati
     change = Rebalance if mover in ring.processes else Expand
 
     def heaviest(at: int) -> int:
-        return max(loads(transformed(ring, change(mover, at)), weights).values())
+        return max(rows_per_process(transformed(ring, change(mover, at)), weights).values())
 
     chosen = heaviest(best_position(ring, mover, weights))
 
@@ -125,12 +125,12 @@ def test_of_the_positions_that_are_tried_none_is_better_as_rings_tell_it(seed: i
     rng = random.Random(seed)
     ring = a_ring(rng, rng.randint(3, 6), rng.randint(1, 3))
     parts = [part for arc in cut_at(ring.ids) for part in cut(arc, 8)]
-    weights = Weights.of({part: (rng.randrange(100), 0) for part in parts})
+    weights = RangeSizes.of({part: (rng.randrange(100), 0) for part in parts})
     mover = rng.choice([storage(9), ring.processes[1]])
     change = Rebalance if mover in ring.processes else Expand
 
     def score(at: int) -> tuple[int, int, int]:
-        borne = loads(transformed(ring, change(mover, at)), weights).values()
+        borne = rows_per_process(transformed(ring, change(mover, at)), weights).values()
         return max(borne), sum(each * each for each in borne), at
 
     tried = set(_candidates(ring, weights, None)) - set(ring.ids)
@@ -141,12 +141,12 @@ def test_of_the_positions_that_are_tried_none_is_better_as_rings_tell_it(seed: i
 def test_an_empty_ring_is_divided_by_its_width() -> None:
     ring = Ring((0,), (storage(0),), 1)
 
-    at = best_position(ring, storage(1), Weights())
+    at = best_position(ring, storage(1), RangeSizes())
 
     assert at == 1 << 63
 
 
 def test_ranges_that_are_not_the_whole_ring_are_refused() -> None:
     with pytest.raises(ValueError, match="whole ring"):
-        Weights.of({KeyRange(1, RING_MAX): (1, 1)})
-    assert Weights.of({FULL_RING: (1, 1)}).n_rows == 1
+        RangeSizes.of({KeyRange(1, RING_MAX): (1, 1)})
+    assert RangeSizes.of({FULL_RING: (1, 1)}).n_rows == 1

@@ -12,14 +12,14 @@ from crescando.errors import SpecError
 from crescando.routing.rubberband.keyspace import (
     Contract,
     Copy,
-    Difference,
     Expand,
     Rebalance,
     Replace,
+    RingDiff,
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.planner import Plan, make_plan
+from crescando.routing.rubberband.planner import TransferPlan, make_plan
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import storage
@@ -91,7 +91,7 @@ class BruteForce:
         return tuple(counts[n] for n in range(self.f, 0, -1))
 
 
-def _edges(plan: Plan) -> Edges:
+def _edges(plan: TransferPlan) -> Edges:
     return frozenset((copy.sender, copy.receiver) for copy in plan.copies)
 
 
@@ -144,7 +144,7 @@ def test_the_best_plan_is_the_one_that_brute_force_finds(n: int, f: int) -> None
             _check_copies(plan, brute)
 
 
-def _check_copies(plan: Plan, brute: BruteForce) -> None:
+def _check_copies(plan: TransferPlan, brute: BruteForce) -> None:
     """Everybody gets what it needs, once, from one who has it, and gives up what it no longer owns."""
     got: dict[ProcessId, list[int]] = {}
     for copy in plan.copies:
@@ -248,9 +248,9 @@ def test_impossible_transformations_are_refused_with_their_cause(
 
 def test_pieces_are_cut_where_partitions_of_either_ring_begin() -> None:
     ring = Ring((20, 30), (A, B), 1)
-    difference = Difference(ring, transformed(ring, Expand(C, 25)))
+    difference = RingDiff(ring, transformed(ring, Expand(C, 25)))
 
-    assert difference.pieces == (
+    assert difference.subranges == (
         KeyRange(0, 19),
         KeyRange(20, 24),
         KeyRange(25, 29),
@@ -258,25 +258,25 @@ def test_pieces_are_cut_where_partitions_of_either_ring_begin() -> None:
     )
     assert difference.scope(difference.gained(C)) == (KeyRange(25, 29),)
     assert difference.scope(difference.lost(A)) == (KeyRange(25, 29),)
-    assert difference.scope(difference.held(B)) == (KeyRange(0, 19), KeyRange(30, RING_MAX))
+    assert difference.scope(difference.owned_before(B)) == (KeyRange(0, 19), KeyRange(30, RING_MAX))
 
 
 def test_one_that_does_not_answer_sends_nothing() -> None:
     ring = Ring((0, 100, 200, 300), (A, B, C, D), 2)
     assert [copy.sender for copy in make_plan(ring, Replace(A, E)).copies] == [A]
 
-    plan = make_plan(ring, Replace(A, E), silent=frozenset({A}))
+    plan = make_plan(ring, Replace(A, E), unresponsive=frozenset({A}))
 
     assert [copy.sender for copy in plan.copies] == [B, D]
     with pytest.raises(SpecError, match="which has no live replica"):
-        make_plan(ring, Replace(A, E), failed=frozenset({A}), silent=frozenset({B}))
+        make_plan(ring, Replace(A, E), failed=frozenset({A}), unresponsive=frozenset({B}))
 
 
 def test_one_that_does_not_answer_cannot_be_given_more() -> None:
     ring = Ring((0, 100, 200, 300), (A, B, C, D), 2)
 
     with pytest.raises(SpecError, match=f"{C} would have to receive rows but is not responding"):
-        make_plan(ring, Contract(B), silent=frozenset({C}))
+        make_plan(ring, Contract(B), unresponsive=frozenset({C}))
 
 
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
@@ -289,11 +289,11 @@ def test_nobody_silent_has_a_part_in_any_plan(seed: int) -> None:
     chosen = rng.choice(ring.processes)
     transformation = rng.choice((Contract(chosen), Replace(chosen, E)))
     try:
-        plan = make_plan(ring, transformation, failed=failed, silent=silent, steps_max=200)
+        plan = make_plan(ring, transformation, failed=failed, unresponsive=silent, steps_max=200)
     except SpecError:
         return
 
     parties = {process for copy in plan.copies for process in (copy.sender, copy.receiver)}
     assert not parties & (failed | silent)
-    gained = Difference(ring, plan.after)
+    gained = RingDiff(ring, plan.after)
     assert not any(gained.gained(process) for process in silent)

@@ -16,14 +16,14 @@ def ring(ids: list[int], f: int) -> Ring:
 
 
 def test_lowest_id_0_gives_one_arc_per_process() -> None:
-    assert ring([0, 100], 1).arcs == (KeyRange(0, 99), KeyRange(100, RING_MAX))
+    assert ring([0, 100], 1).key_ranges == (KeyRange(0, 99), KeyRange(100, RING_MAX))
 
 
 def test_partition_of_the_highest_id_wraps_as_two_arcs() -> None:
     wrapping = ring([20, 30, 40, 50], 1)
 
-    assert wrapping.arcs[0] == KeyRange(0, 19)
-    assert wrapping.owned_arcs(storage(3)) == (KeyRange(0, 19), KeyRange(50, RING_MAX))
+    assert wrapping.key_ranges[0] == KeyRange(0, 19)
+    assert wrapping.owned_ranges(storage(3)) == (KeyRange(0, 19), KeyRange(50, RING_MAX))
 
 
 def test_arcs_are_owned_by_a_process_and_its_successors() -> None:
@@ -32,7 +32,7 @@ def test_arcs_are_owned_by_a_process_and_its_successors() -> None:
 
     assert figure.owners(1) == (storage(0), storage(1), storage(2))
     assert figure.owners(0) == (storage(3), storage(0), storage(1))
-    assert figure.owned_arcs(storage(0)) == (
+    assert figure.owned_ranges(storage(0)) == (
         KeyRange(0, 19),
         KeyRange(20, 29),
         KeyRange(40, 49),
@@ -41,13 +41,13 @@ def test_arcs_are_owned_by_a_process_and_its_successors() -> None:
 
 
 def test_process_without_a_position_owns_nothing() -> None:
-    assert ring([0], 1).owned_arcs(storage(9)) == ()
+    assert ring([0], 1).owned_ranges(storage(9)) == ()
 
 
 def test_highest_position_can_be_an_id() -> None:
     edge = ring([0, RING_MAX], 1)
 
-    assert edge.arcs == (KeyRange(0, RING_MAX - 1), KeyRange(RING_MAX, RING_MAX))
+    assert edge.key_ranges == (KeyRange(0, RING_MAX - 1), KeyRange(RING_MAX, RING_MAX))
     assert edge.mask([KeyRange(RING_MAX, RING_MAX)]) == 0b10
 
 
@@ -59,20 +59,20 @@ def test_owned_arcs_and_touched_arcs_agree_with_the_definition(seed: int) -> Non
     lows = np.array([rng.randrange(1 << 64) for _ in range(20)] + [0, RING_MAX], np.uint64)
     highs = np.maximum(lows, np.array([rng.randrange(1 << 64) for _ in range(22)], np.uint64))
 
-    first, last = some.arcs_touched(lows, highs)
+    first, last = some.ranges_touched(lows, highs)
 
-    assert some.arcs[0].low == 0
-    assert some.arcs[-1].high == RING_MAX
-    assert all(a.high + 1 == b.low for a, b in zip(some.arcs, some.arcs[1:], strict=False))
+    assert some.key_ranges[0].low == 0
+    assert some.key_ranges[-1].high == RING_MAX
+    assert all(a.high + 1 == b.low for a, b in zip(some.key_ranges, some.key_ranges[1:], strict=False))
     for process in some.processes:
-        owned = [arc for i, arc in enumerate(some.arcs) if process in some.owners(i)]
-        assert some.owned_arcs(process) == tuple(owned)
+        owned = [arc for i, arc in enumerate(some.key_ranges) if process in some.owners(i)]
+        assert some.owned_ranges(process) == tuple(owned)
     for low, high, a, b in zip(lows.tolist(), highs.tolist(), first.tolist(), last.tolist(), strict=True):
-        touched = [i for i, arc in enumerate(some.arcs) if arc.low <= high and low <= arc.high]
+        touched = [i for i, arc in enumerate(some.key_ranges) if arc.low <= high and low <= arc.high]
         assert touched == list(range(a, b + 1))
         assert some.mask([KeyRange(low, high)]) == sum(1 << i for i in touched)
         assert some.merged(some.mask([KeyRange(low, high)])) == (
-            KeyRange(some.arcs[a].low, some.arcs[b].high),
+            KeyRange(some.key_ranges[a].low, some.key_ranges[b].high),
         )
 
 

@@ -7,7 +7,7 @@ from itertools import combinations, count, permutations
 import pytest
 
 from crescando.administration.plans import plan_for
-from crescando.administration.requests import Wish
+from crescando.administration.requests import ChangeRequest
 from crescando.errors import PluginError
 from crescando.nodes.handover import handover_moves
 from crescando.registry import select
@@ -15,8 +15,8 @@ from crescando.routing.base import Refusal
 from crescando.routing.control import CreateTable, Join, Leave, Ready, Suspect
 from crescando.routing.rubberband import Contract, Rebalance, Replace, Rubberband
 from crescando.routing.rubberband.balancing import RingBalancer
-from crescando.routing.rubberband.healing import RingHealer, obstacle, planned
-from crescando.routing.rubberband.placement import Weights
+from crescando.routing.rubberband.healing import RingHealer, obstacle, plan_change
+from crescando.routing.rubberband.placement import RangeSizes
 from crescando.scopes import merged
 from crescando.types import FULL_RING, KeyRange, MessageKind
 from tests.routing.worlds import CLIENT, after, data_message, schema, storage, super_
@@ -55,7 +55,7 @@ def founded(sites, f=2, rule=Halves, standbys="", ring_ids=None):
 
 
 def moved(config, transformation):
-    config = after(config, (CLIENT, planned(config, transformation)))
+    config = after(config, (CLIENT, plan_change(config, transformation)))
     return after(
         config,
         *(
@@ -147,7 +147,7 @@ def test_writes_reach_the_successors_in_the_zone_and_reads_a_minimum_cover(seed)
 @pytest.mark.parametrize(("labels", "message"), [((("site", "b"),), "does not allow"), ((), "KeyError")])
 def test_admission_refuses_a_change_planned_without_the_placement(labels, message):
     config = after(founded("aabb"), (storage(4), Join(storage(4), labels)))
-    change = planned(replace(config, placement=None), Replace(storage(0), storage(4)))
+    change = plan_change(replace(config, placement=None), Replace(storage(0), storage(4)))
     with pytest.raises(Refusal, match=f"Halves'.*{message}"):
         after(config, (CLIENT, change))
 
@@ -172,22 +172,22 @@ def test_labels_are_encoded_and_last_as_long_as_membership_or_a_position():
 )
 def test_healing_uses_permitted_changes_only(sites, standbys, cure):
     config = after(founded(sites, standbys=standbys), (super_(0), Suspect(storage(0))))
-    change = RingHealer().cure(config, may_shrink=config.failed)
+    change = RingHealer().plan_repair(config, may_shrink=config.failed)
     assert (change and change.transformation) == cure
     assert ("Halves" in obstacle(config)) == ("a" not in standbys)
 
 
 def test_requests_choose_permitted_standbys_and_positions():
     config = founded("aabb", standbys="cba")
-    weights = Weights.of({KeyRange(0, HALF - 1): (1000, 0), KeyRange(HALF, FULL_RING.high): (0, 0)})
-    expand = plan_for(Wish("expand"), config, weights).transformation
+    weights = RangeSizes.of({KeyRange(0, HALF - 1): (1000, 0), KeyRange(HALF, FULL_RING.high): (0, 0)})
+    expand = plan_for(ChangeRequest("expand"), config, weights).transformation
     assert (expand.process, expand.at > HALF + 2**60) == (storage(5), True)
-    assert plan_for(Wish("replace", "s0"), config, weights).transformation.by == storage(6)
+    assert plan_for(ChangeRequest("replace", "s0"), config, weights).transformation.by == storage(6)
     for wish in (
-        Wish("expand", "s4"),
-        Wish("expand", "s5", at=5),
-        Wish("contract", "s0"),
-        Wish("rebalance", "s2", at=5),
+        ChangeRequest("expand", "s4"),
+        ChangeRequest("expand", "s5", at=5),
+        ChangeRequest("contract", "s0"),
+        ChangeRequest("rebalance", "s2", at=5),
     ):
         assert "Halves" in plan_for(wish, config, weights).refusal
 
@@ -195,8 +195,8 @@ def test_requests_choose_permitted_standbys_and_positions():
 def test_a_forced_contraction_affects_one_zone_and_the_next_expansion_restores_it():
     config = moved(founded("****"), Contract(storage(0), force=True))
     assert [circle.replication for circle in config.ring.circles] == [1, 2]
-    assert planned(config, Contract(storage(1), force=True)) is None
-    assert plan_for(Wish("expand"), config, Weights()).after.replication == 2
+    assert plan_change(config, Contract(storage(1), force=True)) is None
+    assert plan_for(ChangeRequest("expand"), config, RangeSizes()).after.replication == 2
 
 
 def test_a_node_can_change_zones_if_both_accept_it():

@@ -10,7 +10,7 @@ from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.testing.conformance import ConformanceError
-from crescando.testing.conformance.broadcast import BroadcastSubject, Law, check_broadcast, laws_for
+from crescando.testing.conformance.broadcast import BroadcastSubject, BroadcastTest, check_broadcast, laws_for
 from crescando.types import ProcessId
 from tests.scale import scaled
 from tests.testing.conformance import sequencers
@@ -38,7 +38,7 @@ TRIALS = [(name, law) for name, subject in SUBJECTS.items() for law in laws_for(
 
 
 @pytest.mark.parametrize(("name", "law"), TRIALS, ids=[f"{name}-{law.__name__}" for name, law in TRIALS])
-def test_the_law_is_kept(name: str, law: Law) -> None:
+def test_the_law_is_kept(name: str, law: BroadcastTest) -> None:
     for seed in range(scaled(1, 3)):
         law(SUBJECTS[name], seed)
 

@@ -64,13 +64,13 @@ def live_pin(self, tables):
 
 def short_image(self, scope):
     image = KvEngine.image(self, scope)
-    image.n_pieces -= 1
+    image.n_chunks -= 1
     return image
 
 
 def keeping_rows(self, arcs):
     kept = {table: dict(table._rows) for table in self._tables.values()}
-    KvEngine.set_arcs(self, arcs)
+    KvEngine.set_ranges(self, arcs)
     for table, rows in kept.items():
         table._rows = rows
 
@@ -85,7 +85,7 @@ BUGS = {
     "keeps dropped tables": ("catalog", "drop_table", lambda self, table: None),
     "ignores new schemas": ("catalog", "alter_table", lambda self, schema: None),
     "raises": ("catalog", "alter_table", lambda self, schema: 1 / 0),
-    "keeps foreign rows": ("key ranges", "set_arcs", keeping_rows),
+    "keeps foreign rows": ("key ranges", "set_ranges", keeping_rows),
     "miscounts": ("statistics", "statistics", lambda self: {"rows": 0, "bytes": 1}),
     "pins live rows": ("pins", "pin", live_pin),
     "commits the wrong attempt": ("bulk load", "execute", rewriting(other_attempt, LoadStep)),

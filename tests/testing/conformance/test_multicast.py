@@ -17,14 +17,14 @@ from crescando.routing.base import MulticastEvent, NotStable, ReadsEvent, Stable
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast import reads as reads_module
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.messages import Inject, ReadRefused
+from crescando.routing.ecast.messages import ReadRefused, SnapshotReadRequest
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import Rubberband
 from crescando.testing.conformance import ConformanceError
 from crescando.testing.conformance.endpoint import ReadWords
 from crescando.testing.conformance.multicast import (
-    Law,
     MulticastSubject,
+    MulticastTest,
     check_multicast,
     laws_for,
     snapshot_reads,
@@ -45,7 +45,7 @@ def refused(message: object) -> tuple[int, ...]:
     return message.numbers if isinstance(message, ReadRefused) else ()
 
 
-WORDS = ReadWords(Inject, refused)
+WORDS = ReadWords(SnapshotReadRequest, refused)
 
 SUBJECTS = {
     "e-cast": MulticastSubject(router, Application, reads=WORDS),
@@ -56,7 +56,7 @@ TRIALS = [(name, law) for name, subject in SUBJECTS.items() for law in laws_for(
 
 
 @pytest.mark.parametrize(("name", "law"), TRIALS, ids=[f"{name}-{law.__name__}" for name, law in TRIALS])
-def test_the_law_is_kept(name: str, law: Law) -> None:
+def test_the_law_is_kept(name: str, law: MulticastTest) -> None:
     for seed in range(scaled(1, 3)):
         law(SUBJECTS[name], seed)
 
@@ -270,19 +270,19 @@ def test_an_end_that_runs_reads_wrongly_is_found(kind: type[Application]) -> Non
 
 
 def test_a_router_that_runs_reads_as_they_come_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    inject = reads_module.Reads.inject
+    inject = reads_module.ReadRouter.route_ready
 
     def inject_at_once(self: Any, mseq: Any, outboxes: Any, *, proven: int, now_s: float) -> None:
-        inject(self, mseq, outboxes, proven=self.proof, now_s=now_s)
+        inject(self, mseq, outboxes, confirmed_round=self.needed_round, now_s=now_s)
 
-    monkeypatch.setattr(reads_module.Reads, "inject", inject_at_once)
+    monkeypatch.setattr(reads_module.ReadRouter, "route_ready", inject_at_once)
     monkeypatch.setattr(reads_module, "_may_run", lambda *_: True)
 
     assert "was known" in reads_found_wrong(SUBJECTS["e-cast"])
 
 
 def test_a_router_that_forgets_reads_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reads_module.Reads, "take_refusals", lambda self: [])
+    monkeypatch.setattr(reads_module.ReadRouter, "take_refusals", lambda self: [])
     monkeypatch.setattr(reads_module, "_may_run", lambda client, inject, mseq: inject.written == 0)
 
     assert "nor refused" in reads_found_wrong(SUBJECTS["e-cast of one router"])

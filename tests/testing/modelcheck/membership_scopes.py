@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from crescando.consensus.membership import Memberships
-from crescando.consensus.multipaxos.messages import Accept, Canvass, Heartbeat, HeartbeatReply
+from crescando.consensus.membership import MembershipHistory
+from crescando.consensus.multipaxos.messages import Accept, Heartbeat, HeartbeatReply, PreVote
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.broadcast_scope import Steady
+from tests.testing.modelcheck.checker.broadcast_scope import FixedRandom
 from tests.testing.modelcheck.checker.exhaustive import Explorer, Violation
-from tests.testing.modelcheck.checker.liveness import Calm
+from tests.testing.modelcheck.checker.liveness import FaultFreeRun
 from tests.testing.modelcheck.checker.membership_scope import MembershipScope
-from tests.testing.modelcheck.checker.scope import Left
+from tests.testing.modelcheck.checker.scope import ActionBudget
 from tests.testing.modelcheck.checker.state import Action
 from tests.testing.modelcheck.small_scopes import LED, R1, R2, R3, Case, may_change, only
 
@@ -47,7 +47,7 @@ def changing(
     genesis = Membership(0, members)
 
     def make(me: ProcessId) -> Replica[Any]:
-        return replica(me, genesis, timing(1 if me in impatient else alpha), Steady())
+        return replica(me, genesis, timing(1 if me in impatient else alpha), FixedRandom())
 
     more = tuple(may_change(**change, resizes=True) for change in changes)
     return MembershipScope(TRIO, make, senders, more=more, genesis=genesis, alpha=alpha, **options)
@@ -68,42 +68,47 @@ PROPOSED_ALONE: tuple[Action, ...] = (*LED, ("ask", 0, 0))
 """The same where nobody has anything else to say."""
 
 CHANGES: dict[str, Case] = {
-    "join": Case(joining(), Left(), PROPOSED, changes_leader=False),
+    "join": Case(joining(), ActionBudget(), PROPOSED, changes_leader=False),
     "join_leader_crash": Case(
-        joining(1, waking=only(R2, R3), crashing=only(R1)), Left(crash=1, wake=1), PROPOSED
+        joining(1, waking=only(R2, R3), crashing=only(R1)), ActionBudget(crash=1, wake=1), PROPOSED
     ),
     "join_follower_crash": Case(
         joining(waking=only(R1), crashing=only(R2), senders=()),
-        Left(crash=1, wake=2),
+        ActionBudget(crash=1, wake=2),
         PROPOSED_ALONE,
         changes_leader=False,
     ),
-    "join_joiner_leads": Case(joining(waking=only(R3), crashing=only(R1)), Left(crash=1, wake=1), PROPOSED),
-    "join_reset": Case(joining(), Left(reset=1), PROPOSED, changes_leader=False),
-    "leave": Case(leaving(), Left(), PROPOSED, changes_leader=False),
-    "leave_crash": Case(leaving(waking=only(R2), crashing=only(R1)), Left(crash=1, wake=1), PROPOSED),
-    "leave_reset": Case(leaving(), Left(reset=1), PROPOSED, changes_leader=False),
+    "join_joiner_leads": Case(
+        joining(waking=only(R3), crashing=only(R1)), ActionBudget(crash=1, wake=1), PROPOSED
+    ),
+    "join_reset": Case(joining(), ActionBudget(reset=1), PROPOSED, changes_leader=False),
+    "leave": Case(leaving(), ActionBudget(), PROPOSED, changes_leader=False),
+    "leave_crash": Case(leaving(waking=only(R2), crashing=only(R1)), ActionBudget(crash=1, wake=1), PROPOSED),
+    "leave_reset": Case(leaving(), ActionBudget(reset=1), PROPOSED, changes_leader=False),
     "leave_beat": Case(
-        leaving(waking=only(R1), senders=()), Left(wake=2), PROPOSED_ALONE, changes_leader=False
+        leaving(waking=only(R1), senders=()), ActionBudget(wake=2), PROPOSED_ALONE, changes_leader=False
     ),
     "leave_beat_crash": Case(
-        leaving(waking=only(R1), senders=()), Left(wake=2, crash=1), PROPOSED_ALONE, changes_leader=False
+        leaving(waking=only(R1), senders=()),
+        ActionBudget(wake=2, crash=1),
+        PROPOSED_ALONE,
+        changes_leader=False,
     ),
 }
 """Small enough to be explored to their ends in a second or two each."""
 
 LARGER_CHANGES: dict[str, Case] = {
-    "join_and_any_crash": Case(joining(1), Left(crash=1, wake=1), PROPOSED),
-    "join_and_reset_of_one": Case(joining(1, waking=only(R1)), Left(reset=1, wake=1), PROPOSED),
-    "leave_and_any_crash": Case(leaving(waking=only(R2)), Left(crash=1, wake=1), PROPOSED),
-    "leave_and_beats": Case(leaving(waking=only(R1)), Left(wake=2), PROPOSED),
-    "join_and_crash": Case(joining(waking=only(R2)), Left(crash=1, wake=1), PROPOSED),
-    "join_and_crash_twice_woken": Case(joining(1, waking=only(R2)), Left(crash=1, wake=2), PROPOSED),
-    "join_and_beats": Case(joining(waking=only(R1)), Left(wake=2), PROPOSED),
-    "join_and_reset": Case(joining(waking=only(R1)), Left(reset=1, wake=1), PROPOSED),
-    "leave_and_reset": Case(leaving(1, waking=only(R1)), Left(reset=1, wake=2), PROPOSED),
+    "join_and_any_crash": Case(joining(1), ActionBudget(crash=1, wake=1), PROPOSED),
+    "join_and_reset_of_one": Case(joining(1, waking=only(R1)), ActionBudget(reset=1, wake=1), PROPOSED),
+    "leave_and_any_crash": Case(leaving(waking=only(R2)), ActionBudget(crash=1, wake=1), PROPOSED),
+    "leave_and_beats": Case(leaving(waking=only(R1)), ActionBudget(wake=2), PROPOSED),
+    "join_and_crash": Case(joining(waking=only(R2)), ActionBudget(crash=1, wake=1), PROPOSED),
+    "join_and_crash_twice_woken": Case(joining(1, waking=only(R2)), ActionBudget(crash=1, wake=2), PROPOSED),
+    "join_and_beats": Case(joining(waking=only(R1)), ActionBudget(wake=2), PROPOSED),
+    "join_and_reset": Case(joining(waking=only(R1)), ActionBudget(reset=1, wake=1), PROPOSED),
+    "leave_and_reset": Case(leaving(1, waking=only(R1)), ActionBudget(reset=1, wake=2), PROPOSED),
     "join_then_leave": Case(
-        changing(PAIR, {"add": R3}, {"remove": R2}, senders=()), Left(wake=1), PROPOSED_ALONE
+        changing(PAIR, {"add": R3}, {"remove": R2}, senders=()), ActionBudget(wake=1), PROPOSED_ALONE
     ),
 }
 
@@ -125,15 +130,15 @@ def follow_up(explorer: Explorer) -> tuple[int, dict[str, Violation]]:
     seen: set[tuple[int, ...]] = set()
     found: dict[str, Violation] = {}
     judged = 0
-    for state, schedule in explorer.resting():
-        facts = explorer.whole.facts(state)
-        if state.lives in seen or not scope.can_go_on(explorer.whole.live(state), facts):
+    for state, schedule in explorer.quiescent_states():
+        facts = explorer.system.facts(state)
+        if state.local_states in seen or not scope.can_progress(explorer.system.live(state), facts):
             continue
-        seen.add(state.lives)
+        seen.add(state.local_states)
         judged += 1
-        calm = Calm(explorer.whole, state)
-        calm.go_on(CALM_S)
-        for fault in scope.after_calm(calm.live, calm.stopped):
+        calm = FaultFreeRun(explorer.system, state)
+        calm.advance(CALM_S)
+        for fault in scope.check_converged(calm.live, calm.stopped):
             found.setdefault(fault.partition(":")[0], Violation(fault, schedule))
     return judged, found
 
@@ -147,10 +152,10 @@ def vote_before_the_tail(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
     class Forward(Replica[Any]):
         def _on_accept(self, peer: ProcessId, message: Accept[Any], now_s: float) -> None:
             super()._on_accept(peer, message, now_s)
-            if self._held.pop(message.instance, None) is not None:
+            if self._deferred.pop(message.instance, None) is not None:
                 self._send(peer, self.acceptor.on_accept(message))
 
-    return Case(joining(replica=Forward), Left(), PROPOSED), frozenset({"early"})
+    return Case(joining(replica=Forward), ActionBudget(), PROPOSED), frozenset({"early"})
 
 
 def claim_the_tail(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
@@ -162,7 +167,7 @@ def claim_the_tail(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
             learned = max(self.learned, message.chosen)
             self._send(peer, HeartbeatReply(message.ballot, learned, message.sent_s))
 
-    case = Case(joining(replica=Boastful, waking=only(R1)), Left(wake=1), PROPOSED)
+    case = Case(joining(replica=Boastful, waking=only(R1)), ActionBudget(wake=1), PROPOSED)
     return case, frozenset({"claim"})
 
 
@@ -174,13 +179,13 @@ def change_at_once_at_the_proposer(_: pytest.MonkeyPatch) -> tuple[Case, frozens
     remains, who knows of the first one by then and cannot lead without the proposer.
     """
     scope = changing(TRIO, {"remove": R3}, {"remove": R2}, alpha=3, impatient=only(R1), waking=only(R2))
-    return Case(scope, Left(crash=1, wake=1), PROPOSED), frozenset({"undecided"})
+    return Case(scope, ActionBudget(crash=1, wake=1), PROPOSED), frozenset({"undecided"})
 
 
 def count_by_the_newest(patch: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
     """Votes for an instance of the old membership are counted by the new one."""
-    patch.setattr(Memberships, "of", lambda self, instance: self.newest)
-    case = Case(joining(3, senders=(("a1", "a2"),)), Left(), PROPOSED)
+    patch.setattr(MembershipHistory, "of", lambda self, instance: self.newest)
+    case = Case(joining(3, senders=(("a1", "a2"),)), ActionBudget(), PROPOSED)
     return case, frozenset({"undecided"})
 
 
@@ -188,12 +193,12 @@ def wait_for_others_to_fill_up(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[s
     """A leader proposes no no-ops behind a change."""
 
     class Idle(Replica[Any]):
-        def _go_on(self, now_s: float) -> None:
+        def _propose_required(self, now_s: float) -> None:
             newest, self.memberships.governing[-1] = self.memberships.newest, self.memberships.governing[0]
-            super()._go_on(now_s)
+            super()._propose_required(now_s)
             self.memberships.governing[-1] = newest
 
-    return Case(leaving(replica=Idle), Left(), PROPOSED), frozenset({"halfway"})
+    return Case(leaving(replica=Idle), ActionBudget(), PROPOSED), frozenset({"halfway"})
 
 
 def dismiss_at_once(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
@@ -202,11 +207,11 @@ def dismiss_at_once(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
     class Ungrateful(Replica[Any]):
         def _release_leavers(self) -> None:
             known = self._tenure.learned_by
-            self._tenure.learned_by = dict.fromkeys(self.memberships.everyone(), self.learned)
+            self._tenure.learned_by = dict.fromkeys(self.memberships.all_routers(), self.learned)
             super()._release_leavers()
             self._tenure.learned_by = known
 
-    case = Case(leaving(replica=Ungrateful, waking=only(R1)), Left(wake=1), PROPOSED)
+    case = Case(leaving(replica=Ungrateful, waking=only(R1)), ActionBudget(wake=1), PROPOSED)
     return case, frozenset({"released"})
 
 
@@ -215,11 +220,11 @@ def do_not_listen_to_a_joiner(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[st
 
     class Deaf(Replica[Any]):
         def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-            if not isinstance(message, Canvass) or peer in self.peers:
+            if not isinstance(message, PreVote) or peer in self.peers:
                 super().on_message(peer, message, now_s)
 
     return Case(
-        joining(1, replica=Deaf, waking=only(R2, R3), crashing=only(R1)), Left(crash=1), PROPOSED
+        joining(1, replica=Deaf, waking=only(R2, R3), crashing=only(R1)), ActionBudget(crash=1), PROPOSED
     ), frozenset({"leaders"})
 
 
@@ -228,7 +233,7 @@ def never_dismiss(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
         def _release_leavers(self) -> None:
             """Let nobody go."""
 
-    return Case(leaving(replica=Clinging), Left(), PROPOSED), frozenset({"lingering"})
+    return Case(leaving(replica=Clinging), ActionBudget(), PROPOSED), frozenset({"lingering"})
 
 
 STANDSTILLS = (do_not_listen_to_a_joiner, never_dismiss)

@@ -21,13 +21,13 @@ from crescando.consensus.quorum import Membership
 from crescando.routing.broadcast import Broadcast
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.routing.ecast.messages import Deliver, Welcome
+from crescando.routing.ecast.messages import Deliver, RouterWelcome
 from crescando.routing.ecast.router import Router
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.broadcast_scope import TIMING, BroadcastScope, Steady
+from tests.testing.modelcheck.checker.broadcast_scope import TIMING, BroadcastScope, FixedRandom
 from tests.testing.modelcheck.checker.ecast_scope import ECastScope
 from tests.testing.modelcheck.checker.exhaustive import Exploration, Explorer
-from tests.testing.modelcheck.checker.scope import Ask, Left, Scope
+from tests.testing.modelcheck.checker.scope import ActionBudget, ExternalRequest, ModelScope
 from tests.testing.modelcheck.checker.state import SETTLE, Action
 
 R1, R2, R3 = (ProcessId("router", f"r{i}", 1) for i in (1, 2, 3))
@@ -55,8 +55,8 @@ class Case:
         Whether another leader takes over in some schedules.
     """
 
-    scope: Scope
-    left: Left
+    scope: ModelScope
+    left: ActionBudget
     script: Sequence[Action] = LED
     depth: int = 99
     deeper: int = 0
@@ -77,7 +77,7 @@ def group(
     """Give the scope of a broadcast group; every router begins by knowing the first three."""
 
     def make(me: ProcessId) -> Replica[Any]:
-        return replica(me, FIRST, TIMING, Steady())
+        return replica(me, FIRST, TIMING, FixedRandom())
 
     return BroadcastScope(routers, make, senders, **options)
 
@@ -92,7 +92,7 @@ def ecast(
     config = Broadcast(frozenset({S1, S2}))
 
     def make_broadcast(me: ProcessId) -> Replica[Any]:
-        return Replica(me, FIRST, TIMING, Steady())
+        return Replica(me, FIRST, TIMING, FixedRandom())
 
     def make_router(me: ProcessId, broadcast: Any) -> Router[Any]:
         limits = RouterLimits(pulse_s=TIMING.heartbeat_s)
@@ -108,19 +108,21 @@ def only(*processes: ProcessId) -> frozenset[ProcessId]:
     return frozenset(processes)
 
 
-def may_change(**what: ProcessId | bool) -> Ask:
+def may_change(**what: ProcessId | bool) -> ExternalRequest:
     """A request to change the membership, of whoever would take it."""
 
     def change(member: Any) -> Change:
         return Change(member.broadcast.membership.number, **what)  # type: ignore[arg-type]
 
     def can(member: Any) -> bool:
-        return bool(member.broadcast.is_leader and not member.broadcast.memberships.fault_of(change(member)))
+        return bool(
+            member.broadcast.is_leader and not member.broadcast.memberships.change_error(change(member))
+        )
 
     def do(member: Any, count: int, now_s: float) -> None:
         member.broadcast.request_change(change(member))
 
-    return Ask(f"change the membership: {what}", ROUTERS, can, do)
+    return ExternalRequest(f"change the membership: {what}", ROUTERS, can, do)
 
 
 # r1 to r3 are processes 0 to 2; s1 and s2 are 3 and 4.
@@ -150,34 +152,34 @@ LEARNED_BY_THE_NEXT: tuple[Action, ...] = (
 CASES: dict[str, Case] = {
     "everything": Case(
         group((("a1", "a2"), ("b1",))),
-        Left(wake=2, crash=1, reset=1),
+        ActionBudget(wake=2, crash=1, reset=1),
         depth=7,
         deeper=10,
         changes_leader=False,
     ),
-    "crash": Case(group(waking=only(R2)), Left(wake=1, crash=1)),
-    "rivals": Case(group(waking=only(R2, R3)), Left(wake=2, crash=1), depth=11, deeper=18),
-    "reset": Case(group((("a1",),), waking=only(R2)), Left(wake=1, reset=1)),
-    "loss": Case(group(waking=only(R2)), Left(wake=1, crash=1, lose=1)),
-    "losses": Case(group((("a1", "a2"),), waking=only(R2)), Left(wake=1, crash=1, lose=2)),
-    "pause": Case(group(waking=only(R2)), Left(wake=1, pause=1, crash=1), depth=16, deeper=30),
-    "ecast": Case(ecast(), Left(), changes_leader=False),
+    "crash": Case(group(waking=only(R2)), ActionBudget(wake=1, crash=1)),
+    "rivals": Case(group(waking=only(R2, R3)), ActionBudget(wake=2, crash=1), depth=11, deeper=18),
+    "reset": Case(group((("a1",),), waking=only(R2)), ActionBudget(wake=1, reset=1)),
+    "loss": Case(group(waking=only(R2)), ActionBudget(wake=1, crash=1, lose=1)),
+    "losses": Case(group((("a1", "a2"),), waking=only(R2)), ActionBudget(wake=1, crash=1, lose=2)),
+    "pause": Case(group(waking=only(R2)), ActionBudget(wake=1, pause=1, crash=1), depth=16, deeper=30),
+    "ecast": Case(ecast(), ActionBudget(), changes_leader=False),
     "ecast_crash": Case(
         ecast(waking=only(R2), crashing=only(R1)),
-        Left(wake=1, crash=1),
+        ActionBudget(wake=1, crash=1),
         depth=16,
         deeper=26,
         changes_leader=True,
     ),
-    "ecast_two_leaders": Case(ecast(), Left(), TWO_LEADERS, depth=9, deeper=13, changes_leader=False),
+    "ecast_two_leaders": Case(ecast(), ActionBudget(), TWO_LEADERS, depth=9, deeper=13, changes_leader=False),
     "ecast_resubmission": Case(
-        ecast(waking=only(R2)), Left(wake=1), LEARNED_BY_THE_NEXT, depth=18, deeper=60
+        ecast(waking=only(R2)), ActionBudget(wake=1), LEARNED_BY_THE_NEXT, depth=18, deeper=60
     ),
-    "ecast_takeover": Case(ecast(waking=only(R2)), Left(wake=1), CUT_AFTER_ONE_VOTE),
+    "ecast_takeover": Case(ecast(waking=only(R2)), ActionBudget(wake=1), CUT_AFTER_ONE_VOTE),
 }
 
 LARGER_CASES: dict[str, Case] = {
-    "crash_more": Case(group((("a1", "a2"), ("b1",)), waking=only(R2)), Left(wake=1, crash=1)),
+    "crash_more": Case(group((("a1", "a2"), ("b1",)), waking=only(R2)), ActionBudget(wake=1, crash=1)),
 }
 """For the long exploration alone."""
 
@@ -190,7 +192,7 @@ Plant = Callable[[pytest.MonkeyPatch], tuple[Case, frozenset[str]]]
 def forget_a_promise(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
     """A member that restarts under its old name has forgotten what it promised."""
     scope = group(waking=only(R3), crashing=only(R2))
-    return Case(scope, Left(wake=1, crash=1, restart=1)), frozenset({"decided", "instance"})
+    return Case(scope, ActionBudget(wake=1, crash=1, restart=1)), frozenset({"decided", "instance"})
 
 
 def leave_a_hole(patch: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
@@ -226,7 +228,7 @@ def vote_below_a_promise(patch: pytest.MonkeyPatch) -> tuple[Case, frozenset[str
             self._send(peer, self.acceptor.on_accept(message))
 
     patch.setattr(follower_module, "Acceptor", Obliging)
-    case = Case(group(replica=Deferential, waking=only(R2)), Left(wake=1, reset=1))
+    case = Case(group(replica=Deferential, waking=only(R2)), ActionBudget(wake=1, reset=1))
     return case, frozenset({"promise"})
 
 
@@ -236,7 +238,9 @@ def promise_without_votes(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
             promise = super()._promise(prepare)
             return Promise(promise.ballot, (), promise.learned, promise.trimmed)
 
-    return Case(group(replica=Discreet, waking=only(R2)), Left(wake=1, crash=1)), frozenset({"decided"})
+    return Case(group(replica=Discreet, waking=only(R2)), ActionBudget(wake=1, crash=1)), frozenset(
+        {"decided"}
+    )
 
 
 def decide_by_one_vote(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
@@ -248,7 +252,7 @@ def decide_by_one_vote(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
             self._advance()
             return True
 
-    return Case(group(replica=Hasty, waking=only(R2)), Left(wake=1, crash=1)), frozenset({"instance"})
+    return Case(group(replica=Hasty, waking=only(R2)), ActionBudget(wake=1, crash=1)), frozenset({"instance"})
 
 
 def forget_watermarks_at_failover(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
@@ -271,18 +275,18 @@ def deliver_to_an_old_leader(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str
             self.delivered = max(self.delivered, message.last)
             self._confirm_to = peer
 
-    return Case(ecast(application=Trusting), Left(), TWO_LEADERS), frozenset({"order", "fifo"})
+    return Case(ecast(application=Trusting), ActionBudget(), TWO_LEADERS), frozenset({"order", "fifo"})
 
 
 def send_again_only_what_was_never_sent(_: pytest.MonkeyPatch) -> tuple[Case, frozenset[str]]:
     class Optimist(Application):
-        def _on_welcome(self, peer: ProcessId, message: Welcome) -> None:
+        def _on_welcome(self, peer: ProcessId, message: RouterWelcome) -> None:
             sent = self.next_number - 1 if self.lead is not None or self.ballot > NO_BALLOT else 0
             learned = max(sent, message.learned)
             super()._on_welcome(peer, msgspec.structs.replace(message, learned=learned))
 
     script = (*LED, ("ask", 3, 0), ("deliver", 3, 0), ("crash", 0))
-    case = Case(ecast(application=Optimist, waking=only(R2)), Left(wake=1), script)
+    case = Case(ecast(application=Optimist, waking=only(R2)), ActionBudget(wake=1), script)
     return case, frozenset({"stuck"})
 
 

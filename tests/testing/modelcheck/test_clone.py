@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 
 from crescando.consensus.multipaxos.replica import Replica
-from tests.testing.modelcheck.checker.broadcast_scope import TIMING, Steady
-from tests.testing.modelcheck.checker.clone import duplicate, identity
+from tests.testing.modelcheck.checker.broadcast_scope import TIMING, FixedRandom
+from tests.testing.modelcheck.checker.clone import clone, state_key
 from tests.testing.modelcheck.small_scopes import FIRST, R1, R2
 
 
@@ -38,10 +38,10 @@ class Loose:
 
 def test_a_copy_changes_alone_and_keeps_its_aliases() -> None:
     original = Loose()
-    before = identity(original)
+    before = state_key(original)
 
-    copy = duplicate(original)
-    assert identity(copy) == before
+    copy = clone(original)
+    assert state_key(copy) == before
     copy.one.parts.append(2)
     copy.queue[0].append(2)
     copy.ordered.move_to_end("b")
@@ -51,13 +51,13 @@ def test_a_copy_changes_alone_and_keeps_its_aliases() -> None:
     copy.pair[1].append(2)
     copy.filled.parts.append(2)
 
-    assert identity(original) == before
+    assert state_key(original) == before
     assert copy.same is copy.one
     assert type(copy.ordered) is OrderedDict
 
 
 def test_whatever_differs_gives_another_identity() -> None:
-    before = identity(Loose())
+    before = state_key(Loose())
     changed = [Loose() for _ in range(8)]
     changed[0].one.parts.append(2)
     changed[1].queue.rotate()
@@ -68,18 +68,18 @@ def test_whatever_differs_gives_another_identity() -> None:
     changed[6].pair[1].clear()
     changed[7].filled.parts.append(2)
 
-    assert len({before, *map(identity, changed)}) == 9
+    assert len({before, *map(state_key, changed)}) == 9
 
 
 def test_a_copied_member_goes_its_own_way() -> None:
-    member: Replica[str] = Replica(R1, FIRST, TIMING, Steady())
+    member: Replica[str] = Replica(R1, FIRST, TIMING, FixedRandom())
     member.on_start(0.0)
-    before = identity(member)
+    before = state_key(member)
 
-    copy = duplicate(member)
+    copy = clone(member)
     copy.on_connected(R2, 0.0)
     sent = copy.flush(0.0).send
 
     assert sent
-    assert identity(member) == before != identity(copy)
+    assert state_key(member) == before != state_key(copy)
     assert not member.flush(0.0).send

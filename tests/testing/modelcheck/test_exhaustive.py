@@ -9,8 +9,8 @@ import pytest
 
 from tests.scale import scaled
 from tests.testing.modelcheck.checker.exhaustive import Explorer
-from tests.testing.modelcheck.checker.scope import Left
-from tests.testing.modelcheck.checker.state import END, SETTLE, Whole
+from tests.testing.modelcheck.checker.scope import ActionBudget
+from tests.testing.modelcheck.checker.state import END, SETTLE, TransitionSystem
 from tests.testing.modelcheck.membership_scopes import RECONFIGURATION_PLANTS
 from tests.testing.modelcheck.small_scopes import (
     CASES,
@@ -41,7 +41,7 @@ def test_every_schedule_of_a_scope_is_correct(
     print(f"{name}: {found}")
     assert not found.violations, "\n".join(map(str, found.violations.values()))
     assert found.schedules >= SCHEDULES
-    assert found.is_whole or found.depth == case.depth
+    assert found.is_complete or found.depth == case.depth
     assert not case.changes_leader or found.with_leader_change > 0
 
 
@@ -64,9 +64,9 @@ def test_a_planted_fault_is_found(plant: Plant, record_property: Callable[[str, 
 
 
 def test_schedules_carried_out_one_by_one_are_as_many_as_were_counted() -> None:
-    explorer = Explorer(group((("a1", "a2"), ("b1",))), Left(wake=2, crash=1, reset=1), LED)
+    explorer = Explorer(group((("a1", "a2"), ("b1",))), ActionBudget(wake=2, crash=1, reset=1), LED)
 
-    schedules, faults = explorer.carry_out(6)
+    schedules, faults = explorer.run_naively(6)
     found = explorer.explore(6)
 
     assert schedules == found.schedules
@@ -76,18 +76,18 @@ def test_schedules_carried_out_one_by_one_are_as_many_as_were_counted() -> None:
 
 
 def test_a_scope_that_is_explored_to_its_ends_counts_schedules_of_every_length() -> None:
-    explorer = Explorer(group((("a1",),), waking=only()), Left(), LED)
+    explorer = Explorer(group((("a1",),), waking=only()), ActionBudget(), LED)
 
     found = explorer.explore(99)
 
-    assert found.is_whole
-    assert (found.schedules, []) == explorer.carry_out(found.depth)
-    assert explorer.carry_out(found.depth) == explorer.carry_out(found.depth + 1)
+    assert found.is_complete
+    assert (found.schedules, []) == explorer.run_naively(found.depth)
+    assert explorer.run_naively(found.depth) == explorer.run_naively(found.depth + 1)
 
 
 def test_a_session_that_ends_takes_everything_with_it_and_begins_anew_at_either_end() -> None:
-    whole = Whole(group())
-    state = whole.first(Left(reset=1), (*LED, ("ask", 0, 0)))
+    whole = TransitionSystem(group())
+    state = whole.first(ActionBudget(reset=1), (*LED, ("ask", 0, 0)))
     assert ("deliver", 0, 1) in whole.actions(state)
 
     state, _ = whole.act(state, ("reset", 0, 1))
@@ -102,8 +102,8 @@ def test_a_session_that_ends_takes_everything_with_it_and_begins_anew_at_either_
 
 
 def test_what_a_crashed_process_is_sent_is_lost() -> None:
-    whole = Whole(group())
-    state = whole.first(Left(crash=1), LED)
+    whole = TransitionSystem(group())
+    state = whole.first(ActionBudget(crash=1), LED)
 
     state, _ = whole.act(state, ("crash", 1))
     state, _ = whole.act(state, ("ask", 0, 0))
@@ -119,17 +119,17 @@ def test_a_script_in_which_something_is_wrong_is_refused() -> None:
     with pytest.MonkeyPatch.context() as patch:
         case, _ = promise_without_votes(patch)
 
-    whole = Whole(case.scope)
+    whole = TransitionSystem(case.scope)
     voted = (("ask", 0, 0), ("deliver", 0, 2), ("crash", 0), ("deliver", 0, 1), ("deliver", 0, 2))
     elected = (("wake", 1), ("deliver", 1, 2), ("deliver", 2, 1), ("deliver", 1, 2), ("deliver", 2, 1))
     with pytest.raises(AssertionError, match="the script itself"):
-        whole.first(Left(), (*LED, *voted, *elected, ("ask", 1, 1), SETTLE))
+        whole.first(ActionBudget(), (*LED, *voted, *elected, ("ask", 1, 1), SETTLE))
 
 
 def test_a_leader_change_is_counted() -> None:
-    led = Explorer(group((("a1",),), waking=only(R2)), Left(wake=1, crash=1), LED)
+    led = Explorer(group((("a1",),), waking=only(R2)), ActionBudget(wake=1, crash=1), LED)
 
-    before, after = led.explore(6), Explorer(led.scope, led.first.left, LED).explore(7)
+    before, after = led.explore(6), Explorer(led.scope, led.first.budget, LED).explore(7)
 
     assert not before.with_leader_change
     assert 0 < after.with_leader_change < after.schedules

@@ -11,8 +11,8 @@ from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
 from tests.scale import scaled
 from tests.testing.modelcheck.checker.exhaustive import Explorer
-from tests.testing.modelcheck.checker.membership_scope import order_of
-from tests.testing.modelcheck.checker.scope import Facts, Left
+from tests.testing.modelcheck.checker.membership_scope import decisions_of
+from tests.testing.modelcheck.checker.scope import ActionBudget, Facts
 from tests.testing.modelcheck.checker.turns import DOWN
 from tests.testing.modelcheck.membership_scopes import (
     CHANGES,
@@ -42,21 +42,21 @@ def test_a_change_comes_to_its_end_in_every_schedule(
     print(f"{name}: {found}; time went on from {judged} states at rest")
     assert not found.violations, "\n".join(map(str, found.violations.values()))
     assert not later, "\n".join(map(str, later.values()))
-    assert found.is_whole
+    assert found.is_complete
     assert judged > 1
     assert not case.changes_leader or found.with_leader_change > 0
 
 
 def test_a_joiner_votes_where_it_is_a_member_within_the_scope() -> None:
-    explorer = Explorer(joining(), Left(), PROPOSED)
+    explorer = Explorer(joining(), ActionBudget(), PROPOSED)
 
     explorer.explore(99)
 
     start = 3
     votes = [
         key
-        for state, _ in explorer.resting()
-        for key in explorer.whole.facts(state)
+        for state, _ in explorer.quiescent_states()
+        for key in explorer.system.facts(state)
         if key[0] == "vote" and key[3] == R3
     ]
     assert any(int(str(key[2])) >= start for key in votes)
@@ -68,7 +68,7 @@ def test_a_leaver_is_let_go_within_the_scope() -> None:
 
     explorer.explore(99)
 
-    assert any(state.lives[2] == DOWN for state, _ in explorer.resting())
+    assert any(state.local_states[2] == DOWN for state, _ in explorer.quiescent_states())
 
 
 @pytest.mark.parametrize("plant", STANDSTILLS, ids=lambda plant: plant.__name__)
@@ -98,7 +98,7 @@ def facts_of(*values: object, voters: tuple[object, ...] = (R1, R2)) -> Facts:
 
 
 def test_a_change_governs_from_alpha_instances_later_on() -> None:
-    order = order_of(facts_of(Change(0, add=R3), "v", "w"), Membership(0, PAIR), 2)
+    order = decisions_of(facts_of(Change(0, add=R3), "v", "w"), Membership(0, PAIR), 2)
 
     assert order.memberships == [Membership(0, PAIR), Membership(1, TRIO, 3)]
     assert order.learned == 3
@@ -107,13 +107,13 @@ def test_a_change_governs_from_alpha_instances_later_on() -> None:
 def test_a_change_in_front_of_another_that_is_not_in_force_is_void() -> None:
     facts = facts_of(Change(0, remove=R3), Change(1, remove=R2), Change(1, remove=R2))
 
-    order = order_of(facts, Membership(0, TRIO), 2)
+    order = decisions_of(facts, Membership(0, TRIO), 2)
 
     assert [known.start for known in order.memberships] == [1, 3, 5]
 
 
 def test_votes_of_those_who_do_not_govern_an_instance_do_not_count() -> None:
-    order = order_of(facts_of("v", voters=(R1, R3)), Membership(0, PAIR), 2)
+    order = decisions_of(facts_of("v", voters=(R1, R3)), Membership(0, PAIR), 2)
 
     assert order.learned == 0
     assert not order.decided

@@ -10,14 +10,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.base import Piece
+from crescando.engine.base import TransferChunk
 from crescando.errors import InvariantError
-from crescando.roles.storage.bulk.migration import Copies
-from crescando.roles.storage.bulk.migration_receiver import Incoming
-from crescando.roles.storage.bulk.migration_worker import Areas, EndCopy, Recut, TakeImage, _Area
+from crescando.roles.storage.bulk.migration import RangeTransfers
+from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
+from crescando.roles.storage.bulk.migration_worker import (
+    EndTransfer,
+    SetRanges,
+    TakeSnapshot,
+    TransferWorker,
+    _Shadow,
+)
 from crescando.roles.storage.cycles import Execution
 from crescando.routing.base import Refusal
-from crescando.routing.membership import Membership
+from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband import config as config_module
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.config import Rubberband
@@ -30,16 +36,16 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 def delete_when_a_change_begins(patch: pytest.MonkeyPatch) -> None:
     """Who is to own a range no more gives it up at p, as soon as its image is taken, and not at q."""
 
-    def hasty(self: Copies, layout: Any, at: int, now_s: float) -> None:
+    def hasty(self: RangeTransfers, layout: Any, at: int, now_s: float) -> None:
         original(self, layout, at, now_s)
         lost = subtract(layout.owned_arcs(self.me), layout.target.owned_arcs(self.me))
         if lost:
             owned = tuple(subtract(layout.owned_arcs(self.me), lost))
             wanted = tuple(subtract(layout.wanted(self.me), lost))
-            self._put(Recut(owned, wanted, layout.borders()), at)
+            self._put(SetRanges(owned, wanted, layout.borders()), at)
 
-    original = Copies.follow
-    patch.setattr(Copies, "follow", hasty)
+    original = RangeTransfers.on_config
+    patch.setattr(RangeTransfers, "on_config", hasty)
 
 
 def take_the_image_before_the_batch(patch: pytest.MonkeyPatch) -> None:
@@ -47,7 +53,7 @@ def take_the_image_before_the_batch(patch: pytest.MonkeyPatch) -> None:
 
     def early(self: Execution, *arguments: Any) -> Any:
         weighed = list(zip(self.steps, self.written_bytes or repeat(0), strict=False))
-        weighed.sort(key=lambda each: not isinstance(each[0], TakeImage))
+        weighed.sort(key=lambda each: not isinstance(each[0], TakeSnapshot))
         steps, n_bytes = tuple(step for step, _ in weighed), tuple(n for _, n in weighed)
         return original(replace(self, steps=steps, written_bytes=n_bytes), *arguments)
 
@@ -58,69 +64,69 @@ def take_the_image_before_the_batch(patch: pytest.MonkeyPatch) -> None:
 def lose_an_operation_that_waits_for_the_copy(patch: pytest.MonkeyPatch) -> None:
     """Of what is to be executed on the copy every fifth batch is forgotten."""
 
-    def forgetful(self: _Area, logged: Any) -> None:
+    def forgetful(self: _Shadow, logged: Any) -> None:
         if isinstance(logged.work, tuple):
             noted[0] += 1
             if noted[0] % 5 == 0:
                 return
         original(self, logged)
 
-    noted, original = [0], _Area.note
-    patch.setattr(_Area, "note", forgetful)
+    noted, original = [0], _Shadow.record
+    patch.setattr(_Shadow, "record", forgetful)
 
 
 def serve_a_copy_before_it_has_caught_up(patch: pytest.MonkeyPatch) -> None:
     """A copy is ready as soon as its rows are there."""
 
-    def eager(self: Areas, area: _Area, engine: Any, budget: Any, *arguments: Any) -> Any:
-        if area.is_whole:
+    def eager(self: TransferWorker, area: _Shadow, engine: Any, budget: Any, *arguments: Any) -> Any:
+        if area.has_all_chunks:
             area.log.clear()
         return original(self, area, engine, budget, *arguments)
 
-    original = Areas._advance
-    patch.setattr(Areas, "_advance", eager)
+    original = TransferWorker._advance_shadow
+    patch.setattr(TransferWorker, "_advance_shadow", eager)
 
 
 def keep_what_was_given_up(patch: pytest.MonkeyPatch) -> None:
     """Who owns a range no more deletes nothing."""
 
-    def hoard(self: Areas, step: Recut, engine: Any) -> None:
+    def hoard(self: TransferWorker, step: SetRanges, engine: Any) -> None:
         held = step.wanted if step.is_first else merged((*self._held, *common(step.wanted, self._held)))
         self._held = held
-        engine.set_arcs(cut(held, step.borders))
+        engine.set_ranges(cut(held, step.borders))
 
-    patch.setattr(Areas, "_recut", hoard)
+    patch.setattr(TransferWorker, "_set_ranges", hoard)
 
 
 def leave_images_open(patch: pytest.MonkeyPatch) -> None:
     """Nobody closes an image when its copy has arrived."""
 
-    def leak(self: Areas, step: Any, engine: Any) -> None:
-        if isinstance(step, EndCopy):
-            self._areas.pop(step.copy, None)
+    def leak(self: TransferWorker, step: Any, engine: Any) -> None:
+        if isinstance(step, EndTransfer):
+            self._shadows.pop(step.transfer_id, None)
             return
         original(self, step, engine)
 
-    original = Areas.carry_out
-    patch.setattr(Areas, "carry_out", leak)
+    original = TransferWorker.apply
+    patch.setattr(TransferWorker, "apply", leak)
 
 
 def lose_rows_on_their_way(patch: pytest.MonkeyPatch) -> None:
     """Of every third piece that arrives the rows are gone."""
 
-    def careless(self: Incoming, parcel: Any) -> Any:
+    def careless(self: IncomingTransfer, parcel: Any) -> Any:
         told = original(self, parcel)
-        if parcel.number % 3 == 2 and self._to_hand and self._to_hand[-1] is parcel.content:
+        if parcel.number % 3 == 2 and self._to_import and self._to_import[-1] is parcel.content:
             piece = parcel.content
             columns = tuple(
                 msgspec.structs.replace(column, values=column.values[:0], valid=None)
                 for column in piece.columns
             )
-            self._to_hand[-1] = Piece(piece.table, piece.version, piece.position[:0], columns)
+            self._to_import[-1] = TransferChunk(piece.table, piece.version, piece.position[:0], columns)
         return told
 
-    original = Incoming.on_parcel
-    patch.setattr(Incoming, "on_parcel", careless)
+    original = IncomingTransfer.on_chunk
+    patch.setattr(IncomingTransfer, "on_chunk", careless)
 
 
 def write_to_owners_only(patch: pytest.MonkeyPatch) -> None:
@@ -149,7 +155,9 @@ def count_layouts(patch: pytest.MonkeyPatch) -> None:
 
 def suspect_by_one_super(patch: pytest.MonkeyPatch) -> None:
     """A process has failed as soon as one super says so."""
-    patch.setattr(Membership, "convicted", lambda self: tuple(sorted({accused for accused, _ in self.votes})))
+    patch.setattr(
+        AppMembership, "convicted", lambda self: tuple(sorted({accused for accused, _ in self.votes}))
+    )
 
 
 ELASTIC_PLANTS: dict[str, Plant] = {

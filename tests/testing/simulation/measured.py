@@ -110,7 +110,7 @@ def shrink_constants(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the limits small that are no parameters."""
     for module in (limits_module, outgoing_module, proposer_module):
         monkeypatch.setattr(module, "CONFIG_CREDIT_BYTES", CONFIG_CREDIT_BYTES)
-    monkeypatch.setattr(limits_module, "LEAST_CREDIT_BYTES", LEAST_CREDIT_BYTES)
+    monkeypatch.setattr(limits_module, "CREDIT_BYTES_MIN", LEAST_CREDIT_BYTES)
     monkeypatch.setattr(mseq_module, "DEPARTED_MAX", DEPARTED_MAX)
 
 
@@ -149,7 +149,7 @@ class Measured(SimulatedCluster):
     def __init__(self, seed: int, spec: ClusterSpec = SPEC, *, n_clients: int = 5) -> None:
         super().__init__(seed, engine=small_engine, spec=spec, codec=False)
         self.network.queue_bytes = SESSION_BYTES
-        self.network.witness = self._weigh
+        self.network.on_send = self._weigh
         self.peaks: dict[str, int] = {}
         self.loads: list[Load] = []
         self.bounds = bounds_of(spec, n_clients)
@@ -195,7 +195,7 @@ class Measured(SimulatedCluster):
             script.core.request(script.next_token, request)
             script.next_token += 1
         if lacking > 0:
-            self.nodes[script.core.me].pump.need_turn()
+            self.nodes[script.core.me].pump.schedule_turn()
 
     def _draw(self, load: Load, n: int) -> Iterator[Request]:
         while n > 0:
@@ -222,7 +222,7 @@ class Measured(SimulatedCluster):
         if value > self.peaks.get(name, 0):
             self.peaks[name] = value
 
-    def _look_at(self, core: Storage) -> None:
+    def _maybe_sample(self, core: Storage) -> None:
         """Take no sample of what an engine holds: only a judge would look at it, and none is called here."""
 
     def after_turn(self, core: ProcessCore) -> None:
@@ -233,7 +233,7 @@ class Measured(SimulatedCluster):
             self.peak("queue", core.n_bytes_queued)
         elif isinstance(core, Client):
             outgoing = application_of(core)._outgoing
-            self.peak("on way", outgoing.on_way_bytes)
+            self.peak("on way", outgoing.in_flight_bytes)
             self.peak("undecided", core.multicast.next_number - 1 - core.multicast.acknowledged)
             self.peak("attempts", len(core._direct.snapshots._in_flight))
             self.peak("attempts' bytes", core._direct.snapshots.open_bytes)
@@ -247,13 +247,13 @@ class Measured(SimulatedCluster):
         self.peak("refused", max(map(len, core.mseq.refused.values()), default=0))
         self.peak("lost", max(map(len, window.lost.values()), default=0))
         held, reads = core.reads._held, core.reads
-        n_held = {client: sum(len(h.inject.reads) for h in queue) for client, queue in held.items()}
+        n_held = {client: sum(len(h.request.reads) for h in queue) for client, queue in held.items()}
         self.peak("a client's held reads", max(n_held.values(), default=0))
         self.peak("held reads", sum(n_held.values()))
-        n_bytes = sum(h.inject.reads.n_bytes for queue in held.values() for h in queue)
+        n_bytes = sum(h.request.reads.n_bytes for queue in held.values() for h in queue)
         self.peak("held reads' bytes", n_bytes)
         n_queued = sum(len(p) for queue in reads.waiting.values() for queued in queue for p in queued.parts)
-        self.peak("reads counted wrongly", abs(reads.allowance.n_reads - sum(n_held.values()) - n_queued))
+        self.peak("reads counted wrongly", abs(reads.quota.n_reads - sum(n_held.values()) - n_queued))
         for queue in reads.waiting.values():
             parts = [part for queued in queue for part in queued.parts]
             self.peak("a destination's queued reads", sum(part.n_bytes for part in parts))
@@ -264,7 +264,7 @@ class Measured(SimulatedCluster):
             if isinstance(core, Router):
                 self._look_at_router(core)
             elif isinstance(core, Storage):
-                for ledger in core.reporter.ledgers:
+                for ledger in core.reporter.caches:
                     self.peak("outcomes", max(len(ledger.written), len(ledger.failed)))
                     self.peak("outcomes promised for nothing", len(ledger.report_all - ledger.scopes.keys()))
             elif isinstance(core, Client):
@@ -303,11 +303,11 @@ class Measured(SimulatedCluster):
         leader = self.leader()
         if leader is not None and leader != core.me and len(self._unstable) == LOOKS:
             unstable = set[int]().union(*(entries for _, entries in self._unstable))
-            backlog = core.record._backlog._learned
+            backlog = core.log._backlog._learned
             stale = {known for known in backlog if known <= self._unstable[0][0]} - unstable
             self.peak("backlog of what is stable", len(stale))
         members = core.mseq.config.is_member
-        strays = [p for p in core.window.outboxes if not members(p) and p not in core._sessions]
+        strays = [p for p in core.window.outboxes if not members(p) and p not in core._connected]
         self.peak("strangers' outboxes", len(strays))
 
     def _wanted(self, core: Client) -> int:
@@ -315,7 +315,7 @@ class Measured(SimulatedCluster):
 
     def _weigh(self, sender: ProcessId, receiver: ProcessId, message: Any) -> None:
         kind = _kind(sender, receiver)
-        weight = self.network.weigh(message)
+        weight = self.network.message_size(message)
         self._largest[kind] = max(self._largest[kind], weight)
         if isinstance(message, Accept):
             self._accepted[receiver] = self._accepted.get(receiver, 0) + weight

@@ -14,7 +14,7 @@ import pytest
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
-from crescando.testing.runs import WORLDS, Known
+from crescando.testing.runs import WORLDS, WorldSpec
 from tests.testing.simulation.plants import never_ask_a_router_again
 
 
@@ -37,6 +37,6 @@ def run_dying(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
     os._exit(3)
 
 
-SHY: Known = replace(WORLDS["ecast"], run=run_shy)
-BREAKING: Known = replace(WORLDS["ecast"], run=run_breaking)
-DYING: Known = replace(WORLDS["ecast"], run=run_dying)
+SHY: WorldSpec = replace(WORLDS["ecast"], run=run_shy)
+BREAKING: WorldSpec = replace(WORLDS["ecast"], run=run_breaking)
+DYING: WorldSpec = replace(WORLDS["ecast"], run=run_dying)

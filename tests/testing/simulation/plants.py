@@ -14,8 +14,8 @@ from crescando.consensus.multipaxos.messages import Promise, Vote
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.backlog import Backlog, Refusing
-from crescando.routing.ecast.fellows import Fellows
+from crescando.routing.ecast.backlog import Backlog, RefusedInstances
+from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.messages import Deliver
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.router import Router
@@ -58,8 +58,8 @@ def count_a_joiner_before_it_holds_the_tail(_: pytest.MonkeyPatch) -> Factories:
 
     class Eager(Replica[Any]):
         def _on_heartbeat(self, peer: ProcessId, message: Any, now_s: float) -> None:
-            if not self._is_informed:
-                self._is_informed = True
+            if not self._knows_members:
+                self._knows_members = True
                 self.learner.jump(message.chosen)
             super()._on_heartbeat(peer, message, now_s)
 
@@ -136,7 +136,7 @@ def drop_a_refusal(patch: pytest.MonkeyPatch) -> Factories:
 
 def name_no_refusing_instance(patch: pytest.MonkeyPatch) -> Factories:
     """A follower drops what was refused together with what is stable: the next leader knows nothing of it."""
-    patch.setattr(Refusing, "note", lambda self, instance: None)
+    patch.setattr(RefusedInstances, "add", lambda self, instance: None)
     return Factories()
 
 
@@ -188,8 +188,8 @@ def never_ask_a_router_again(patch: pytest.MonkeyPatch) -> Factories:
     def leave_it_at_that(*_: Any) -> None:
         """Neither one that refused, nor when it knows no leader."""
 
-    patch.setattr(Fellows, "ask_later", leave_it_at_that)
-    patch.setattr(Fellows, "look_around", leave_it_at_that)
+    patch.setattr(RouterPeers, "retry_later", leave_it_at_that)
+    patch.setattr(RouterPeers, "retry_all", leave_it_at_that)
     return Factories()
 
 

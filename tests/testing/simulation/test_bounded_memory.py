@@ -20,17 +20,17 @@ from crescando.consensus.multipaxos.learner import Learner
 from crescando.engine.write_results import Written
 from crescando.roles.client.core import Client
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.outcome_cache import WrittenRecord
+from crescando.roles.storage.outcome_cache import WriteOutcomes
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.batch import Message, Submission, submission
 from crescando.routing.control import Leave, Suspect, encode_message
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast import proposer as proposer_module
-from crescando.routing.ecast.allowance import Allowance
+from crescando.routing.ecast.allowance import ReadQuota
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.backlog import Backlog
-from crescando.routing.ecast.outgoing import Outgoing
-from crescando.routing.ecast.stability import Window
+from crescando.routing.ecast.outgoing import SendQueue
+from crescando.routing.ecast.stability import SendWindow
 from crescando.types import MessageKind, ProcessId
 from tests.scale import full_only
 from tests.testing.simulation.measured import (
@@ -144,7 +144,7 @@ def greedy_senders() -> Measured:
     for n in range(5):
         load = cluster.load(f"greedy{n}", 700)
         # It sends whatever it has.
-        application_of(load.script.core)._outgoing._allowed = len  # type: ignore[method-assign, assignment]
+        application_of(load.script.core)._outgoing._n_allowed = len  # type: ignore[method-assign, assignment]
     cluster.bounds["on way"] = Bound(768 * OPERATION_WIRE_BYTES)
     cluster.begin()
     cluster.run(0.5)
@@ -167,7 +167,7 @@ def everything_refused() -> Measured:
             strange = msgspec.structs.replace(request, shape=msgspec.structs.replace(request.shape, table=77))
             script.core.request(script.next_token, strange)
             script.next_token += 1
-        cluster.nodes[script.core.me].pump.need_turn()
+        cluster.nodes[script.core.me].pump.schedule_turn()
         cluster.pass_time(0.2)
     return cluster
 
@@ -184,7 +184,7 @@ def voted_out_one_by_one() -> Measured:
         cluster.nodes[storage].pause()
         cluster.run(0.5)
         multicast.submit(accusation(accuser, storage, multicast.next_number))
-        cluster.nodes[accuser].pump.need_turn()
+        cluster.nodes[accuser].pump.schedule_turn()
         cluster.run(0.5)
     for n in range(12):
         passing = cluster.add_client(f"passing{n}")
@@ -315,10 +315,10 @@ def test_one_whose_engine_is_stuck_is_voted_out_although_it_answers_and_the_othe
 # Planted leaks.
 
 
-keep_some = WrittenRecord.keep
+keep_some = WriteOutcomes.keep
 
 
-def keep_everything(self: WrittenRecord, written: Written, limit: int) -> None:
+def keep_everything(self: WriteOutcomes, written: Written, limit: int) -> None:
     keep_some(self, written, 1 << 60)
 
 
@@ -329,7 +329,7 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
 @pytest.mark.parametrize(
     ("owner", "name", "leak", "scenario", "found"),
     [
-        (Outgoing, "_allowed", lambda self, head: len(head), lambda: paused_destination(3.0), "on way"),
+        (SendQueue, "_allowed", lambda self, head: len(head), lambda: paused_destination(3.0), "on way"),
         pytest.param(
             Client,
             "_may_submit",
@@ -339,7 +339,7 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
             marks=full_only,
         ),
         pytest.param(
-            Window,
+            SendWindow,
             "forget_lost",
             lambda self, *_: None,
             voted_out_one_by_one,
@@ -347,8 +347,8 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
             marks=full_only,
         ),
         pytest.param(mseq_module, "DEPARTED_MAX", 1 << 20, voted_out_one_by_one, "departed", marks=full_only),
-        (WrittenRecord, "keep", keep_everything, voted_out_one_by_one, "outcomes"),
-        (Allowance, "admits", lambda self, *_: True, unanswered_rounds, "held reads"),
+        (WriteOutcomes, "keep", keep_everything, voted_out_one_by_one, "outcomes"),
+        (ReadQuota, "admits", lambda self, *_: True, unanswered_rounds, "held reads"),
         (Learner, "trim", lambda self, *_: None, paused_router, "learned values"),
         (Backlog, "drop", drop_nothing, lambda: paused_destination(2.0), "backlog of what is stable"),
         pytest.param(

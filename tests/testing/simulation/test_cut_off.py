@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crescando.consensus.multipaxos.timing import PaxosTiming
-from crescando.routing.ecast.fellows import Fellows
+from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.testing.ordering.groups import GroupsScenario
 from crescando.testing.ordering.run import run_order_seed
@@ -57,7 +57,7 @@ def test_one_that_knows_nobody_who_is_left_is_told() -> None:
 
 
 def test_without_the_leaders_call_it_would_never_know(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Fellows, "to_be_told", lambda self, now_s: [])
+    monkeypatch.setattr(RouterPeers, "former_to_notify", lambda self, now_s: [])
     world = world_of_strangers()
 
     world.time.run_until(world.time.now_s() + 30.0)

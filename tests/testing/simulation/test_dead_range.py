@@ -56,7 +56,7 @@ def test_what_was_ordered_before_anybody_knew_is_unknown_and_the_session_goes_on
     assert story.ends(behind, END_S) is not None
     story.run(begin_s + END_S - story.world.time.now_s())
     assert not story.client._operations
-    assert not story.client._configurations
+    assert not story.client._configs
     assert story.client.n_in_flight == 0
     # By now the owner is known to be unavailable.
     assert isinstance(story.ends(story.ask(story.add(keys[victim])), END_S), RefusedError)

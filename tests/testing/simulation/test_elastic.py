@@ -12,12 +12,12 @@ from dataclasses import replace
 import pytest
 
 from crescando.engine.kv import KvEngine
-from crescando.testing.simulation.crash_matrix import SPEC, Matrix, aims, run_round
+from crescando.testing.simulation.crash_matrix import SPEC, Matrix, crash_points, run_round
 from crescando.testing.simulation.elastic import (
     CHANGES_MIN,
     TRANSFORMATIONS,
     VICTIMS,
-    Aim,
+    CrashPoint,
     ElasticCluster,
     run_elastic_seed,
 )
@@ -67,10 +67,10 @@ def test_a_super_that_heals_is_struck_as_an_administrator_only_if_a_majority_is_
     world = ElasticCluster(0, engine=small_engine, spec=replace(SPEC, supers=supers), n_standbys=1)
     world.time.run_until(0.5)
     world.crash(world.newest().ring.processes[0], "crash_storage")
-    world.aims.append(Aim("ordered", "admin"))
+    world.crash_points.append(CrashPoint("ordered", "admin"))
     world.time.run_until(20.0)
 
-    assert not world.aims, "no cure was ordered"
+    assert not world.crash_points, "no cure was ordered"
     assert len(world.alive("super")) == n_left
     assert world.is_at_rest
     assert not world.newest().failed
@@ -102,13 +102,13 @@ def test_an_elastic_run_depends_on_nothing_but_its_seed() -> None:
 def test_an_elastic_cluster_survives_a_crash_at_any_step(numbers: range) -> None:
     matrix = Matrix()
     for number in numbers:
-        matrix.rounds.append(run_round(number, aims(ROUNDS)[number], engine=small_engine))
+        matrix.rounds.append(run_round(number, crash_points(ROUNDS)[number], engine=small_engine))
     assert not matrix.failing, matrix.table()
-    assert sum(each.struck for each in matrix.rounds) >= len(numbers) // 2, matrix.table()
+    assert sum(each.crashed for each in matrix.rounds) >= len(numbers) // 2, matrix.table()
 
 
 def test_the_elastic_matrix_goes_through_everything() -> None:
-    everything = aims(len(TRANSFORMATIONS) * len(STEPS) * len(VICTIMS))
+    everything = crash_points(len(TRANSFORMATIONS) * len(STEPS) * len(VICTIMS))
 
     assert len(set(everything)) == len(everything)
     first = everything[: len(TRANSFORMATIONS) * len(STEPS)]

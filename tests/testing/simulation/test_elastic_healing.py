@@ -13,7 +13,7 @@ from crescando.routing.rubberband import Rubberband
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge
 from crescando.testing.harness.faults import Fault, draw_faults
-from crescando.testing.simulation.run import judge_cluster, load, run_to_rest
+from crescando.testing.simulation.run import check_cluster, run_to_rest, schedule_load
 from crescando.types import ProcessId
 from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
@@ -65,12 +65,12 @@ def run(seed: int) -> tuple[list[str], list[Fault], int]:
         world.time.call_at(rng.uniform(0.1, SPAN_S), partial(world.start, me))
     for fault in faults:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
     world.heal()
     run_to_rest(world)
     world.time.run_until(world.time.now_s() + HEALED_S, events_max=EVENTS_MAX)
-    violations = list(judge_cluster(world, faults, ConfigJudge(), lambda config: config).violations)
+    violations = list(check_cluster(world, faults, ConfigJudge(), lambda config: config).violations)
     config = newest(world)
     if config.failed and config.standbys:
         violations.append(f"healing: {sorted(config.failed)} were not replaced by any of {config.standbys}")

@@ -8,7 +8,7 @@ from statistics import median
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.testing.ordering.groups import GroupsScenario
-from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.member import SimulatedMember
 from crescando.testing.ordering.world import OrderSpec, OrderWorld
 from crescando.types import ProcessId
 
@@ -36,11 +36,11 @@ def leader_of(world: OrderWorld) -> ProcessId:
     return leader
 
 
-def gap_s(world: OrderWorld, member: Member, rng: random.Random) -> float:
+def gap_s(world: OrderWorld, member: SimulatedMember, rng: random.Random) -> float:
     """Give the time until the next message of a member is acknowledged."""
     begin_s = world.time.now_s()
     member.submit([world.scenario.draw(rng, member.me, sorted(world.members))])
-    world.nodes[member.me].pump.need_turn()
+    world.nodes[member.me].pump.schedule_turn()
     number = member.multicast.next_number - 1
     while member.multicast.acknowledged < number:
         world.time.run_until(world.time.now_s() + STEP_S)
@@ -48,9 +48,9 @@ def gap_s(world: OrderWorld, member: Member, rng: random.Random) -> float:
     return world.time.now_s() - begin_s
 
 
-def submitter(world: OrderWorld) -> Member:
+def submitter(world: OrderWorld) -> SimulatedMember:
     """Give a member whose messages are data only."""
-    return next(member for member in world.members.values() if member.me.node not in world.wardens)
+    return next(member for member in world.members.values() if member.me.node not in world.monitors)
 
 
 def test_twenty_killed_leaders_are_replaced_within_milliseconds() -> None:

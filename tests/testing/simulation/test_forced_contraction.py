@@ -10,8 +10,8 @@ import pytest
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband.keyspace import Contract, Expand, Transformation
 from crescando.testing.simulation.crash_matrix import SPEC
-from crescando.testing.simulation.elastic import ElasticCluster, judge_elastic
-from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
+from crescando.testing.simulation.elastic import ElasticCluster, check_elastic
+from crescando.testing.simulation.run import EVENTS_MAX, run_to_rest, schedule_load
 from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
@@ -24,7 +24,7 @@ def test_what_is_left_serves_and_expansions_bring_the_copies_back(seed: int) -> 
     spec = replace(SPEC, storages=3, replication=3, healing=HealingPolicy("wait"))
     world = ElasticCluster(seed, engine=small_engine, spec=spec, n_standbys=0)
     scripts = [world.add_client(name) for name in ("c1", "c2")]
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     ring = world.newest().ring
     kept: list[int] = []
 
@@ -42,7 +42,7 @@ def test_what_is_left_serves_and_expansions_bring_the_copies_back(seed: int) -> 
         world.time.call_at(when_s, partial(change, transformation))
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
     run_to_rest(world)
-    verdict = judge_elastic(world, [], TwinJudge(), world_of)
+    verdict = check_elastic(world, [], TwinJudge(), world_of)
 
     assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
     assert verdict.counted["changes_ended"] == 4

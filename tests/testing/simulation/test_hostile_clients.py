@@ -18,12 +18,12 @@ pytest.importorskip("cryptography")
 from crescando.errors import RemoteProtocolError
 from crescando.protocol import codec as wire
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
-from crescando.protocol.messages import Explain, Forget, ReadReplica, Retire
+from crescando.protocol.messages import CancelReads, Explain, ReadReplica, Retire
 from crescando.roles.storage.core import Storage
 from crescando.testing.runs import small_engine
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.testing.simulation.elastic import ElasticCluster
-from crescando.testing.simulation.run import load, run_to_rest
+from crescando.testing.simulation.run import run_to_rest, schedule_load
 from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
@@ -99,7 +99,7 @@ def run(seed: int, role: str = "client") -> tuple[SimulatedCluster, Hostility]:
     if role != "client":
         hostile = {min(process for process in world.nodes if process.role == role)}
     hostility.clients = set(hostile)
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     world.time.run_until(SPAN_S, events_max=400_000)
     hostility.clients.clear()
     if role == "client":
@@ -142,7 +142,7 @@ def test_nobody_fails_whatever_comes_as_a_copy(seed: int) -> None:
     hostility = Hostility(world, rate=0.5, receivers=("storage",))
     world.add_client("c1")
     hostility.clients = {process for process in world.nodes if process.role == "storage"}
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     for number in range(4):
         world.later(0.3 + number * SPAN_S / 4, world.administer)
     world.time.run_until(2 * SPAN_S, events_max=400_000)
@@ -156,7 +156,7 @@ def test_a_core_that_a_client_can_stop_is_found(monkeypatch: pytest.MonkeyPatch)
     take = Storage.on_message
 
     def careless(self: Storage, peer: ProcessId, message: Any, now_s: float) -> None:
-        if isinstance(message, Explain | Forget | ReadReplica):
+        if isinstance(message, Explain | CancelReads | ReadReplica):
             raise KeyError("planted")
         take(self, peer, message, now_s)
 

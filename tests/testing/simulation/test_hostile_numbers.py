@@ -39,7 +39,7 @@ from crescando.routing.ecast import messages as ecast
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.testing.runs import small_engine
 from crescando.testing.simulation.cluster import SimulatedCluster
-from crescando.testing.simulation.run import load
+from crescando.testing.simulation.run import schedule_load
 from crescando.transport.base import Channel, Endpoint
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId
 
@@ -75,7 +75,7 @@ class Hostile(Endpoint):
     def opened(self, channel: Channel) -> None:
         self._channels[channel.peer] = channel
         if channel.peer.role == "router":
-            channel.send(ecast.Hello())
+            channel.send(ecast.RouterHello())
         elif channel.peer.role == "storage":
             channel.send(direct.Attach())
 
@@ -83,7 +83,7 @@ class Hostile(Endpoint):
         match message:
             case direct.Ping():
                 channel.send(direct.Pong(message.sent_s))
-            case ecast.Welcome(is_leader=True):
+            case ecast.RouterWelcome(is_leader=True):
                 self.lead = channel.peer
 
     def closed(self, channel: Channel) -> None:
@@ -112,7 +112,7 @@ class Hostile(Endpoint):
         """Have a configuration message ordered; gives its number."""
         self.number += 1
         message = Message(ME, self.number, MessageKind.CONFIG, -1, (), 0, encode_message(body))
-        self.session("router").send(ecast.Route(submission([message])))
+        self.session("router").send(ecast.RouteRequest(submission([message])))
         self.run(0.5)
         return self.number
 
@@ -141,7 +141,7 @@ def begun() -> Hostile:
     """Give a hostile client in a cluster with rows."""
     world = SimulatedCluster(7, engine=small_engine, codec=True)
     world.add_client("good")
-    load(world, 0.05, 1.0)
+    schedule_load(world, 0.05, 1.0)
     world.time.run_until(3.0)
     return Hostile(world)
 
@@ -165,28 +165,28 @@ def said(hostile: Hostile) -> list[Any]:
     return [
         ecast.ConfigRequest(),
         ecast.Confirm(3),
-        ecast.Hello(),
-        ecast.Inject(reads, 1, 0),
+        ecast.RouterHello(),
+        ecast.SnapshotReadRequest(reads, 1, 0),
         ecast.Resume(Ballot(1, ROUTERS_NODE), 1, 1),
-        ecast.Route(submission([message(hostile.number + 1, MessageKind.WRITE, b"")], acknowledged=1)),
-        direct.Answered(1),
+        ecast.RouteRequest(submission([message(hostile.number + 1, MessageKind.WRITE, b"")], acknowledged=1)),
+        direct.OutcomesAck(1),
         direct.Inquire(1, (1, 2)),
-        direct.Forget((3, -4)),
+        direct.CancelReads((3, -4)),
         direct.ReadBasic(
             gather(reads, np.arange(1), np.zeros(1, np.int64), ((arc,),), np.zeros(1, np.int64)), 1, 1
         ),
         direct.ReadReplica(1, 0, FULL_RING, (0, 1)),
-        direct.Taken(2),
-        direct.Weigh(6, (KeyRange(1, (1 << 64) - 2),)),
+        direct.PageCredit(2),
+        direct.SizeRequest(6, (KeyRange(1, (1 << 64) - 2),)),
         direct.Explain(5, shape.encode(), parameters),
-        direct.AskPinned(7, pinned.Hold(pin)),
-        direct.AskPinned(7, pinned.Fetch(pin, shape.encode(), parameters, arc, 5, 2, 1)),
-        direct.AskPinned(7, pinned.Renew(pin, 2.5)),
+        direct.PinRequest(7, pinned.HoldingRequest(pin)),
+        direct.PinRequest(7, pinned.FetchPinned(pin, shape.encode(), parameters, arc, 5, 2, 1)),
+        direct.PinRequest(7, pinned.RenewPin(pin, 2.5)),
         direct.Ping(1.5),
         direct.Pong(1.5),
         direct.Watch(3, -1),
-        copying.AskCopies(7),
-        loading.AskStaged(4, LoadId(ME, 7), 1 << 40),
+        copying.ProgressRequest(7),
+        loading.StagingRequest(4, LoadId(ME, 7), 1 << 40),
         # The last one, since routers may be elected for it.
         ecast.Fenced(Ballot(2, ROUTERS_NODE)),
     ]
@@ -255,8 +255,8 @@ def test_a_process_that_a_number_can_stop_is_found(monkeypatch: pytest.MonkeyPat
     take = Storage.on_message
 
     def careless(self: Storage, peer: ProcessId, message: Any, now_s: float) -> None:
-        if isinstance(message, direct.Taken):
-            message.pieces.to_bytes(4, "little", signed=True)
+        if isinstance(message, direct.PageCredit):
+            message.pages.to_bytes(4, "little", signed=True)
         take(self, peer, message, now_s)
 
     monkeypatch.setattr(Storage, "on_message", careless)

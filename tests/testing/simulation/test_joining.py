@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.roles.membership import Following
+from crescando.roles.membership import ConfigFollower
 from crescando.roles.storage.core import Storage
-from crescando.roles.supervisor.core import Super
+from crescando.roles.supervisor.core import Supervisor
 from crescando.routing.base import MulticastEvent
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.application import Application
@@ -25,7 +25,7 @@ from crescando.testing.checks.checkers import (
     check_scopes,
     check_verdicts,
 )
-from crescando.testing.checks.judge import ConfigJudge, judge_order
+from crescando.testing.checks.judge import ConfigJudge, build_log
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, draw_faults
 from crescando.testing.simulation.cluster import SimulatedCluster
@@ -73,7 +73,7 @@ class Joining:
         world, trace = self.world, self.world.trace
         known = trace.learned.values()
         learned = sorted({instance: batch for each in known for instance, batch in each}.items())
-        q = judge_order(learned, world.assembly.config, ConfigJudge())
+        q = build_log(learned, world.assembly.config, ConfigJudge())
         correct = {p for p, node in world.nodes.items() if node.is_alive and p not in q.suspected}
         violations = [
             *check_agreement(trace),
@@ -100,8 +100,8 @@ class Joining:
         return violations, told
 
     @staticmethod
-    def following(core: Any) -> Following[Any] | None:
-        return core.following if isinstance(core, Storage | Super) else None
+    def following(core: Any) -> ConfigFollower[Any] | None:
+        return core.follower if isinstance(core, Storage | Supervisor) else None
 
 
 SEEDS_A_TEST = scaled(3, 8)

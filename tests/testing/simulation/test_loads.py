@@ -16,10 +16,10 @@ import pytest
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import InvariantError
-from crescando.roles.client.chunk_upload import Beside
+from crescando.roles.client.chunk_upload import ChunkUploader
 from crescando.roles.storage.bulk import staging
-from crescando.roles.storage.bulk.staging import Staging
-from crescando.roles.supervisor.load_expiry import Orphans
+from crescando.roles.storage.bulk.staging import LoadStaging
+from crescando.roles.supervisor.load_expiry import LoadExpiry
 from crescando.routing.loads import Loads
 from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
@@ -74,7 +74,7 @@ def commit_as_often_as_asked(patch: pytest.MonkeyPatch) -> None:
 
 def leave_orphans(patch: pytest.MonkeyPatch) -> None:
     """No super looks after leases."""
-    patch.setattr(Orphans, "look", lambda self, config, supers, now_s: [])
+    patch.setattr(LoadExpiry, "poll", lambda self, config, supers, now_s: [])
 
 
 def order_before_the_bytes_are_there(patch: pytest.MonkeyPatch) -> None:
@@ -83,32 +83,34 @@ def order_before_the_bytes_are_there(patch: pytest.MonkeyPatch) -> None:
     def hasty(self: Any, step: Any, peer: Any, *, is_done: bool) -> None:
         if is_done:
             step.due_s.clear()
-            step.done.add(peer)
+            step.confirmed.add(peer)
 
-    patch.setattr(Beside, "_on_said", hasty)
+    patch.setattr(ChunkUploader, "_on_reply", hasty)
     patch.setattr(Loads, "check_held", lambda self, body, holders: None)
-    patch.setattr(Staging, "_ask", lambda self, digest, lacking: setattr(lacking, "ask_at_s", 1e9))
+    patch.setattr(
+        LoadStaging, "_request_chunk", lambda self, digest, lacking: setattr(lacking, "retry_at_s", 1e9)
+    )
 
 
 def lose_staged_rows_on_the_way(patch: pytest.MonkeyPatch) -> None:
     """What is staged does not move with its range."""
-    original = ScanEngine.take_in
+    original = ScanEngine.import_chunk
 
     def careless(self: Any, piece: Any) -> None:
         if not piece.load:
             original(self, piece)
 
-    patch.setattr(ScanEngine, "take_in", careless)
+    patch.setattr(ScanEngine, "import_chunk", careless)
 
 
 def keep_what_was_aborted(patch: pytest.MonkeyPatch) -> None:
     """The end of a load by abort or lease does not reach the engines."""
-    original = Staging.follow_orders
+    original = LoadStaging.on_config
 
     def careless(self: Any, orders: Any, *rest: Any) -> bool:
         return original(self, [each for each in orders if each.kind != "abort"], *rest)
 
-    patch.setattr(Staging, "follow_orders", careless)
+    patch.setattr(LoadStaging, "on_config", careless)
 
 
 def _with(work: Any, **changes: Any) -> Any:

@@ -53,7 +53,7 @@ class Story:
         """Request something and give it a moment; gives its token."""
         token, self.script.next_token = self.script.next_token, self.script.next_token + 1
         self.client.request(token, request)
-        self.world.nodes[self.me].pump.need_turn()
+        self.world.nodes[self.me].pump.schedule_turn()
         self.run(0.5)
         return token
 

@@ -8,8 +8,8 @@ from crescando.engine.scan.match.matcher import BLOCK_ROWS
 from crescando.errors import MemoryFullError
 from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import UNLIMITED
-from crescando.roles.storage.scheduler.backpressure import Memory
-from crescando.roles.supervisor.core import Super
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
+from crescando.roles.supervisor.core import Supervisor
 from crescando.spec import ClusterSpec
 from crescando.types import FULL_RING, ProcessId
 from tests.scale import scaled
@@ -23,7 +23,7 @@ N_ROWS, N_WRITES = 512, 24
 
 
 def limit(story: Story, process: ProcessId, n_bytes: int) -> None:
-    story.world.storages()[process].memory = Memory(n_bytes, 0.5)
+    story.world.storages()[process].memory = MemoryGauge(n_bytes, 0.5)
     story.world.nodes[process].engine._block_rows = BLOCK_ROWS
 
 
@@ -51,10 +51,10 @@ def test_replicas_refuse_the_same_writes(seed: int) -> None:
             assert not story.is_stable(token)
     assert 0 < len(written) < N_WRITES * N_ROWS
     read = story.ends(story.ask(story.read()), 60.0)
-    assert sorted(key for piece in read.pieces for key in piece.columns[0].values.tolist()) == written
+    assert sorted(key for piece in read.pages for key in piece.columns[0].values.tolist()) == written
     assert sorted(world.storages()) == [small, *others]
     assert len({world.nodes[process].engine.digest(0, FULL_RING) for process in world.storages()}) == 1
-    supers = [node.core for node in world.nodes.values() if isinstance(node.core, Super)]
+    supers = [node.core for node in world.nodes.values() if isinstance(node.core, Supervisor)]
     assert {core.full for core in supers} == {(small,)}
 
     world.crash(small, "crash_storage")
@@ -63,11 +63,11 @@ def test_replicas_refuse_the_same_writes(seed: int) -> None:
 
 
 def test_a_limit_that_is_not_reached_changes_nothing() -> None:
-    memory = Memory(100, 0.5)
-    assert memory.look(50) == ""
+    memory = MemoryGauge(100, 0.5)
+    assert memory.record(50) == ""
     assert not memory.is_full
     assert [memory.headroom(queued) for queued in (50, 51)] == [32, 0]
-    assert memory.look(100) == ""
+    assert memory.record(100) == ""
     assert memory.is_full
-    assert "exhausted" in memory.look(101)
-    assert Memory(UNLIMITED, 0.5).look(1 << 60) == ""
+    assert "exhausted" in memory.record(101)
+    assert MemoryGauge(UNLIMITED, 0.5).record(1 << 60) == ""

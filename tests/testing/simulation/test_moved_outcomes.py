@@ -72,7 +72,7 @@ class MovingStory(Story):
     def executed_by_old(self, writes: list[int]) -> list[int]:
         """Give those of some writes that the old owner has executed."""
         numbers = self.client.numbers()
-        ledger = self.world.storages()[OLD].reporter.ledger(self.me)
+        ledger = self.world.storages()[OLD].reporter.outcome_cache(self.me)
         return [token for token in writes if ledger.answer(Inquire(1, (numbers[token],))).written]
 
 
@@ -95,7 +95,7 @@ def test_outcomes_are_told_whichever_side_of_the_move_dies(seed: int, victim: Pr
 
 
 def test_without_the_outcomes_that_go_along_they_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Reporter, "keep_moved", lambda self, outcomes, now_s: None)
+    monkeypatch.setattr(Reporter, "keep_transferred", lambda self, outcomes, now_s: None)
     story = MovingStory(0)
     writes = story.move()
 

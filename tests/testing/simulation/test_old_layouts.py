@@ -24,15 +24,15 @@ from crescando.protocol.messages import BasicRefused
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.leased_reads import Serving, ServingLease
+from crescando.roles.storage.leased_reads import LeasedReads, ServingLease
 from crescando.routing.ecast.messages import Lease, LeaseRequest
 from crescando.routing.rubberband.keyspace import Contract
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
-from crescando.testing.checks.isolation import Asked, check_direct_reads
-from crescando.testing.checks.judge import judge_order
+from crescando.testing.checks.isolation import ReadBounds, check_direct_reads
+from crescando.testing.checks.judge import build_log
 from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.testing.harness.faults import Fault
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
@@ -90,7 +90,7 @@ def forget_news(reads: BasicReader) -> None:
 
     def take(self: Any, position: int, encoded: bytes) -> None: ...
 
-    reads.layout.take = MethodType(take, reads.layout)  # type: ignore[method-assign]
+    reads.config_cache.update = MethodType(take, reads.config_cache)  # type: ignore[method-assign]
 
 
 def look(seed: int) -> Seen:
@@ -134,7 +134,7 @@ def _watch(
 
     def watched(now_s: float) -> Any:
         output = flush(now_s)
-        refusals.extend(m for _, m in output.send if isinstance(m, BasicRefused) and m.layout)
+        refusals.extend(m for _, m in output.send if isinstance(m, BasicRefused) and m.config)
         if when_asking and any(isinstance(message, LeaseRequest) for _, message in output.send):
             world.later(0.0, partial(_pause_unheard, world, victim, when_asking.pop()))
         return output
@@ -169,12 +169,12 @@ def _ask(world: SimulatedCluster, script: ClientScript, request: Request) -> Non
     token, script.next_token = script.next_token, script.next_token + 1
     script.steps[token] = world.workload.interpret_request(request)
     if request.isolation == "basic":
-        told = world.told.by(world.time.now_s() - world.spec.super_.suspicion_s / 2)
-        script.asked[token] = Asked("basic", script.seen, told)
+        told = world.seen.highest_at(world.time.now_s() - world.spec.super_.suspicion_s / 2)
+        script.read_bounds[token] = ReadBounds("basic", script.seen, told)
         # By the layout it has, some can never be answered.
         world.later(1.0, partial(script.core.cancel, [token]))
     script.core.request(token, request)
-    world.nodes[script.core.me].pump.need_turn()
+    world.nodes[script.core.me].pump.schedule_turn()
 
 
 def _contract(world: SimulatedCluster, admin: ClientScript, victim: ProcessId) -> None:
@@ -216,7 +216,7 @@ def _judge(world: SimulatedCluster, victim: ProcessId, refusals: list[BasicRefus
     learned = sorted(
         {instance: batch for known in world.trace.learned.values() for instance, batch in known}.items()
     )
-    q = judge_order(learned, world_of(world.assembly.config), TwinJudge())
+    q = build_log(learned, world_of(world.assembly.config), TwinJudge())
     keyed = [
         ((process, token), script, token)
         for process, script in world.clients.items()
@@ -227,7 +227,9 @@ def _judge(world: SimulatedCluster, victim: ProcessId, refusals: list[BasicRefus
         world.workload,
         outcomes=world.outcomes,
         steps={key: script.steps[token] for key, script, token in keyed},
-        asked={key: script.asked[token] for key, script, token in keyed if token in script.asked},
+        bounds={
+            key: script.read_bounds[token] for key, script, token in keyed if token in script.read_bounds
+        },
         numbers={key: script.numbers[token] for key, script, token in keyed if token in script.numbers},
     )
     lead = world.leader()
@@ -255,7 +257,7 @@ def test_whoever_gave_a_range_up_shows_nothing_of_it(first: int) -> None:
 
 
 def never_over(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(ServingLease, "holds", lambda self, now_s: True)
+    patch.setattr(ServingLease, "is_valid", lambda self, now_s: True)
 
 
 def counted_from_the_answer(patch: pytest.MonkeyPatch) -> None:
@@ -263,14 +265,14 @@ def counted_from_the_answer(patch: pytest.MonkeyPatch) -> None:
 
     def take(self: Storage, peer: ProcessId, message: Any, now_s: float) -> None:
         if isinstance(message, Lease):
-            self._serving.lease._until_s = now_s + self._serving.lease.length_s
+            self._leased_reads.lease._until_s = now_s + self._leased_reads.lease.length_s
         on_message(self, peer, message, now_s)
 
     patch.setattr(Storage, "on_message", take)
 
 
 def whatever_is_asked_for(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Serving, "_owns", lambda self, scope, config: True)
+    patch.setattr(LeasedReads, "_owns", lambda self, scope, config: True)
 
 
 FOUND_AT = {counted_from_the_answer: 34}

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from crescando.engine.storage.segment import Still
+from crescando.engine.storage.segment import SegmentSnapshot
 from crescando.roles.storage.bulk.pin_worker import TakePin
-from crescando.roles.storage.bulk.pins import Pins
+from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.cycles import Execution
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import run_elastic_seed
@@ -62,14 +62,14 @@ def take_it_a_batch_late(patch: pytest.MonkeyPatch) -> None:
 
 def let_later_writes_show(patch: pytest.MonkeyPatch) -> None:
     """Writes go into the arrays that a pin has."""
-    patch.setattr(Still, "has", lambda self, array: False)
+    patch.setattr(SegmentSnapshot, "shares", lambda self, array: False)
 
 
 def answer_from_present_rows(patch: pytest.MonkeyPatch) -> None:
     """Whoever is asked pins its present rows first."""
 
     def fresh(self: Execution, engine: Any, *arguments: Any) -> Any:
-        images = self.pins.images
+        images = self.pins.worker
         for pin in images._pins:
             images._pins[pin] = engine.pin((0,))
         images._reads.clear()
@@ -81,7 +81,7 @@ def answer_from_present_rows(patch: pytest.MonkeyPatch) -> None:
 
 def answer_when_the_lease_is_over(patch: pytest.MonkeyPatch) -> None:
     """Nobody looks at a lease."""
-    patch.setattr(Pins, "_expire", lambda self, now_s: None)
+    patch.setattr(PinManager, "_expire", lambda self, now_s: None)
 
 
 PLANTS: dict[str, Callable[[pytest.MonkeyPatch], None]] = {

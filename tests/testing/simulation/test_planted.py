@@ -16,11 +16,11 @@ from crescando.errors import CountUnknownError, LostError, RefusedError
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.records import Completion
-from crescando.roles.storage.leased_reads import Serving
+from crescando.roles.storage.leased_reads import LeasedReads
 from crescando.routing.ecast import record as record_module
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.fellows import Fellows
-from crescando.routing.ecast.messages import Deliver, Inject, Resume, Stable, Welcome
+from crescando.routing.ecast.fellows import RouterPeers
+from crescando.routing.ecast.messages import Deliver, Resume, RouterWelcome, SnapshotReadRequest, Stable
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.stability import entry_of
@@ -170,7 +170,7 @@ def drop_the_window_at_failover(_: pytest.MonkeyPatch) -> Factories:
     class Careless(Router[Any]):
         def _change_leadership(self) -> None:
             if self.broadcast.is_leader:
-                self.record.settle(self.window.stabilise(self.broadcast.learned, ()))
+                self.log.settle(self.window.stabilise(self.broadcast.learned, ()))
                 for outbox in self.window.outboxes.values():
                     outbox.trimmed = -1
             super()._change_leadership()
@@ -189,7 +189,7 @@ def answer_before_every_scope_has(patch: pytest.MonkeyPatch) -> Factories:
 
 def send_again_only_what_was_never_sent(_: pytest.MonkeyPatch) -> Factories:
     class Optimist(Application):
-        def _on_welcome(self, peer: Any, message: Welcome) -> None:
+        def _on_welcome(self, peer: Any, message: RouterWelcome) -> None:
             sent = self._outgoing.sent
             super()._on_welcome(peer, message)
             self._outgoing.sent = max(sent, self._outgoing.sent)
@@ -211,7 +211,7 @@ def call_an_applied_write_refused(patch: pytest.MonkeyPatch) -> Factories:
 def call_everything_stable_at_once(patch: pytest.MonkeyPatch) -> Factories:
     def hasty(self: Any, token: int, request: Any) -> None:
         original(self, token, request)
-        self._completions.append(Completion(token, is_stable=True))
+        self._events.append(Completion(token, is_stable=True))
 
     original = Client.request
     patch.setattr(Client, "request", hasty)
@@ -244,8 +244,8 @@ def never_ask_a_router_again(patch: pytest.MonkeyPatch) -> Factories:
     def leave_it_at_that(*_: Any) -> None:
         """Neither one that refused, nor when it knows no leader."""
 
-    patch.setattr(Fellows, "ask_later", leave_it_at_that)
-    patch.setattr(Fellows, "look_around", leave_it_at_that)
+    patch.setattr(RouterPeers, "retry_later", leave_it_at_that)
+    patch.setattr(RouterPeers, "retry_all", leave_it_at_that)
     return Factories()
 
 
@@ -282,7 +282,7 @@ def serve_reads_by_what_was_answered_before_they_came(_: pytest.MonkeyPatch) -> 
 def read_whatever_the_session_has_seen(_: pytest.MonkeyPatch) -> Factories:
     class Deaf(Router[Any]):
         def on_message(self, peer: Any, message: Any, now_s: float) -> None:
-            if isinstance(message, Inject):
+            if isinstance(message, SnapshotReadRequest):
                 message = msgspec.structs.replace(message, seen=-1, written=0)
             super().on_message(peer, message, now_s)
 
@@ -290,12 +290,12 @@ def read_whatever_the_session_has_seen(_: pytest.MonkeyPatch) -> Factories:
 
 
 def show_whatever_a_basic_reader_has_seen(patch: pytest.MonkeyPatch) -> Factories:
-    take = Serving.take
+    take = LeasedReads.take
 
     def deaf(self: Any, client: Any, ask: Any) -> bool:
         return take(self, client, msgspec.structs.replace(ask, seen=-1))
 
-    patch.setattr(Serving, "take", deaf)
+    patch.setattr(LeasedReads, "take", deaf)
     return Factories()
 
 

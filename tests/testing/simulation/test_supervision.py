@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from crescando.roles.supervisor.core import Super
-from crescando.routing.membership import Membership
+from crescando.roles.supervisor.core import Supervisor
+from crescando.routing.membership import AppMembership
 from crescando.routing.rubberband import Rubberband
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.judge import ConfigJudge, judge_order
+from crescando.testing.checks.judge import ConfigJudge, build_log
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
 from tests.scale import scaled
@@ -41,9 +41,9 @@ def suspected(seed: int, *, both: bool) -> tuple[set[ProcessId], int]:
     world.time.run_until(SPAN_S, events_max=400_000)
     known = world.trace.learned.values()
     learned = sorted({instance: batch for each in known for instance, batch in each}.items())
-    q = judge_order(learned, world.assembly.config, ConfigJudge())
+    q = build_log(learned, world.assembly.config, ConfigJudge())
     lone = world.nodes[LONE].core
-    assert isinstance(lone, Super)
+    assert isinstance(lone, Supervisor)
     assert isinstance(q.view, Rubberband)
     return set(q.suspected), lone.suspicions
 
@@ -80,10 +80,10 @@ def test_what_waits_for_the_dead_without_a_majority_of_supers_ends_when_more_are
 
 
 def test_planted_suspicion_by_one_super_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    def convicted(self: Membership) -> tuple[ProcessId, ...]:
+    def convicted(self: AppMembership) -> tuple[ProcessId, ...]:
         return tuple(sorted({accused for accused, _ in self.votes}))
 
-    monkeypatch.setattr(Membership, "convicted", convicted)
+    monkeypatch.setattr(AppMembership, "convicted", convicted)
 
     gone, _ = suspected(0, both=True)
 

@@ -12,8 +12,8 @@ from crescando.process import ProcessCore
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.router import Router
 from crescando.testing.harness.scenario import Draft
-from crescando.testing.ordering.groups import Groups, GroupsScenario
-from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.groups import GroupsConfig, GroupsScenario
+from crescando.testing.ordering.member import SimulatedMember
 from crescando.testing.ordering.world import OrderSpec, OrderWorld
 from crescando.types import FULL_RING, MessageKind, ProcessId
 
@@ -41,10 +41,10 @@ class Laborious(OrderWorld):
             SEED, scenario=GroupsScenario(), spec=spec, codec=False, delay_s=(0.0002, 0.001), turn_s=0.001
         )
         self.is_loaded = False
-        self.network.witness = self._on_send
+        self.network.on_send = self._on_send
 
     def _on_send(self, sender: ProcessId, peer: ProcessId, message: Any) -> None:
-        self.watch.on_send(sender, peer, message)
+        self.situations.on_send(sender, peer, message)
         if isinstance(message, Heartbeat):
             self.beats.setdefault(sender, []).append(self.time.now_s())
             self.ballots.add(message.ballot)
@@ -62,18 +62,18 @@ class Laborious(OrderWorld):
             self.later(n * ROUTING_S, node.resume)
 
 
-def with_backlog(limits: RouterLimits) -> tuple[Laborious, Member]:
+def with_backlog(limits: RouterLimits) -> tuple[Laborious, SimulatedMember]:
     """Give a world in which one member has confirmed nothing for long, and another that sends."""
     print("seed", SEED)
     world = Laborious(limits)
     world.time.run_until(1.0)
     sender, silent, *_ = world.members.values()
     world.hold_for(silent.me, 100.0)
-    assert isinstance(world.genesis, Groups)
+    assert isinstance(world.genesis, GroupsConfig)
     group = next(i for i, members in enumerate(world.genesis.groups) if silent.me in members)
     while sender.multicast.next_number <= BACKLOG:
         sender.submit([Draft(MessageKind.WRITE, group, (FULL_RING,), b"") for _ in range(50)])
-        world.nodes[sender.me].pump.need_turn()
+        world.nodes[sender.me].pump.schedule_turn()
         world.time.run_until(world.time.now_s() + 0.05)
     world.time.run_until(world.time.now_s() + 0.5)
     leader = world.leader()
@@ -87,7 +87,7 @@ def with_backlog(limits: RouterLimits) -> tuple[Laborious, Member]:
     return world, sender
 
 
-def leads_for(world: Laborious, sender: Member, limit_s: float) -> float:
+def leads_for(world: Laborious, sender: SimulatedMember, limit_s: float) -> float:
     """Give the time until a member knows of a leader that serves it."""
     begin_s = world.time.now_s()
     while sender.multicast.lead is None or not world.nodes[sender.multicast.lead].is_alive:

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from crescando.client.serializable import commit
-from crescando.client.serializable.reads import Reads
+from crescando.client.serializable.reads import ReadSet
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
 from crescando.testing.runs import WORLDS
@@ -40,7 +40,7 @@ def unchecked(is_skipped):
 
         def planted(sender, overlays, writes, on_sent):
             for overlay in overlays if writes else ():
-                overlay.reads.done = [x for x in overlay.reads.done if not is_skipped(x, overlay)]
+                overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
         monkeypatch.setattr("crescando.client.serializable.desk.commit", planted)
@@ -54,14 +54,14 @@ def is_of_written_row(read, overlay):
 
 def phantom(monkeypatch):
     """Validate only reads that found rows."""
-    original = Reads._record
+    original = ReadSet._record
 
     def record(self, read, digest, position):
         original(self, read, digest, position)
         if not digest and not read.keys:
             self.done.pop()
 
-    monkeypatch.setattr(Reads, "_record", record)
+    monkeypatch.setattr(ReadSet, "_record", record)
 
 
 def purge_across_a_cut(monkeypatch):
@@ -77,7 +77,7 @@ def purge_across_a_cut(monkeypatch):
 
 
 def shared_scan_despite_overlap(monkeypatch):
-    monkeypatch.setattr(validation._Writes, "overlap", lambda self, read: False)
+    monkeypatch.setattr(validation._WrittenRanges, "overlap", lambda self, read: False)
 
 
 def starved_of_votes(monkeypatch):

@@ -22,17 +22,17 @@ from crescando.engine.statement.operations import Entry, singles
 from crescando.errors import DiskError
 from crescando.protocol.requests import WriteOutcome
 from crescando.roles.storage.bulk.migration_worker import writes_of
-from crescando.roles.storage.persistence import Configured, Journal, JournalStatus, JournalStep
+from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep, LogConfig
 from crescando.spec import ClusterSpec, Durability
-from crescando.testing.checks.checkers import Violations, interpret
-from crescando.testing.checks.held import answered
-from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
-from crescando.testing.checks.workload import Model, Row
+from crescando.testing.checks.checkers import Violations, step_of
+from crescando.testing.checks.held import read_rows
+from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
+from crescando.testing.checks.workload import Row, TableModel
 from crescando.testing.harness.disk import SimulatedDisk
-from crescando.testing.harness.node import Node
+from crescando.testing.harness.node import SimulatedNode
 from crescando.testing.harness.verdict import Verdict
-from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_faults, judge_elastic
-from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
+from crescando.testing.simulation.elastic import ELASTIC_KINDS, check_elastic, draw_elastic_faults
+from crescando.testing.simulation.run import EVENTS_MAX, run_to_rest, schedule_load
 from crescando.types import ProcessId, Scope
 from tests.testing.worlds.loading import LoadingCluster, check_loads
 
@@ -51,7 +51,7 @@ class Outage:
     in_progress: tuple[tuple[int, ...], ...]
 
 
-class _Observed:
+class _ObservedJournal:
     """A journal that records the positions written to it, and when their commit returns."""
 
     def __init__(self, inner: Journal, world: DurableCluster) -> None:
@@ -59,7 +59,7 @@ class _Observed:
         self._inner, self._world = inner, world
 
     def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
-        if isinstance(step, Configured):
+        if isinstance(step, LogConfig):
             self.pending.append(step.position)
         else:
             self._world.count(type(step).__name__.lower())
@@ -86,7 +86,7 @@ class DurableCluster(LoadingCluster):
         self.outages: list[Outage] = []
         self._settings = Durability(checkpoint_bytes=rng.choice((1, 3_000, 1 << 30)))
         self._disks: list[SimulatedDisk] = []
-        self._journals: list[_Observed] = []
+        self._journals: list[_ObservedJournal] = []
         self._outage_in = self._failure_in = 0
         super().__init__(seed, engine=engine)
 
@@ -98,17 +98,17 @@ class DurableCluster(LoadingCluster):
         directory = DataDirectory(disk, self._settings)
         directory.commit("simulated", 1)
         journal = directory.journal(me)
-        engine.set_arcs(config.owned_arcs(me))
+        engine.set_ranges(config.owned_arcs(me))
         if config.is_member(me):
             for schema in config.tables:
                 engine.create_table(schema)
-            journal.found(config, -1, engine, None)
+            journal.initialize(config, -1, engine, None)
         disk.interrupt = partial(self._interrupt, me)
         self._disks.append(disk)
-        self._journals.append(_Observed(journal, self))
+        self._journals.append(_ObservedJournal(journal, self))
         self.add(self.assembly.storage(me, journal=self._journals[-1]), engine)
 
-    def after_stop(self, node: Node) -> None:
+    def after_stop(self, node: SimulatedNode) -> None:
         if node.stopped.startswith(DiskError.__name__):
             node.stopped = ""  # An injected fault, like a crash.
         super().after_stop(node)
@@ -151,7 +151,7 @@ def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool =
         world.add_client(f"c{number}")
     for fault in faults:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     rng = world.disk_rng
     for action, n in ((world.plan, 3), (world.administer, 2), (world.plan_failure, rng.randint(0, 1))):
         for _ in range(n):
@@ -159,36 +159,40 @@ def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool =
     for _ in range(OUTAGES):
         world.time.call_at(rng.uniform(0.3, SPAN_S), world.plan_outage)
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
-    found: Violations = []
+    violations: Violations = []
     if to_rest:
-        world.aims.clear()
+        world.crash_points.clear()
         world.heal()
         run_to_rest(world)
-        found += judge_elastic(world, faults, ConfigJudge(), lambda config: config, (check_loads,)).violations
+        violations += check_elastic(
+            world, faults, ConfigJudge(), lambda config: config, (check_loads,)
+        ).violations
     world.save_outage()
     learned = {instance: batch for known in world.trace.learned.values() for instance, batch in known}
-    q = judge_order(sorted(learned.items()), world.assembly.config, ConfigJudge())
-    world.before_judging(q)
-    found += [
+    log = build_log(sorted(learned.items()), world.assembly.config, ConfigJudge())
+    world.before_checks(log)
+    violations += [
         f"{me} failed: {node.stopped}"
         for me, node in world.nodes.items()
         if node.stopped and not node.stopped.startswith(("expelled", "removed"))
     ]
     for outage in world.outages:
         try:
-            if _recovered(world, outage, engine) not in _allowed(world, outage, q):
-                found.append(f"durability: wrong rows after a power failure at {outage.time_s:.3f} s")
+            if _recovered(world, outage, engine) not in _allowed(world, outage, log):
+                violations.append(f"durability: wrong rows after a power failure at {outage.time_s:.3f} s")
         except DiskError as error:
-            found.append(f"durability: no recovery from a power failure at {outage.time_s:.3f} s: {error}")
-    return Verdict(seed, found, faults, dict(world.counted))
+            violations.append(
+                f"durability: no recovery from a power failure at {outage.time_s:.3f} s: {error}"
+            )
+    return Verdict(seed, violations, faults, dict(world.counted))
 
 
-def _allowed(world: DurableCluster, outage: Outage, q: Judgement) -> list[set[Row]]:
-    writes = [(x, step) for x in q.appended if (step := interpret(world.workload, x)) and not step.is_read]
+def _allowed(world: DurableCluster, outage: Outage, log: ReferenceLog) -> list[set[Row]]:
+    writes = [(x, step) for x in log.entries if (step := step_of(world.workload, x)) and not step.is_read]
     prefixes = [[each[:n] for n in range(len(each) + 1)] for each in outage.in_progress]
     allowed = []
     for positions in {outage.required.union(*choice) for choice in product(*prefixes)}:
-        model = Model()
+        model = TableModel()
         for each, step in writes:
             if each.position in positions or (each.message.sender, each.message.number) in outage.stable:
                 model.write(step)
@@ -203,23 +207,23 @@ def _recovered(world: DurableCluster, outage: Outage, engine: Callable[[], Engin
     for may_fail in (rng.random() < 0.3, False):
         if files is None:
             break
-        images: list[dict[str, bytes]] = []
+        crash_states: list[dict[str, bytes]] = []
         disk = SimulatedDisk()
         disk.durable = dict(files)
         if may_fail:
-            disk.interrupt = partial(_save, disk, rng, images)
+            disk.interrupt = partial(_save, disk, rng, crash_states)
         storages = rng.choice((1, 1, 2))
         spec = ClusterSpec(storages=storages, replication=rng.randint(1, storages))
         store = LocalStore(disk, spec, lambda _: engine(), "")
-        files = rng.choice(images) if images else None
+        files = rng.choice(crash_states) if crash_states else None
     config = store.assembly.config
     rows = [
         row
         for me in store.assembly.names.storages
-        for row in answered(store.storage(me)[0], world.workload, config.owned_arcs(me))
+        for row in read_rows(store.storage(me)[0], world.workload, config.owned_arcs(me))
     ]
     return set(rows) if len(rows) == spec.replication * len(set(rows)) else None
 
 
-def _save(disk: SimulatedDisk, rng: random.Random, images: list[dict[str, bytes]]) -> None:
-    images.append(disk.after_power_failure(rng))
+def _save(disk: SimulatedDisk, rng: random.Random, crash_states: list[dict[str, bytes]]) -> None:
+    crash_states.append(disk.after_power_failure(rng))

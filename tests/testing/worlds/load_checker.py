@@ -27,19 +27,19 @@ from crescando.routing.control import (
     SealLoad,
 )
 from crescando.routing.rubberband.messages import decode_message
-from crescando.testing.checks.checkers import interpret
-from crescando.testing.checks.judge import Appended, Judgement
-from crescando.testing.checks.workload import Model, Row, Step, Workload
+from crescando.testing.checks.checkers import step_of
+from crescando.testing.checks.judge import LogEntry, ReferenceLog
+from crescando.testing.checks.workload import ModelStep, Row, TableModel, Workload
 from crescando.types import LoadId, MessageKind, ProcessId
 
 Key = tuple[ProcessId, int]
 
-Told = tuple[Key, str]
+LoadToken = tuple[Key, str]
 """A client and token, and the kind of load message that it was used for."""
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class ClientRecord:
     """What the clients staged and received.
 
     Attributes
@@ -51,11 +51,11 @@ class Written:
     """
 
     rows: Mapping[bytes, tuple[Row, ...]]
-    told: Mapping[Told, WriteOutcome | Exception]
+    outcomes: Mapping[LoadToken, WriteOutcome | Exception]
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenLoad:
     number: int
     job: str
     epoch: int
@@ -68,66 +68,66 @@ class _Open:
     def rows(self, winners: Any) -> tuple[Row, ...]:
         """Return the rows of the winning attempts, ordered by partition and chunk."""
         wins = {(winner.partition, winner.attempt) for winner in winners}
-        return tuple(row for place in sorted(self.chunks) if place[:2] in wins for row in self.chunks[place])
+        return tuple(row for key in sorted(self.chunks) if key[:2] in wins for row in self.chunks[key])
 
 
-class _Reader:
-    def __init__(self, table: int, written: Written) -> None:
+class _LoadReplay:
+    def __init__(self, table: int, record: ClientRecord) -> None:
         self.table = table
-        self.written = written
-        self.open: dict[LoadId, _Open] = {}
+        self.record = record
+        self.open: dict[LoadId, _OpenLoad] = {}
         self.committed: dict[str, int] = {}
-        self.shown: dict[Key, Step] = {}
-        self.found: list[str] = []
+        self.steps: dict[Key, ModelStep] = {}
+        self.violations: list[str] = []
         self.counted: Counter[str] = Counter()
         self.n_begun = 0
 
-    def take(self, appended: Appended) -> None:
+    def take(self, entry: LogEntry) -> None:
         """Process the next log entry."""
-        message = appended.message
-        if appended.destinations is None:
+        message = entry.message
+        if entry.destinations is None:
             return
         if message.kind is not MessageKind.CONFIG:
-            self._take_chunk(appended)
+            self._take_chunk(entry)
             return
         try:
             body = decode_message(message.payload)
         except RemoteProtocolError:
             return
-        if not appended.destinations:
+        if not entry.destinations:
             return
         at = LoadId(message.sender, message.number)
         match body:
             case BeginLoad():
                 self._begin(at, body)
             case RenewLoad(load):
-                self._known(load, "renewed").renewals += 1
+                self._require_open(load, "renewed").renewals += 1
             case CloseLoad(load):
-                self._known(load, "closed").is_closed = True
+                self._require_open(load, "closed").is_closed = True
             case AbortLoad(load) | ExpireLoad(load):
-                self._known(load, "ended")
+                self._require_open(load, "ended")
                 self._drop(load, at)
                 self.counted["loads_expired" if isinstance(body, ExpireLoad) else "loads_aborted"] += 1
             case CommitLoad() | SealLoad() | PublishLoad():
-                self._end(at, body, appended)
+                self._end(at, body, entry)
 
-    def _known(self, load: LoadId, what: str) -> _Open:
-        found = self.open.get(load)
-        if found is None:
-            self.found.append(f"loads: {load} is {what} though it is not open")
-            found = _Open(-1, "", 0, "")
-        return found
+    def _require_open(self, load: LoadId, what: str) -> _OpenLoad:
+        state = self.open.get(load)
+        if state is None:
+            self.violations.append(f"loads: {load} is {what} though it is not open")
+            state = _OpenLoad(-1, "", 0, "")
+        return state
 
-    def _take_chunk(self, appended: Appended) -> None:
-        call = decode_call(appended.message.payload)
-        if call.shape >= 0 or appended.message.kind is MessageKind.READ:
+    def _take_chunk(self, entry: LogEntry) -> None:
+        call = decode_call(entry.message.payload)
+        if call.shape >= 0 or entry.message.kind is MessageKind.READ:
             return
         chunk = decode_chunk(call.parameters)
         load = self.open.get(chunk.load)
         if load is None or load.is_closed:
             return
-        place = chunk.partition, chunk.attempt, chunk.chunk
-        load.chunks.setdefault(place, self.written.rows[chunk.digest])
+        key = chunk.partition, chunk.attempt, chunk.chunk
+        load.chunks.setdefault(key, self.record.rows[chunk.digest])
         self.counted["chunks"] += 1
 
     def _begin(self, at: LoadId, body: BeginLoad) -> None:
@@ -138,34 +138,34 @@ class _Reader:
                 self._drop(load, at)
         self.n_begun += 1
         write = body.rule if body.write == "insert" else body.write
-        self.open[at] = _Open(self.n_begun, body.job, body.epoch, write)
+        self.open[at] = _OpenLoad(self.n_begun, body.job, body.epoch, write)
 
     def _drop(self, load: LoadId, at: LoadId) -> None:
         known = self.open.pop(load, None)
         if known is not None and known.sealed is not None:
-            self.shown[at] = Step("load_unseal", (known.number,))
+            self.steps[at] = ModelStep("load_unseal", (known.number,))
 
-    def _end(self, at: LoadId, body: CommitLoad | SealLoad | PublishLoad, appended: Appended) -> None:
+    def _end(self, at: LoadId, body: CommitLoad | SealLoad | PublishLoad, entry: LogEntry) -> None:
         if self.committed.get(body.job, -1) >= body.epoch:
             self.counted["repeats"] += 1
             if body.load in self.open:
                 self._drop(body.load, at)
             return
-        load = self._known(body.load, "shown")
+        load = self._require_open(body.load, "shown")
         if isinstance(body, SealLoad):
             load.sealed = load.rows(body.winners)
-            self.shown[at] = _step("load_seal", load, load.sealed)
+            self.steps[at] = _step("load_seal", load, load.sealed)
             return
         if isinstance(body, CommitLoad):
             rows = load.rows(body.winners)
             n_wanted = sum(winner.n_rows for winner in body.winners)
             if n_wanted != len(rows):
-                self.found.append(
+                self.violations.append(
                     f"loads: {body.load} must publish {n_wanted} rows, but the log has {len(rows)}"
                 )
-            self.shown[at] = _step(f"load_{load.write}", load, rows)
+            self.steps[at] = _step(f"load_{load.write}", load, rows)
         else:
-            self.shown[at] = _step("load_publish", load, load.sealed or ())
+            self.steps[at] = _step("load_publish", load, load.sealed or ())
         self.counted["shown"] += 1
         self.open.pop(body.load, None)
         self.committed[load.job] = load.epoch
@@ -176,31 +176,33 @@ class _Reader:
                 self._drop(other, LoadId(other.sender, -other.number))
 
 
-def _step(name: str, load: _Open, rows: tuple[Row, ...]) -> Step:
+def _step(name: str, load: _OpenLoad, rows: tuple[Row, ...]) -> ModelStep:
     flat = [number for column in zip(*rows, strict=True) for number in column] if rows else []
-    return Step(name, (load.number, *flat))
+    return ModelStep(name, (load.number, *flat))
 
 
-def read_loads(q: Judgement, table: int, written: Written) -> tuple[dict[Key, Step], list[str], Counter[str]]:
+def read_loads(
+    log: ReferenceLog, table: int, record: ClientRecord
+) -> tuple[dict[Key, ModelStep], list[str], Counter[str]]:
     """Return the model steps of the loads in a log, the violations found, and counters."""
-    reader = _Reader(table, written)
-    for appended in q.appended:
-        reader.take(appended)
-    return dict(reader.shown), reader.found, reader.counted
+    reader = _LoadReplay(table, record)
+    for entry in log.entries:
+        reader.take(entry)
+    return dict(reader.steps), reader.violations, reader.counted
 
 
 def check_counts(
-    q: Judgement, workload: Workload, told: Mapping[Told, WriteOutcome | Exception]
+    log: ReferenceLog, workload: Workload, outcomes: Mapping[LoadToken, WriteOutcome | Exception]
 ) -> list[str]:
     """Check the row counts reported for each load against the model at its position."""
-    found, expected, model = [], {}, Model()
-    for appended in q.appended:
-        step = interpret(workload, appended)
+    violations, expected, model = [], {}, TableModel()
+    for entry in log.entries:
+        step = step_of(workload, entry)
         if step is not None and not step.is_read:
             counts = model.write(step)
             if step.name.startswith("load_"):
-                expected[appended.position] = counts
-    for (key, what), outcome in told.items():
+                expected[entry.position] = counts
+    for (key, what), outcome in outcomes.items():
         if what != "end" or not isinstance(outcome, WriteOutcome):
             continue
         wanted = expected.get(outcome.position)
@@ -208,7 +210,7 @@ def check_counts(
         counted = [count for count in outcome.counts if count.step != LoadCount.DISCARDED]
         counts = sum(each.affected for each in counted), sum(each.rejected for each in counted)
         if wanted is None:
-            found.append(f"loads: {key} reports that a load ended at {outcome.position}, but none did")
+            violations.append(f"loads: {key} reports that a load ended at {outcome.position}, but none did")
         elif counts != wanted:
-            found.append(f"loads: {key} at {outcome.position} reports {counts}, not {wanted}")
-    return found
+            violations.append(f"loads: {key} at {outcome.position} reports {counts}, not {wanted}")
+    return violations

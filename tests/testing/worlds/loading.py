@@ -27,20 +27,20 @@ from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
-from crescando.testing.checks.judge import ConfigJudge, Judgement
+from crescando.testing.checks.judge import ConfigJudge, ReferenceLog
 from crescando.testing.checks.workload import GROUPS, KEYS, Row
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import (
     ELASTIC_KINDS,
     ElasticCluster,
+    check_elastic,
     draw_elastic_faults,
     draw_elastic_spec,
-    judge_elastic,
 )
-from crescando.testing.simulation.run import EVENTS_MAX, SPAN_S, Facts, load, run_to_rest
+from crescando.testing.simulation.run import EVENTS_MAX, SPAN_S, Reference, run_to_rest, schedule_load
 from crescando.types import FULL_RING, LoadId, ProcessId
-from tests.testing.worlds.load_checker import Told, Written, check_counts, read_loads
+from tests.testing.worlds.load_checker import ClientRecord, LoadToken, check_counts, read_loads
 
 WRITES = ("keep", "keep", "replace", "fail", "fail", "upsert", "update", "delete", "overwrite")
 """The write modes of loads. Inserts are named by their conflict rule: ``keep``, ``replace`` or ``fail``."""
@@ -54,7 +54,7 @@ Key = tuple[ProcessId, int]
 
 
 @dataclass(slots=True)
-class Attempt:
+class LoadAttempt:
     """One worker's attempt to stage one partition."""
 
     worker: ProcessId
@@ -68,7 +68,7 @@ class Attempt:
 
 
 @dataclass(slots=True)
-class Plan:
+class LoadPlan:
     """One intended load, and the progress of its current driver."""
 
     job: str
@@ -76,13 +76,13 @@ class Plan:
     write: str
     partitions: list[tuple[Row, ...]]
     lease_ms: int
-    is_forgotten: bool
+    is_abandoned: bool
     """Whether its first driver never commits."""
     driver: ProcessId | None = None
     n_drivers: int = 0
     begin: int = 0
     load: LoadId | None = None
-    attempts: dict[int, list[Attempt]] = field(default_factory=dict)
+    attempts: dict[int, list[LoadAttempt]] = field(default_factory=dict)
     winners: tuple[tuple[int, int, int, int], ...] = ()
     staged: int = -1
     end: tuple[str, int] | None = None
@@ -90,7 +90,7 @@ class Plan:
     n_asleep: int = 0
 
 
-def _with_little_room(seed: int) -> ClusterSpec:
+def _draw_staging_spec(seed: int) -> ClusterSpec:
     """Draw a spec whose staging limits often evict a chunk before its log entry is delivered."""
     rng = random.Random(f"{seed}/elastic")
     spec = draw_elastic_spec(rng)
@@ -113,22 +113,22 @@ class LoadingCluster(ElasticCluster):
     """
 
     def __init__(self, seed: int, **arguments: Any) -> None:
-        self.plans: list[Plan] = []
+        self.plans: list[LoadPlan] = []
         self.outcomes_of_loads: dict[Key, WriteOutcome | Exception | None] = {}
         self.load_tokens: dict[Key, tuple[str, Any]] = {}
         self.rows_of_chunks: dict[bytes, tuple[Row, ...]] = {}
-        self.told_of_loads: list[Told] = []
-        self.found_in_loads: Violations = []
+        self.load_reports: list[LoadToken] = []
+        self.load_violations: Violations = []
         self.n_attempts = 0
-        self._loading = random.Random(f"{seed}/loading")
-        spec = arguments.pop("spec", None) or _with_little_room(seed)
+        self._load_rng = random.Random(f"{seed}/loading")
+        spec = arguments.pop("spec", None) or _draw_staging_spec(seed)
         super().__init__(seed, spec=spec, **arguments)
 
     # Planning.
 
     def plan(self) -> None:
         """Draw a load and schedule its start."""
-        rng = self._loading
+        rng = self._load_rng
         write = rng.choice(WRITES)
         known = [each for each in self.plans if each.job == "job0"]
         job, epoch = ("job0", len(known)) if rng.random() < 0.4 else (f"job{len(self.plans) + 1}", 0)
@@ -140,46 +140,46 @@ class LoadingCluster(ElasticCluster):
                 keys = [10_000 + rng.randrange(10_000) for _ in keys]
             partitions.append(tuple((key, rng.randint(1, 1000), rng.randrange(GROUPS)) for key in keys))
         lease_ms = rng.choice((1_500, 6_000, 60_000))
-        plan = Plan(job, epoch, write, partitions, lease_ms, rng.random() < 0.15)
+        plan = LoadPlan(job, epoch, write, partitions, lease_ms, rng.random() < 0.15)
         self.plans.append(plan)
-        self.later(rng.uniform(0.0, 0.3), lambda: self._go_on(plan))
+        self.later(rng.uniform(0.0, 0.3), lambda: self._advance(plan))
 
     # Execution.
 
-    def _go_on(self, plan: Plan) -> None:
+    def _advance(self, plan: LoadPlan) -> None:
         """Take a load's next step, and reschedule until it is over."""
         if plan.is_over:
             return
         if not self._has_driver(plan):
-            if plan.n_drivers >= DRIVERS_MAX or not self._able():
+            if plan.n_drivers >= DRIVERS_MAX or not self._live_clients():
                 plan.is_over = True
                 self.count("loads_given_up")
                 return
             self._take_over(plan)
         elif plan.load is None:
-            self._look_at_begin(plan)
+            self._poll_begin(plan)
         elif plan.end is not None:
-            self._look_at_end(plan)
-        elif plan.is_forgotten and plan.n_drivers == 1:
+            self._poll_end(plan)
+        elif plan.is_abandoned and plan.n_drivers == 1:
             plan.n_asleep += 1
             if plan.n_asleep > 10:
                 # Abandon the load; in half of the cases another driver takes over.
-                plan.driver, plan.is_over = None, self._loading.random() < 0.5
+                plan.driver, plan.is_over = None, self._load_rng.random() < 0.5
                 self.count("loads_forgotten")
         else:
             self._stage(plan)
         if not plan.is_over:
-            self.later(self._loading.uniform(0.05, 0.4), lambda: self._go_on(plan))
+            self.later(self._load_rng.uniform(0.05, 0.4), lambda: self._advance(plan))
 
-    def _able(self) -> list[ProcessId]:
-        return [each for each in self.alive("client") if not self.clients[each].core.is_over]
+    def _live_clients(self) -> list[ProcessId]:
+        return [each for each in self.alive("client") if not self.clients[each].core.is_closed]
 
-    def _has_driver(self, plan: Plan) -> bool:
-        return plan.driver is not None and plan.driver in self._able()
+    def _has_driver(self, plan: LoadPlan) -> bool:
+        return plan.driver is not None and plan.driver in self._live_clients()
 
-    def _take_over(self, plan: Plan) -> None:
+    def _take_over(self, plan: LoadPlan) -> None:
         """Choose a new driver, which begins the load again."""
-        plan.driver = self._loading.choice(self._able())
+        plan.driver = self._load_rng.choice(self._live_clients())
         plan.n_drivers += 1
         plan.load, plan.end, plan.attempts = None, None, {}
         script = self.clients[plan.driver]
@@ -196,7 +196,7 @@ class LoadingCluster(ElasticCluster):
         if number is not None:
             self.load_tokens[plan.driver, plan.begin] = "begin", LoadId(plan.driver, number)
 
-    def _look_at_begin(self, plan: Plan) -> None:
+    def _poll_begin(self, plan: LoadPlan) -> None:
         assert plan.driver is not None
         key = plan.driver, plan.begin
         if key not in self.outcomes_of_loads:
@@ -210,28 +210,28 @@ class LoadingCluster(ElasticCluster):
         else:
             plan.load = load
 
-    def _stage(self, plan: Plan) -> None:
+    def _stage(self, plan: LoadPlan) -> None:
         """Start the attempts that are needed; commit or abort once every partition has a complete one."""
-        rng = self._loading
+        rng = self._load_rng
         if rng.random() < 0.05:
             assert plan.driver is not None
             assert plan.load is not None
             self._configure(plan.driver, "renew", RenewLoad(plan.load))
-        whole: dict[int, list[Attempt]] = {}
+        complete: dict[int, list[LoadAttempt]] = {}
         for partition in range(len(plan.partitions)):
             attempts = plan.attempts.setdefault(partition, [])
             for attempt in attempts:
-                self._look_at_attempt(attempt)
+                self._poll_attempt(attempt)
             running = [each for each in attempts if not each.is_dead]
-            whole[partition] = [each for each in running if self._is_whole(each)]
+            complete[partition] = [each for each in running if self._is_complete(each)]
             wanted = 1 if rng.random() < 0.8 else 2
-            if not whole[partition] and len(running) < wanted and self._able():
+            if not complete[partition] and len(running) < wanted and self._live_clients():
                 if len(attempts) >= ATTEMPTS_MAX:
                     plan.driver = None
                     return
                 self._attempt(plan, partition)
-        if all(whole.values()):
-            chosen = [(partition, rng.choice(some)) for partition, some in whole.items()]
+        if all(complete.values()):
+            chosen = [(partition, rng.choice(candidates)) for partition, candidates in complete.items()]
             plan.winners = tuple(
                 (partition, each.number, len(each.chunks), len(plan.partitions[partition]))
                 for partition, each in chosen
@@ -245,14 +245,14 @@ class LoadingCluster(ElasticCluster):
             else:
                 self._end(plan, "seal" if plan.write == "fail" else "commit")
 
-    def _attempt(self, plan: Plan, partition: int) -> None:
+    def _attempt(self, plan: LoadPlan, partition: int) -> None:
         """Make a random worker submit a partition's chunks, all at once since they are small."""
-        rng = self._loading
+        rng = self._load_rng
         rows = plan.partitions[partition]
         chunks = [rows[start : start + 2] for start in range(0, len(rows), 2)]
         self.n_attempts += 1
         stops_after = rng.randrange(len(chunks) + 1) if rng.random() < 0.25 else len(chunks)
-        attempt = Attempt(rng.choice(self._able()), self.n_attempts, chunks, stops_after)
+        attempt = LoadAttempt(rng.choice(self._live_clients()), self.n_attempts, chunks, stops_after)
         plan.attempts[partition].append(attempt)
         assert plan.load is not None
         for index, chunk in enumerate(chunks[:stops_after]):
@@ -266,7 +266,7 @@ class LoadingCluster(ElasticCluster):
             attempt.is_dead = True
             self.count("attempts_killed")
         self.count("attempts")
-        self.nodes[attempt.worker].pump.need_turn()
+        self.nodes[attempt.worker].pump.schedule_turn()
 
     def _chunk(
         self, load: LoadId, partition: int, attempt: int, index: int, rows: tuple[Row, ...], write: str
@@ -279,28 +279,30 @@ class LoadingCluster(ElasticCluster):
         )
         schema = self.workload.schema
         shape = Shape(Kind.UPDATE, schema.id, 1)
-        given = columns[:1] if write == "delete" else columns
-        payload = encode_parameters(Shape(Kind.INSERT, schema.id, 1), given)
+        sent = columns[:1] if write == "delete" else columns
+        payload = encode_parameters(Shape(Kind.INSERT, schema.id, 1), sent)
         digest = load_digest(payload)
         self.rows_of_chunks[digest] = tuple(rows) if write != "delete" else tuple((k, 0, 0) for k in keys)
         chunk = StagedChunk(load, partition, attempt, index, len(rows), digest, payload)
         return Request(shape, (), ranges_of_positions(ring_positions(schema, columns[0])), load=chunk)
 
-    def _look_at_attempt(self, attempt: Attempt) -> None:
+    def _poll_attempt(self, attempt: LoadAttempt) -> None:
         for token in attempt.tokens:
             outcome = self.outcomes_of_loads.get((attempt.worker, token))
             if isinstance(outcome, Exception):
                 attempt.is_dead = True
             elif isinstance(outcome, WriteOutcome):
                 attempt.position = max(attempt.position, outcome.position)
-        if attempt.worker not in self._able():
-            attempt.is_dead = attempt.is_dead or not self._is_whole(attempt)
+        if attempt.worker not in self._live_clients():
+            attempt.is_dead = attempt.is_dead or not self._is_complete(attempt)
 
-    def _is_whole(self, attempt: Attempt) -> bool:
-        told = [self.outcomes_of_loads.get((attempt.worker, token)) for token in attempt.tokens]
-        return len(told) == len(attempt.chunks) and all(isinstance(each, WriteOutcome) for each in told)
+    def _is_complete(self, attempt: LoadAttempt) -> bool:
+        outcomes = [self.outcomes_of_loads.get((attempt.worker, token)) for token in attempt.tokens]
+        return len(outcomes) == len(attempt.chunks) and all(
+            isinstance(each, WriteOutcome) for each in outcomes
+        )
 
-    def _end(self, plan: Plan, kind: Any) -> None:
+    def _end(self, plan: LoadPlan, kind: Any) -> None:
         assert plan.driver is not None
         assert plan.load is not None
         if kind != "publish":
@@ -314,9 +316,9 @@ class LoadingCluster(ElasticCluster):
         self.load_tokens[plan.driver, token] = "end", end
         request = Request(Shape(Kind.UPDATE, schema.id, 1), (), (FULL_RING,), load=end)
         script.core.request(token, request)
-        self.nodes[plan.driver].pump.need_turn()
+        self.nodes[plan.driver].pump.schedule_turn()
 
-    def _look_at_end(self, plan: Plan) -> None:
+    def _poll_end(self, plan: LoadPlan) -> None:
         assert plan.driver is not None
         assert plan.end is not None
         assert plan.load is not None
@@ -331,7 +333,7 @@ class LoadingCluster(ElasticCluster):
                 self._configure(plan.driver, "abort", AbortLoad(plan.load))
                 plan.is_over = True
                 self.count("loads_in_conflict")
-            elif self._loading.random() < 0.2:
+            elif self._load_rng.random() < 0.2:
                 # The driver fails after sealing. A supervisor or the job's next driver ends the load.
                 plan.driver = None
                 self.count("loads_left_sealed")
@@ -367,14 +369,16 @@ class LoadingCluster(ElasticCluster):
             self.outcomes_of_loads[key] = completion.outcome if is_outcome else completion.error
         return True
 
-    def before_judging(self, q: Judgement) -> None:
-        told = {
+    def before_checks(self, log: ReferenceLog) -> None:
+        outcomes = {
             (key, what): outcome
             for key, (what, _) in self.load_tokens.items()
             if (outcome := self.outcomes_of_loads.get(key)) is not None
         }
-        written = Written(self.rows_of_chunks, told)
-        self.workload.shown, self.found_in_loads, counted = read_loads(q, self.workload.schema.id, written)
+        written = ClientRecord(self.rows_of_chunks, outcomes)
+        self.workload.load_steps, self.load_violations, counted = read_loads(
+            log, self.workload.schema.id, written
+        )
         self.counted.update(counted)
 
     @property
@@ -406,55 +410,59 @@ def run_loading_seed(
         world.add_client(f"c{number}")
     for fault in drawn:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
-    load(world, 0.05, SPAN_S)
+    schedule_load(world, 0.05, SPAN_S)
     rng = random.Random(f"{seed}/begins")
     for _ in range(n_loads):
         world.time.call_at(rng.uniform(0.2, SPAN_S), world.plan)
     for _ in range(3):
         world.time.call_at(rng.uniform(0.2, SPAN_S), world.administer)
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
-    world.aims.clear()
+    world.crash_points.clear()
     world.heal()
     # One last load without faults.
     world.later(1.0, world.plan)
     run_to_rest(world)
-    return judge_elastic(world, drawn, ConfigJudge(), lambda config: config, further=(check_loads,))
+    return check_elastic(world, drawn, ConfigJudge(), lambda config: config, further=(check_loads,))
 
 
-def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
+def check_loads(world: LoadingCluster, reference: Reference) -> Violations:
     """Check that loads have ended, their reported counts are correct, and no staged rows remain."""
-    found = list(world.found_in_loads)
-    told = {
+    violations = list(world.load_violations)
+    outcomes = {
         (key, what): outcome
         for key, (what, _) in world.load_tokens.items()
         if isinstance(outcome := world.outcomes_of_loads.get(key), (WriteOutcome, Exception))
     }
-    found += check_counts(facts.q, world.workload, told)
+    violations += check_counts(reference.log, world.workload, outcomes)
     for key, (what, _) in world.load_tokens.items():
-        if key[0] in facts.correct and key not in world.outcomes_of_loads:
-            found.append(f"loads: {key[0]} never receives the outcome of its {what} {key[1]}")
-    config = facts.layouts.last
-    found += [
+        if key[0] in reference.correct and key not in world.outcomes_of_loads:
+            violations.append(f"loads: {key[0]} never receives the outcome of its {what} {key[1]}")
+    config = reference.timeline.last
+    violations += [
         f"loads: {each.id} is still open long after its lease of {each.lease_ms} ms expired"
         for each in config.loads.open
         if each.lease_ms <= SHORT_LEASE_MS
     ]
     for process, core in world.storages().items():
         world.counted["chunks_late"] = world.counted.get("chunks_late", 0) + core.staging.n_late
-        if process not in facts.correct:
+        if process not in reference.correct:
             continue
-        if core.staging.n_lacking and not config.loads.open:
-            found.append(f"loads: {process} never receives its missing chunks")
+        if core.staging.n_missing and not config.loads.open:
+            violations.append(f"loads: {process} never receives its missing chunks")
         statistics = world.nodes[process].engine.statistics()
         if config.owned_arcs(process) and not config.loads.open and statistics["staged_rows"]:
-            found.append(f"loads: {process} has {statistics['staged_rows']} rows of loads that have ended")
-    for arc in config.ring.arcs:
+            violations.append(
+                f"loads: {process} has {statistics['staged_rows']} rows of loads that have ended"
+            )
+    for key_range in config.ring.key_ranges:
         digests = {
-            world.nodes[process].engine.digest_loads(arc)
+            world.nodes[process].engine.digest_loads(key_range)
             for process, core in world.storages().items()
             # A replica may lack a chunk of an open load, which then cannot be committed.
-            if process in facts.correct and arc in config.owned_arcs(process) and not core.staging.n_lacking
+            if process in reference.correct
+            and key_range in config.owned_arcs(process)
+            and not core.staging.n_missing
         }
         if len(digests) > 1:
-            found.append(f"loads: owners of {arc} have staged different rows")
-    return found
+            violations.append(f"loads: owners of {key_range} have staged different rows")
+    return violations

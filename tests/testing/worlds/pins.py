@@ -17,27 +17,27 @@ from functools import partial
 from typing import Any
 
 from crescando.engine.statement.shape import encode_parameters
-from crescando.protocol.messages import AskPinned, PinAnswered
+from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
-    Fetch,
-    Fetched,
-    Hold,
-    Holding,
-    Kept,
+    FetchPinned,
+    HoldingRequest,
+    PinCommand,
     PinFault,
+    PinHeld,
+    PinHolding,
     PinId,
-    PinQuestion,
-    Release,
-    Renew,
+    PinnedRows,
+    ReleasePin,
+    RenewPin,
 )
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
-from crescando.testing.checks.checkers import Violations, interpret
+from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.held import rows_in
-from crescando.testing.checks.workload import Model, Row
+from crescando.testing.checks.workload import Row, TableModel
 from crescando.testing.simulation.elastic import ElasticCluster
-from crescando.testing.simulation.run import SPAN_S, Facts
+from crescando.testing.simulation.run import SPAN_S, Reference
 from crescando.types import KeyRange, MessageKind, ProcessId
 
 LEASES_S = (0.4, 1.5, 4.0)
@@ -62,24 +62,24 @@ class PinScript:
     lease_s: float
     token: int
     until_s: float = NEVER_S
-    holdings: dict[ProcessId, Holding] = field(default_factory=dict)
+    holdings: dict[ProcessId, PinHolding] = field(default_factory=dict)
     is_released: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class PendingRequest:
     """A pin request in flight."""
 
     script: PinScript
     process: ProcessId
-    question: PinQuestion
-    asked_s: float
+    question: PinCommand
+    sent_s: float
     rows: tuple[Row, ...] = ()
     """The rows of the earlier pages of the same fetch."""
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class FetchedRows:
     """The rows that a process returned for one range of a pin."""
 
     pin: PinId
@@ -93,31 +93,31 @@ class PinningCluster(ElasticCluster):
 
     def __init__(self, seed: int, **options: Any) -> None:
         self.pins: list[PinScript] = []
-        self.seen: list[Seen] = []
+        self.fetched: list[FetchedRows] = []
         self._late: list[tuple[ProcessId, str]] = []
-        self._asked: dict[tuple[ProcessId, int], Asking] = {}
-        self._pinning = random.Random(f"{seed}/pinning")
+        self._requests: dict[tuple[ProcessId, int], PendingRequest] = {}
+        self._pin_rng = random.Random(f"{seed}/pinning")
         super().__init__(seed, **options)
         when_s = 0.3
         while when_s < SPAN_S:
             self.time.call_at(when_s, self._pin)
-            when_s += self._pinning.expovariate(2.0)
+            when_s += self._pin_rng.expovariate(2.0)
         when_s = 0.4
         while when_s < SPAN_S + 2.0:
-            self.time.call_at(when_s, self._look_at_some)
-            when_s += self._pinning.expovariate(25.0)
+            self.time.call_at(when_s, self._use_random_pin)
+            when_s += self._pin_rng.expovariate(25.0)
 
     # Client actions.
 
-    def _someone(self) -> Client | None:
+    def _random_client(self) -> Client | None:
         clients = self.alive("client")
-        return self.clients[self._pinning.choice(clients)].core if clients else None
+        return self.clients[self._pin_rng.choice(clients)].core if clients else None
 
     def _pin(self) -> None:
-        core = self._someone()
-        if core is None or core.is_over:
+        core = self._random_client()
+        if core is None or core.is_closed:
             return
-        script, lease_s = self.clients[core.me], self._pinning.choice(LEASES_S)
+        script, lease_s = self.clients[core.me], self._pin_rng.choice(LEASES_S)
         # Surround the pin with operations, which sometimes execute in the same cycle.
         self.burst(script, 3)
         token = script.next_token
@@ -127,121 +127,125 @@ class PinningCluster(ElasticCluster):
             self.count("pins")
         self.burst(script, 6)
 
-    def _look_at_some(self) -> None:
-        core, rng = self._someone(), self._pinning
+    def _use_random_pin(self) -> None:
+        core, rng = self._random_client(), self._pin_rng
         if core is None or not core.reachable or not self.pins:
             return
         script = rng.choice(self.pins[-6:])
         process = rng.choice(sorted(core.reachable))
         holding = script.holdings.get(process)
         roll = rng.random()
-        if holding is None or not holding.arcs:
-            question: PinQuestion = Hold(script.pin)
+        if holding is None or not holding.ranges:
+            question: PinCommand = HoldingRequest(script.pin)
         elif roll < 0.05 and not script.is_released:
-            question = Renew(script.pin, rng.choice(LEASES_S))
+            question = RenewPin(script.pin, rng.choice(LEASES_S))
             # The expiry now depends on whether and when the renewal arrives.
             script.until_s = NEVER_S
         elif roll < 0.1:
             script.is_released = True
-            question = Release(script.pin)
+            question = ReleasePin(script.pin)
         else:
-            question = self._fetch(script, rng.choice(holding.arcs))
-        self._ask(core, Asking(script, process, question, self.time.now_s()))
+            question = self._fetch(script, rng.choice(holding.ranges))
+        self._send(core, PendingRequest(script, process, question, self.time.now_s()))
 
-    def _fetch(self, script: PinScript, arc: KeyRange) -> Fetch:
-        rng = self._pinning
+    def _fetch(self, script: PinScript, key_range: KeyRange) -> FetchPinned:
+        rng = self._pin_rng
         shape = self.workload.shapes["read_all"]
-        low = arc.low if rng.random() < 0.6 else rng.randint(arc.low, arc.high)
-        n_strips = min(rng.choice((1, 3)), arc.high - low + 1)
+        low = key_range.low if rng.random() < 0.6 else rng.randint(key_range.low, key_range.high)
+        n_strips = min(rng.choice((1, 3)), key_range.high - low + 1)
         encoded = shape.encode(), encode_parameters(shape, ())
-        return Fetch(script.pin, *encoded, KeyRange(low, arc.high), n_strips, 0, 0)
+        return FetchPinned(script.pin, *encoded, KeyRange(low, key_range.high), n_strips, 0, 0)
 
-    def _ask(self, core: Client, asking: Asking) -> None:
+    def _send(self, core: Client, request: PendingRequest) -> None:
         script = self.clients[core.me]
         token, script.next_token = script.next_token, script.next_token + 1
-        self._asked[core.me, token] = asking
-        core.ask(token, asking.process, partial(AskPinned, question=asking.question))
-        self.nodes[core.me].pump.need_turn()
+        self._requests[core.me, token] = request
+        core.send_request(token, request.process, partial(PinRequest, question=request.question))
+        self.nodes[core.me].pump.schedule_turn()
 
-    def hear(self, core: Client, completion: Completion) -> None:
+    def observe_completion(self, core: Client, completion: Completion) -> None:
         for script in self.pins:
             # Every process that has delivered the pin started its lease before now.
             if (script.pin.client, script.token) == (core.me, completion.token) and not completion.error:
                 script.until_s = min(script.until_s, self.time.now_s() + script.lease_s)
-        asking = self._asked.pop((core.me, completion.token), None)
-        if asking is not None and isinstance(completion.outcome, PinAnswered):
-            self._on_answer(core, asking, completion.outcome)
+        request = self._requests.pop((core.me, completion.token), None)
+        if request is not None and isinstance(completion.outcome, PinReply):
+            self._on_answer(core, request, completion.outcome)
 
-    def _on_answer(self, core: Client, asking: Asking, answered: PinAnswered) -> None:
-        script, answer = asking.script, answered.answer
+    def _on_answer(self, core: Client, request: PendingRequest, answered: PinReply) -> None:
+        script, answer = request.script, answered.answer
         if isinstance(answer, PinFault):
             self.count(f"pin_{answer.kind}")
             return
-        if asking.asked_s >= script.until_s and not isinstance(asking.question, Renew):
-            text = f"{asking.process} serves a read from {script.pin} at {asking.asked_s:.3f} s"
-            self._late.append((asking.process, text))
-        if isinstance(answer, Kept):
-            script.holdings.setdefault(asking.process, answer.holding)
-        elif isinstance(answer, Fetched) and isinstance(asking.question, Fetch):
+        if request.sent_s >= script.until_s and not isinstance(request.question, RenewPin):
+            text = f"{request.process} serves a read from {script.pin} at {request.sent_s:.3f} s"
+            self._late.append((request.process, text))
+        if isinstance(answer, PinHeld):
+            script.holdings.setdefault(request.process, answer.holding)
+        elif isinstance(answer, PinnedRows) and isinstance(request.question, FetchPinned):
             columns = (column.values.tolist() for column in answer.columns)
-            rows = (*asking.rows, *zip(*columns, strict=True))
-            question = asking.question
+            rows = (*request.rows, *zip(*columns, strict=True))
+            question = request.question
             if answer.strip < question.n_strips:
                 parts = question.pin, question.shape, question.parameters, question.key_range
-                further = Fetch(*parts, question.n_strips, answer.strip, answer.offset)
-                if asking.process in core.reachable:
-                    self._ask(core, Asking(script, asking.process, further, self.time.now_s(), rows))
+                further = FetchPinned(*parts, question.n_strips, answer.strip, answer.offset)
+                if request.process in core.reachable:
+                    self._send(
+                        core, PendingRequest(script, request.process, further, self.time.now_s(), rows)
+                    )
                 return
             self.count("pins_seen")
-            self.seen.append(Seen(script.pin, asking.process, question.key_range, tuple(sorted(rows))))
+            self.fetched.append(
+                FetchedRows(script.pin, request.process, question.key_range, tuple(sorted(rows)))
+            )
 
-    def late_answers(self, facts: Facts) -> list[str]:
+    def late_answers(self, reference: Reference) -> list[str]:
         """Describe the reads of expired pins that were served by processes never declared failed."""
-        return [text for process, text in self._late if process not in facts.q.suspected]
+        return [text for process, text in self._late if process not in reference.log.suspected]
 
 
-def check_pins(world: PinningCluster, facts: Facts) -> Violations:
+def check_pins(world: PinningCluster, reference: Reference) -> Violations:
     """Check pinned reads against the model at the pin's position, and that all pins are released."""
-    found: Violations = [
-        f"pins: {late}, although its lease had expired" for late in world.late_answers(facts)
+    violations: Violations = [
+        f"pins: {late}, although its lease had expired" for late in world.late_answers(reference)
     ]
-    wanted: dict[PinId, list[Seen]] = {}
-    for seen in world.seen:
+    wanted: dict[PinId, list[FetchedRows]] = {}
+    for seen in world.fetched:
         wanted.setdefault(seen.pin, []).append(seen)
     scripts = {script.pin: script for script in world.pins}
-    model = Model()
-    for appended in facts.q.appended:
-        pin = PinId(appended.message.sender, appended.message.number)
+    model = TableModel()
+    for entry in reference.log.entries:
+        pin = PinId(entry.message.sender, entry.message.number)
         script = scripts.get(pin)
         if script is not None:
-            found += _check_holdings(script, appended.position, facts)
+            violations += _check_holdings(script, entry.position, reference)
             for seen in wanted.pop(pin, ()):
-                inside = rows_in(model, world.workload, (seen.key_range,))
-                if seen.rows != inside:
-                    found.append(f"pins: {seen.process} returns {seen.rows} from {pin}, not {inside}")
-        if appended.destinations is not None and appended.message.kind is MessageKind.WRITE:
-            step = interpret(world.workload, appended)
+                expected = rows_in(model, world.workload, (seen.key_range,))
+                if seen.rows != expected:
+                    violations.append(f"pins: {seen.process} returns {seen.rows} from {pin}, not {expected}")
+        if entry.destinations is not None and entry.message.kind is MessageKind.WRITE:
+            step = step_of(world.workload, entry)
             if step is not None:
                 model.write(step)
-    found += [
+    violations += [
         f"pins: {pin} is not in the log, but {seen[0].process} returns rows from it"
         for pin, seen in wanted.items()
     ]
     for process, core in world.storages().items():
-        if process in facts.correct and len(core.pins):
-            found.append(f"pins: {process} never releases {len(core.pins)} pins")
+        if process in reference.correct and len(core.pins):
+            violations.append(f"pins: {process} never releases {len(core.pins)} pins")
         engine = world.nodes[process].engine
-        if process in facts.correct and engine is not None and engine.statistics()["pinned_bytes"]:
-            found.append(f"pins: {process} retains rows that no pin refers to")
-    return found
+        if process in reference.correct and engine is not None and engine.statistics()["pinned_bytes"]:
+            violations.append(f"pins: {process} retains rows that no pin refers to")
+    return violations
 
 
-def _check_holdings(script: PinScript, position: int, facts: Facts) -> Violations:
-    found: Violations = []
-    config = facts.layouts.at(position)
+def _check_holdings(script: PinScript, position: int, reference: Reference) -> Violations:
+    violations: Violations = []
+    config = reference.timeline.at(position)
     for process, holding in script.holdings.items():
         if holding.position != position:
-            found.append(f"pins: {process} has {script.pin} at {holding.position}, not at {position}")
-        if holding.arcs != config.owned_arcs(process):
-            found.append(f"pins: {process} reports that it owned {holding.arcs} at {position}")
-    return found
+            violations.append(f"pins: {process} has {script.pin} at {holding.position}, not at {position}")
+        if holding.ranges != config.owned_arcs(process):
+            violations.append(f"pins: {process} reports that it owned {holding.ranges} at {position}")
+    return violations

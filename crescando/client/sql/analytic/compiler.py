@@ -16,13 +16,13 @@ from crescando.client.expressions.parameters import Value
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.common_types import shared_field, shared_type
-from crescando.client.sql.analytic.extracts import Extract
-from crescando.client.sql.analytic.pushdown import Pushdown, Scan
-from crescando.client.sql.analytic.scalars import Context, Scalars
-from crescando.client.sql.analytic.scope import Field, Query, Scope, Source, find_field
+from crescando.client.sql.analytic.extracts import TableExtract
+from crescando.client.sql.analytic.pushdown import Pushdown, TableScan
+from crescando.client.sql.analytic.scalars import CompileContext, ScalarCompiler
+from crescando.client.sql.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.client.sql.analytic.terms import Callback, bounded
 from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import find_table, name_of, only, output_name
+from crescando.client.sql.translate import check_args, find_table, name_of, output_name
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.schema import COLUMNS_MAX, DataType
 
@@ -37,17 +37,17 @@ class Program(NamedTuple):
     """A compiled statement."""
 
     sql: str
-    fields: Sequence[Field]
+    fields: Sequence[CompiledField]
     parameters: dict[str, Any]
     callbacks: set[Callback]
-    extracts: list[Extract]
+    extracts: list[TableExtract]
     inputs: list[list[str]]
     """The generated names of each extract's columns."""
     names: list[str]
     """The user's name for each generated column, for error messages."""
 
 
-class Compiler:
+class QueryCompiler:
     """Compiles one statement for one catalog and one set of parameter values."""
 
     def __init__(
@@ -56,8 +56,8 @@ class Compiler:
         self._parsed = parsed
         self._catalog = catalog
         self._cancellation = cancellation
-        self._context = Context(values, Pushdown(values), self._query)
-        self._only = partial(only, parsed)
+        self._context = CompileContext(values, Pushdown(values), self._query)
+        self._only = partial(check_args, parsed)
         self._relations = (f"r{n}" for n in count())
         self._names: list[str] = []
         self._stored: dict[str, dict[str, str]] = {}
@@ -66,7 +66,7 @@ class Compiler:
     def program(self, node: Node) -> Program:
         """Compile a query, or raise `StatementError`."""
         try:
-            sql, fields = self._query(node, Scope(self._parsed))
+            sql, fields = self._query(node, NameScope(self._parsed))
         except RecursionError:
             raise self._parsed.error(node, "the query is nested too deeply; simplify it") from None
         bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
@@ -79,7 +79,7 @@ class Compiler:
         return f"c{len(self._names) - 1}"
 
     # Queries.
-    def _query(self, node: Node, scope: Scope, *handled: str) -> Query:
+    def _query(self, node: Node, scope: NameScope, *handled: str) -> Query:
         """Compile a query. The caller takes care of the arguments `handled`."""
         self._cancellation.check()
         ctes, scope = self._with(node.args.get("with_"), scope)
@@ -104,16 +104,16 @@ class Compiler:
         if node.key != "select" and (ctes or any(map(node.args.get, _TAIL))):
             inner = scope.over(self._aliased(f"({query.sql})", query.fields, None))
             inner.outputs += inner.source.fields
-            tail = self._tail(node, Scalars(self._context, inner))
+            tail = self._tail(node, ScalarCompiler(self._context, inner))
             query = Query(f"SELECT * FROM {inner.source.sql}{tail}", query.fields)
         return Query(bounded(ctes + query.sql), query.fields)
 
-    def _with(self, node: Node, outer: Scope) -> tuple[str, Scope]:
+    def _with(self, node: Node, outer: NameScope) -> tuple[str, NameScope]:
         if not node:
             return "", outer
         self._only(node, "expressions", "recursive")
         ctes: dict[str, Query] = {}
-        scope, definitions = Scope(self._parsed, outer, ctes=ctes), []
+        scope, definitions = NameScope(self._parsed, outer, ctes=ctes), []
         for cte in node.expressions:
             self._only(cte, "this", "alias", "materialized")
             if cte.alias in ctes:
@@ -130,7 +130,7 @@ class Compiler:
             definitions.append(f"{relation} AS {hint}({query.sql})")
         return f"WITH {'RECURSIVE ' if node.args.get('recursive') else ''}{', '.join(definitions)} ", scope
 
-    def _recursive(self, cte: Node, relation: str, scope: Scope) -> Query:
+    def _recursive(self, cte: Node, relation: str, scope: NameScope) -> Query:
         """Compile a recursive query, widening its columns until they hold the results of its step."""
         body = cte.this
         if body.key != "union":
@@ -140,7 +140,7 @@ class Compiler:
         known = Query(relation, self._shared(body, [start.fields]))
         while True:
             itself = Query(relation, self._renamed(known.fields, cte.args["alias"]))
-            step = self._query(body.expression, Scope(self._parsed, scope, ctes={cte.alias: itself}))
+            step = self._query(body.expression, NameScope(self._parsed, scope, ctes={cte.alias: itself}))
             fields = self._shared(body, [known.fields, step.fields])
             kinds = [each.type for each in fields]
             if fields == known.fields:
@@ -148,7 +148,7 @@ class Compiler:
                 return Query(_set_operator(body).join(sides), fields)
             known = Query(relation, fields)
 
-    def _set_operation(self, root: Node, scope: Scope) -> Query:
+    def _set_operation(self, root: Node, scope: NameScope) -> Query:
         chain = [root]  # Iterative, since a chain may be hundreds long.
         while chain[0].this.key in _SET_OPERATIONS:
             chain.insert(0, chain[0].this)
@@ -158,8 +158,8 @@ class Compiler:
         sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
         return Query(sql + "".join(_set_operator(n) + s for n, s in zip(chain, others, strict=True)), fields)
 
-    def _values(self, node: Node, scope: Scope) -> Query:
-        scalars = Scalars(self._context, scope.over(Source()))
+    def _values(self, node: Node, scope: NameScope) -> Query:
+        scalars = ScalarCompiler(self._context, scope.over(FromItem()))
         rows = [list(map(scalars.value, row.expressions)) for row in node.expressions]
         fields = [
             each._replace(name=f"column{n}", sql=self._column(f"column{n}"))
@@ -170,7 +170,7 @@ class Compiler:
         alias = f"{next(self._relations)}({', '.join(each.sql for each in fields)})"
         return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields)
 
-    def _shared(self, node: Node, rows: Sequence[Sequence[Field]]) -> list[Field]:
+    def _shared(self, node: Node, rows: Sequence[Sequence[CompiledField]]) -> list[CompiledField]:
         """Return the columns of the first row, with types that hold those of all rows."""
         what = node.key.upper()
         if len(set(map(len, rows))) != 1 or not rows[0]:
@@ -178,14 +178,14 @@ class Compiler:
         return [shared_field(each, what) for each in zip(*rows, strict=True)]
 
     # The clauses of SELECT.
-    def _select(self, node: Node, outer: Scope) -> Query:
-        args, source = node.args, Source()
+    def _select(self, node: Node, outer: NameScope) -> Query:
+        args, source = node.args, FromItem()
         if args.get("from_"):
             source = self._joins(self._item(args["from_"].this, outer), args.get("joins") or (), outer)
         elif args.get("joins"):
             raise self._parsed.error(args["joins"][0], "JOIN needs a FROM clause")
-        scope = Scope(self._parsed, outer, source, windows=args.get("windows") or ())
-        scalars = Scalars(self._context, scope)
+        scope = NameScope(self._parsed, outer, source, windows=args.get("windows") or ())
+        scalars = ScalarCompiler(self._context, scope)
         for item in node.expressions:
             scope.outputs += self._outputs(item, scalars)
             if len(scope.outputs) > COLUMNS_MAX:
@@ -207,7 +207,7 @@ class Compiler:
             sql += f" GROUP BY {self._group(args['group'], scalars)}"
         return Query(sql + rest, fields)
 
-    def _outputs(self, item: Node, scalars: Scalars) -> list[Field]:
+    def _outputs(self, item: Node, scalars: ScalarCompiler) -> list[CompiledField]:
         star = item.this if item.key == "column" else item
         if star.key != "star":
             value = scalars.value(item.unalias())
@@ -223,10 +223,10 @@ class Compiler:
             and select.parent.key == "exists"
             and not any(map(select.args.get, ("group", *_TAIL)))
         ):
-            return [Field("", "TRUE", DataType.BOOL)]  # Its columns need not be fetched.
+            return [CompiledField("", "TRUE", DataType.BOOL)]  # Its columns need not be fetched.
         return [each.use() for each in fields]
 
-    def _key(self, scalars: Scalars, node: Node, *, prefers_output: bool = True) -> str:
+    def _key(self, scalars: ScalarCompiler, node: Node, *, prefers_output: bool = True) -> str:
         """Compile an item of ORDER BY, GROUP BY or DISTINCT ON, as an output position if it has one."""
         outputs = scalars.scope.outputs
         if node.key == "literal" and type(position := scalars.constant(node)) is int:
@@ -237,7 +237,7 @@ class Compiler:
         value = (find_field(self._parsed, node.this, outputs) if is_name else None) or scalars.value(node)
         return _position(value, outputs)
 
-    def _group(self, node: Node, scalars: Scalars) -> str:
+    def _group(self, node: Node, scalars: ScalarCompiler) -> str:
         def key(item: Node) -> str:
             if item.key in ("rollup", "cube") and not item.expressions:
                 raise self._parsed.error(node, f"write GROUP BY {_GROUPINGS[item.key]} (column, ...)")
@@ -268,7 +268,7 @@ class Compiler:
                     keys += used.values()
         return ", ".join(dict.fromkeys(keys))
 
-    def _tail(self, node: Node, scalars: Scalars) -> str:
+    def _tail(self, node: Node, scalars: ScalarCompiler) -> str:
         order, limit, offset = map(node.args.get, _TAIL)
         sql = scalars.order(order, partial(self._key, scalars)) if order else ""
         if order and (limit or offset):  # Pages must not overlap where the keys tie.
@@ -278,7 +278,7 @@ class Compiler:
                 sql += f" {word} {self._count(word, clause, scalars)}"
         return sql
 
-    def _count(self, word: str, clause: Node, scalars: Scalars) -> str:
+    def _count(self, word: str, clause: Node, scalars: ScalarCompiler) -> str:
         self._only(clause, "expression", "count", "direction", "limit_options")
         if options := clause.args.get("limit_options"):
             self._only(options, "rows")
@@ -291,7 +291,7 @@ class Compiler:
         return str(min(value.constant, _ROWS_MAX)) if isinstance(value.constant, int) else value.sql
 
     # FROM.
-    def _item(self, node: Node, outer: Scope, lateral: Scope | None = None) -> Source:
+    def _item(self, node: Node, outer: NameScope, lateral: NameScope | None = None) -> FromItem:
         """Compile one FROM item. `lateral` also sees the items to its left."""
         alias = node.args.get("alias")
         if node.key == "lateral":
@@ -322,45 +322,46 @@ class Compiler:
         source = self._joins(source, node.args["joins"], outer)
         return source._replace(sql=f"({source.sql})")
 
-    def _table(self, identifier: Node, alias: Node, scope: Scope) -> Source:
+    def _table(self, identifier: Node, alias: Node, scope: NameScope) -> FromItem:
         if cte := scope.cte(identifier):
             return self._aliased(cte.sql, cte.fields, alias, identifier.name)
         schema = find_table(name_of(self._parsed, identifier), self._catalog)
         if schema.name not in self._stored:
             self._stored[schema.name] = {name: self._column(name) for name in schema.column_names}
-        scan, stored = Scan(schema), self._stored[schema.name]
+        scan, stored = TableScan(schema), self._stored[schema.name]
         fields = [
-            Field(each.name, stored[each.name], each.type, (scan, each.name)) for each in schema.columns
+            CompiledField(each.name, stored[each.name], each.type, (scan, each.name))
+            for each in schema.columns
         ]
         source = self._aliased(f"t{self._context.pushdown.add(scan)}", fields, alias, schema.name)
         return source._replace(scans=(scan,))
 
-    def _series(self, node: Node, alias: Node, scope: Scope) -> Source:
+    def _series(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
         if node.key != "anonymous" or node.this != "generate_series":
             what = f"the table function {node.name}()" if node.key == "anonymous" else "this item"
             raise self._parsed.error(node, f"{what} is not supported in FROM")
-        bounds = list(map(Scalars(self._context, scope.over(Source())).value, node.expressions))
+        bounds = list(map(ScalarCompiler(self._context, scope.over(FromItem())).value, node.expressions))
         if len(bounds) not in (2, 3) or not all(each.type.is_integer for each in bounds):
             raise TypeMismatchError("generate_series() takes integers: start, stop and optionally step")
         name = alias.name if alias else node.this
-        field = Field(name, self._column(name), DataType.INT64)
+        field = CompiledField(name, self._column(name), DataType.INT64)
         source = self._aliased(f"generate_series({', '.join(b.sql for b in bounds)})", [field], alias, name)
         return source._replace(sql=f"{source.sql}({field.sql})")
 
-    def _aliased(self, sql: str, fields: Sequence[Field], alias: Node, name: str = "") -> Source:
+    def _aliased(self, sql: str, fields: Sequence[CompiledField], alias: Node, name: str = "") -> FromItem:
         relation = next(self._relations)
         renamed = self._renamed(fields, alias)
         visible = tuple(each.seen_as(f"{relation}.{each.sql}") for each in renamed)
-        return Source(f"{sql} AS {relation}", visible, ((alias.name if alias else name, visible),))
+        return FromItem(f"{sql} AS {relation}", visible, ((alias.name if alias else name, visible),))
 
-    def _renamed(self, fields: Sequence[Field], alias: Node) -> list[Field]:
+    def _renamed(self, fields: Sequence[CompiledField], alias: Node) -> list[CompiledField]:
         names = [name_of(self._parsed, each).name for each in alias.columns] if alias else []
         if len(names) > len(fields):
             raise self._parsed.error(alias, f"{alias.name!r} has only {counted(len(fields), 'column')}")
         return [each._replace(name=names[n]) if n < len(names) else each for n, each in enumerate(fields)]
 
-    def _joins(self, left: Source, joins: Sequence[Node], outer: Scope) -> Source:
-        before = Source()  # The items before the last comma, which binds less tightly than JOIN.
+    def _joins(self, left: FromItem, joins: Sequence[Node], outer: NameScope) -> FromItem:
+        before = FromItem()  # The items before the last comma, which binds less tightly than JOIN.
         for join in joins:
             self._only(join, "this", "on", "using", "side", "kind", "method")
             right = self._item(join.this, outer, outer.over(before.joined(",", left)))
@@ -370,7 +371,7 @@ class Compiler:
                 before, left = before.joined(",", left), right
         return before.joined(",", left)
 
-    def _join(self, node: Node, left: Source, right: Source, outer: Scope) -> Source:
+    def _join(self, node: Node, left: FromItem, right: FromItem, outer: NameScope) -> FromItem:
         for word in (node.method, node.kind):
             if word not in ("", "NATURAL", "INNER", "CROSS", node.side and "OUTER"):
                 raise self._parsed.error(node, f"{word} JOIN is not supported")
@@ -379,7 +380,7 @@ class Compiler:
         if n_conditions > 1 or (node.side and not n_conditions):
             raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
         both = left.joined(f" {side} JOIN", right)
-        scalars = Scalars(self._context, outer.over(both))
+        scalars = ScalarCompiler(self._context, outer.over(both))
         # The condition removes no rows from the preserved side of an outer join.
         filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
         conditions = [scalars.condition(on, filtered)] if on else []
@@ -390,7 +391,7 @@ class Compiler:
             if side == "FULL":
                 kind = shared_type(pair, "USING")
                 listed = ", ".join(self._context.coerced(each, kind) for each in pair)
-                merged[-1] = Field(pair[0].name, f"coalesce({listed})", kind)
+                merged[-1] = CompiledField(pair[0].name, f"coalesce({listed})", kind)
             fields = tuple(each for each in fields if each not in pair)
         for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
             scan.is_nullable = True
@@ -398,11 +399,13 @@ class Compiler:
             sql=f"{both.sql} ON {' AND '.join(conditions) or 'TRUE'}", fields=(*merged, *fields)
         )
 
-    def _join_columns(self, node: Node, left: Source, right: Source) -> list[tuple[Field, Field]]:
+    def _join_columns(
+        self, node: Node, left: FromItem, right: FromItem
+    ) -> list[tuple[CompiledField, CompiledField]]:
         """Return the columns that USING or NATURAL equates."""
         from sqlglot import exp
 
-        def column(name: Node, source: Source) -> Field:
+        def column(name: Node, source: FromItem) -> CompiledField:
             if found := find_field(self._parsed, name, source.fields):
                 return found.use()
             raise UnknownColumnError(name.name, source.tables[-1][0], tuple(f.name for f in source.fields))
@@ -421,7 +424,7 @@ def _set_operator(node: Node) -> str:
     return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} "
 
 
-def _position(value: Field, outputs: Sequence[Field]) -> str:
+def _position(value: CompiledField, outputs: Sequence[CompiledField]) -> str:
     return next((str(n) for n, each in enumerate(outputs, 1) if each.sql == value.sql), value.sql)
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.arrow import arrow_table, column_from_arrow
-from crescando.client.futures.promise import lock_of_process
+from crescando.client.futures.promise import fork_safe_lock
 from crescando.client.sql.analytic.aggregates import QUOTIENT, quotient
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Program
@@ -59,7 +59,7 @@ _MESSAGES = (
 )
 """The first match rewrites DuckDB's message, whose hints name settings that are not available."""
 
-_lock = lock_of_process()
+_lock = fork_safe_lock()
 _instances: dict[int, Database] = {}
 """By process id: a forked child must neither use nor destroy an instance whose threads it lacks."""
 
@@ -187,7 +187,9 @@ def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
     source = _Arguments(list(map(_from_arrow, arrays, kinds)))
     term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
     with np.errstate(all="ignore"):
-        value = evaluate(term, Frame(source, Constants([[()]]), None, 0, Evaluator())).spread(source.n_rows)
+        value = evaluate(term, Frame(source, Constants([[()]]), None, 0, Evaluator())).broadcast(
+            source.n_rows
+        )
     if value.error is not None and value.error.any():
-        raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).text} in {op}")
+        raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
     return _to_arrow(["result"], [to_column(value)])

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr, connect
@@ -31,7 +31,7 @@ Pages = list[Answer]
 
 
 @dataclass(frozen=True, eq=False)
-class Extract:
+class TableExtract:
     """Columns of the rows of a table that satisfy a predicate, which cannot fail."""
 
     schema: TableSchema
@@ -40,7 +40,7 @@ class Extract:
     partners: tuple[tuple[str, str, str], ...] = ()
     """Each column that must equal a column of another extract, with that one's table and name."""
 
-    def narrowed(self, known: Mapping[str, Pages]) -> Expr | None:
+    def restricted(self, known: Mapping[str, Pages]) -> Expr | None:
         """Return the predicate, restricted to the join keys of the small extracts among `known`."""
         tests = [] if self.where is None else [self.where]
         for column, table, name in self.partners:
@@ -62,28 +62,28 @@ class Extract:
 
 
 @dataclass(frozen=True)
-class Fetch:
+class ExtractFetch:
     """The extracts of one query. `Dispatcher.fetch_tables` chooses how they are read."""
 
-    extracts: Sequence[Extract]
+    extracts: Sequence[TableExtract]
     end_s: float
     cancellation: Cancellation
 
-    def at_one_position(self, desk: Desk) -> list[Pages]:
+    def at_one_position(self, dispatcher: Dispatcher) -> list[Pages]:
         """Use an ordinary read, which shares a scan, if one suffices; otherwise a pinned snapshot."""
         if len(self.extracts) == 1:
             # The predicate cannot fail, so a failed read has exceeded a size limit.
             with suppress(ReadFailedError, ReadLostError):
-                return self.by_reads(desk)
-        return self._by_pin(desk)
+                return self.by_reads(dispatcher)
+        return self._by_pin(dispatcher)
 
-    def by_reads(self, desk: Desk) -> list[Pages]:
+    def by_reads(self, dispatcher: Dispatcher) -> list[Pages]:
         """Use one ordinary read per table, at consecutive log positions."""
-        left_s, handle = self._left_s(), read_together(desk, self.requests(desk.home))
+        left_s, handle = self._left_s(), read_together(dispatcher, self.requests(dispatcher.home))
         with self.cancellation.calling(handle.cancel):
             return self.pages(handle.only_result(left_s))
 
-    def requests(self, home: Desk) -> list[Request]:
+    def requests(self, home: Dispatcher) -> list[Request]:
         """Return the read of each extract."""
         return [
             Binding(home, read_template(x.columns, x.where, x.schema.column_names), x.schema).request(())
@@ -95,16 +95,16 @@ class Fetch:
         """Return the outcomes of `requests` as pages."""
         return [[rows_answer()(outcome)] for outcome in outcomes]
 
-    def _by_pin(self, desk: Desk) -> list[Pages]:
-        pinned = pin(desk, [extract.schema.name for extract in self.extracts], LEASE_S, self._left_s())
+    def _by_pin(self, dispatcher: Dispatcher) -> list[Pages]:
+        pinned = pin(dispatcher, [extract.schema.name for extract in self.extracts], LEASE_S, self._left_s())
         try:
             tables: dict[str, Pages] = {}
             for extract in sorted(self.extracts, key=lambda each: each.where is None):
                 extract.check(pinned.ticket.schema(extract.schema.name))
-                where, pages = extract.narrowed(tables), []
+                where, pages = extract.restricted(tables), []
                 for part in pinned.parts(extract.schema.name, 1):
                     for page in read_pinned(
-                        desk, pinned.ticket, part, extract.columns, where, (), self._left_s()
+                        dispatcher, pinned.ticket, part, extract.columns, where, (), self._left_s()
                     ):
                         self.cancellation.check()
                         pages.append(page)

@@ -17,8 +17,8 @@ from crescando.client.expressions.expression import (
     Placeholder,
     connect,
 )
-from crescando.client.expressions.parameters import Value, gather
-from crescando.client.sql.analytic.extracts import Extract
+from crescando.client.expressions.parameters import Value, list_values
+from crescando.client.sql.analytic.extracts import TableExtract
 from crescando.client.sql.analytic.terms import COMPARISONS, can_fail
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.schema import TableSchema
@@ -27,7 +27,7 @@ _STRICT = COMPARISONS | {"in", "like", "ilike", "starts_with", "ends_with", "con
 
 
 @dataclass(eq=False)
-class Scan:
+class TableScan:
     """One occurrence of a table in a FROM clause."""
 
     schema: TableSchema
@@ -36,7 +36,7 @@ class Scan:
     """Whether an outer join compiled so far can substitute NULLs for its rows."""
 
 
-Origin = tuple[Scan, str]
+Origin = tuple[TableScan, str]
 """A column of a scan."""
 
 
@@ -44,7 +44,7 @@ Origin = tuple[Scan, str]
 class _Filter:
     expression: Expr = field(compare=False)
     number: int
-    scan: Scan
+    scan: TableScan
     columns: tuple[tuple[str, str], ...]
     """Each name in the expression, and the column that it stands for."""
 
@@ -54,17 +54,17 @@ class Pushdown:
 
     def __init__(self, values: Mapping[int | str, Value]) -> None:
         self._values = values
-        self._scans: dict[str, list[Scan]] = {}
+        self._scans: dict[str, list[TableScan]] = {}
         self._filters: list[_Filter] = []
         self._equals: dict[Origin, list[Origin]] = {}
 
-    def add(self, scan: Scan) -> int:
+    def add(self, scan: TableScan) -> int:
         """Register a scan and return the number of its table's extract."""
         self._scans.setdefault(scan.schema.name, []).append(scan)
         return list(self._scans).index(scan.schema.name)
 
     def offer(
-        self, expression: Expr, term: Term, origins: Mapping[str, Origin | None], scans: Sequence[Scan]
+        self, expression: Expr, term: Term, origins: Mapping[str, Origin | None], scans: Sequence[TableScan]
     ) -> None:
         """Consider a condition without which no row of `scans` contributes to the result."""
         known = {label: origin for label, origin in origins.items() if origin}
@@ -83,9 +83,9 @@ class Pushdown:
                 if target[0] in scans:
                     self._equals.setdefault(source, []).append(target)
 
-    def extracts(self) -> list[Extract]:
+    def extracts(self) -> list[TableExtract]:
         """Return one extract per table, which serves all its scans."""
-        filters: dict[Scan, list[Expr]] = {}
+        filters: dict[TableScan, list[Expr]] = {}
         for each in self._implied():
             filters.setdefault(each.scan, []).append(self._rewritten(each.expression, dict(each.columns)))
         extracts = []
@@ -97,10 +97,10 @@ class Pushdown:
             if all(scan in filters for scan in scans):
                 where = connect("or", *(connect("and", *filters[scan]) for scan in scans))
             partners = self._partners(scans[0]) if len(scans) == 1 else ()
-            extracts.append(Extract(schema, columns, where, partners))
+            extracts.append(TableExtract(schema, columns, where, partners))
         return extracts
 
-    def _partners(self, scan: Scan) -> tuple[tuple[str, str, str], ...]:
+    def _partners(self, scan: TableScan) -> tuple[tuple[str, str, str], ...]:
         return tuple(
             (column, source.schema.name, name)
             for (source, name), targets in self._equals.items()
@@ -128,7 +128,7 @@ class Pushdown:
             case Placeholder():
                 return Literal(self._values[expression.key])
             case Membership():
-                listed = gather(expression.values, self._values)
+                listed = list_values(expression.values, self._values)
                 return Membership(self._rewritten(expression.term, columns), listed)
             case Call():
                 args = tuple(self._rewritten(arg, columns) for arg in expression.args)

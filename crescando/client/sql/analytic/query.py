@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.parameters import bindings
 from crescando.client.expressions.translate import Node
@@ -20,9 +20,9 @@ from crescando.client.futures.waiting import checked_timeout
 from crescando.client.futures.workers import Workers
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.client.sql.analytic.cancellation import Cancellation
-from crescando.client.sql.analytic.compiler import Compiler, Program
+from crescando.client.sql.analytic.compiler import Program, QueryCompiler
 from crescando.client.sql.analytic.database import database
-from crescando.client.sql.analytic.extracts import Fetch
+from crescando.client.sql.analytic.extracts import ExtractFetch
 from crescando.client.sql.parsing import Parsed
 from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError, SnapshotExpiredError
 from crescando.protocol.requests import SchemaChanged
@@ -76,18 +76,26 @@ class AnalyticQuery:
         self._node = parsed.tree if node is None else node
 
     def run(
-        self, desk: Desk, params: Params, timeout_s: float | None, cancellation: Cancellation | None = None
+        self,
+        dispatcher: Dispatcher,
+        params: Params,
+        timeout_s: float | None,
+        cancellation: Cancellation | None = None,
     ) -> Answer:
         """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
-        desk.check_usable()
-        seconds = checked_timeout(timeout_s, desk.timeout_s)
+        dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
         end_s = time.monotonic() + seconds
         cancellation = cancellation or Cancellation()
         worker, woken = Cancellation(), threading.Event()
 
         def execute(program: Program) -> Answer:
             duck = database()
-            pages = desk.fetch_tables(Fetch(program.extracts, end_s, worker)) if program.extracts else []
+            pages = (
+                dispatcher.fetch_tables(ExtractFetch(program.extracts, end_s, worker))
+                if program.extracts
+                else []
+            )
             names = tuple(field.name for field in program.fields)
             return Answer.of(
                 pages[0][0].position if pages else Position(0), names, duck.run(program, pages, worker)
@@ -96,7 +104,9 @@ class AnalyticQuery:
         late = f"the query did not complete within {seconds:g} s and was cancelled"
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
         try:
-            outcome = _threads.start(lambda: self._compiled(desk, params, worker, seconds, execute), worker)
+            outcome = _threads.start(
+                lambda: self._compiled(dispatcher, params, worker, seconds, execute), worker
+            )
             outcome.add_done_callback(lambda _: woken.set())
             with cancellation.calling(woken.set):
                 if not woken.wait(seconds):
@@ -116,18 +126,18 @@ class AnalyticQuery:
         finally:
             worker.cancel()
 
-    def explain(self, desk: Desk, params: Params) -> list[str]:
+    def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
         """Describe the extracts and the query that DuckDB would run."""
 
         def lines(program: Program) -> list[str]:
             extracts = [f"  t{n}: {extract}" for n, extract in enumerate(program.extracts)]
             return ["DuckDB over extracts at one log position", *extracts, f"  query: {program.sql}"]
 
-        return self._compiled(desk, params, Cancellation(), desk.timeout_s, lines)
+        return self._compiled(dispatcher, params, Cancellation(), dispatcher.timeout_s, lines)
 
     def _compiled(
         self,
-        desk: Desk,
+        dispatcher: Dispatcher,
         params: Params,
         cancellation: Cancellation,
         seconds: float,
@@ -137,12 +147,14 @@ class AnalyticQuery:
         values = bindings(self._parsed.keys, params)
 
         def current() -> Catalog:
-            return ControlHandle(desk, desk.backend.refresh_catalog(), dict, "the catalog").result(seconds)
+            return ControlHandle(
+                dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog"
+            ).result(seconds)
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
         while True:
-            program = Compiler(self._parsed, catalog, values, cancellation).program(self._node)
+            program = QueryCompiler(self._parsed, catalog, values, cancellation).program(self._node)
             try:
                 return use(program)
             except (*SCHEMA_ERRORS, SchemaChanged) as error:

@@ -20,10 +20,15 @@ from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.aggregates import corrected
-from crescando.client.sql.analytic.common_types import are_decimals, literal_scale, settled, shared_type
-from crescando.client.sql.analytic.pushdown import Pushdown, Scan
-from crescando.client.sql.analytic.scope import Field, Query, Scope, find
-from crescando.client.sql.analytic.terms import Bindings, Writer, bounded, can_fail, sql_type
+from crescando.client.sql.analytic.common_types import (
+    are_decimals,
+    literal_scale,
+    shared_type,
+    typed_constant,
+)
+from crescando.client.sql.analytic.pushdown import Pushdown, TableScan
+from crescando.client.sql.analytic.scope import CompiledField, NameScope, Query, find
+from crescando.client.sql.analytic.terms import Bindings, TermWriter, bounded, can_fail, sql_type
 from crescando.client.sql.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
@@ -76,20 +81,20 @@ _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "t
 
 
 @dataclass
-class Context:
+class CompileContext:
     """What all expressions of a statement share."""
 
     values: Mapping[int | str, Value]
     pushdown: Pushdown
-    query: Callable[[Node, Scope], Query]
+    query: Callable[[Node, NameScope], Query]
     bindings: Bindings = field(default_factory=Bindings)
     now: datetime = field(default_factory=current_time)
 
-    def coerced(self, value: Field, kind: DataType) -> str:
+    def coerced(self, value: CompiledField, kind: DataType) -> str:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
         if value.constant is UNBOUND:
             return self.bindings.converted(value.sql, value.type, kind)
-        own, stored = settled(value, kind)
+        own, stored = typed_constant(value, kind)
         return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
 
     def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
@@ -110,33 +115,33 @@ def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
     return sql
 
 
-def _widened(value: Field) -> str:
+def _widened(value: CompiledField) -> str:
     """Return an exact number in a type in which the sum of any two is exact."""
     return f"CAST({value.sql} AS DECIMAL(38,{DIGITS_MAX}))"
 
 
-def _adapts(value: Field) -> bool:
+def _adapts(value: CompiledField) -> bool:
     return value.constant is None or value.literal_scale is not None
 
 
-class Scalars(StatementTranslator):
+class ScalarCompiler(StatementTranslator):
     """Compiles the expressions of one scope."""
 
-    def __init__(self, context: Context, scope: Scope) -> None:
+    def __init__(self, context: CompileContext, scope: NameScope) -> None:
         super().__init__(scope.parsed)
         self._context = context
         self.scope = scope
-        self._leaves: dict[str, Field] = {}
+        self._leaves: dict[str, CompiledField] = {}
 
-    def value(self, node: Node, *, is_predicate: bool = False) -> Field:
+    def value(self, node: Node, *, is_predicate: bool = False) -> CompiledField:
         """Compile an expression."""
         return self._bound(self.expression(node), is_predicate=is_predicate)[0]
 
-    def condition(self, node: Node, scans: Sequence[Scan] = ()) -> str:
+    def condition(self, node: Node, scans: Sequence[TableScan] = ()) -> str:
         """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
         return self._condition(self.expression(node), scans)
 
-    def equality(self, left: Field, right: Field, scans: Sequence[Scan]) -> str:
+    def equality(self, left: CompiledField, right: CompiledField, scans: Sequence[TableScan]) -> str:
         """Like `condition`, for the equality of two columns."""
         return self._condition(self._leaf(left) == self._leaf(right), scans)
 
@@ -146,10 +151,10 @@ class Scalars(StatementTranslator):
 
     def order(self, node: Node, key: Callable[[Node], str] | None = None) -> str:
         """Compile an ORDER BY clause."""
-        self._only(node, "this", "expressions")
+        self._check_args(node, "this", "expressions")
         items = []
         for item in node.expressions:
-            self._only(item, "this", "desc", "nulls_first")
+            self._check_args(item, "this", "desc", "nulls_first")
             sql = key(item.this) if key else self.value(item.this).sql
             nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
             items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
@@ -168,15 +173,15 @@ class Scalars(StatementTranslator):
         if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
             return self._leaf(self._call(node))
         if key == "anonymous" and node.this == "generate_series":
-            raise self._refusal(node, "generate_series() is not supported outside FROM")
+            raise self._error(node, "generate_series() is not supported outside FROM")
         if key in _QUERIES and not is_constant_query(node):
             query = self._subquery(node, 1)
             value = query.fields[0].seen_as(f"({query.sql})")
             return self._leaf(value._replace(name="subquery", literal_scale=None))
         if key == "exists":
-            self._only(node, "this")
+            self._check_args(node, "this")
             sql = self._context.query(node.this, self.scope).sql
-            return self._leaf(Field("EXISTS", f"(EXISTS ({sql}))", _BOOL))
+            return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
         if key == "in" and (node.args.get("query") or [each.key for each in node.expressions] == ["values"]):
             return self._quantified(node.this, "IN", node.args.get("query") or node.expressions[0])
         if key in COMPARISONS and node.expression.key in ("any", "all"):
@@ -188,7 +193,7 @@ class Scalars(StatementTranslator):
     def _clock(self, name: str) -> Expr:
         return Literal(self._context.now.date() if name == "current_date" else self._context.now)
 
-    def _leaf(self, value: Field) -> Expr:
+    def _leaf(self, value: CompiledField) -> Expr:
         label = value.name
         if self._leaves.setdefault(label, value) != value:
             label = next((name for name, each in self._leaves.items() if each == value), label)
@@ -196,7 +201,7 @@ class Scalars(StatementTranslator):
             label += f"#{len(self._leaves)}"
         return ColumnName(label)
 
-    def _leaves_of(self, expression: Expr) -> dict[str, Field]:
+    def _leaves_of(self, expression: Expr) -> dict[str, CompiledField]:
         if isinstance(expression, ColumnName):
             return {expression.name: self._leaves[expression.name]}
         return {k: v for child in expression.children() for k, v in self._leaves_of(child).items()}
@@ -230,7 +235,7 @@ class Scalars(StatementTranslator):
                 return self._leaf(self._bound(expression)[0]._replace(literal_scale=kind.scale).exact())
         return result
 
-    def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[Field, Term]:
+    def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[CompiledField, Term]:
         leaves = self._leaves_of(expression)
         if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
             expression = self._adapted(expression)
@@ -241,12 +246,12 @@ class Scalars(StatementTranslator):
         if isinstance(expression, ColumnName):
             return leaves[expression.name], term
         stored = [slot.stored for slot in binder.slots]
-        sql = Writer(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
+        sql = TermWriter(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
         constant = self._constant(expression)
         scale = literal_scale(constant) if term.type is _FLOAT else None
-        return Field("expression", sql, term.type, None, constant, scale), term
+        return CompiledField("expression", sql, term.type, None, constant, scale), term
 
-    def _condition(self, whole: Expr, scans: Sequence[Scan]) -> str:
+    def _condition(self, whole: Expr, scans: Sequence[TableScan]) -> str:
         conjuncts = []
         for expression in whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,):
             value, term = self._bound(expression, is_predicate=True)
@@ -259,7 +264,7 @@ class Scalars(StatementTranslator):
     def _subquery(self, node: Node, width: int) -> Query:
         query = self._context.query(node, self.scope)
         if len(query.fields) != width:
-            raise self._refusal(node, f"the subquery must return {counted(width, 'column')}")
+            raise self._error(node, f"the subquery must return {counted(width, 'column')}")
         return query
 
     def _quantified(self, tested: Node, operator: str, node: Node) -> Expr:
@@ -279,19 +284,19 @@ class Scalars(StatementTranslator):
             op, quantifier = operator.split()
             test = _row_comparison(op, left, [each.sql for each in query.fields])
             sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
-        return self._leaf(Field(operator, sql, _BOOL))
+        return self._leaf(CompiledField(operator, sql, _BOOL))
 
-    def _call(self, node: Node) -> Field:
+    def _call(self, node: Node) -> CompiledField:
         """Compile an aggregate or window function with its clauses."""
         node, nodes, clauses = self._unwrapped(node)
         name = node.this
         if name in _WINDOW_FUNCTIONS and "window" not in clauses:
-            raise self._refusal(node, f"the window function {name}() needs an OVER clause")
+            raise self._error(node, f"the window function {name}() needs an OVER clause")
         within = clauses["withingroup"].expression if "withingroup" in clauses else None
         if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
-            raise self._refusal(within, f"this WITHIN GROUP is not supported for {name}()")
+            raise self._error(within, f"this WITHIN GROUP is not supported for {name}()")
         if not within and name.startswith("percentile"):
-            raise self._refusal(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
+            raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
         guard = ""
         if "filter" in clauses:
             guard = self.value(clauses["filter"].expression.this, is_predicate=True).sql
@@ -314,9 +319,9 @@ class Scalars(StatementTranslator):
             )
 
         sql = corrected(name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call)
-        return Field(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
+        return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
 
-    def _guarded(self, expression: Expr, guard: str) -> Field:
+    def _guarded(self, expression: Expr, guard: str) -> CompiledField:
         """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""
         value, term = self._bound(expression)
         if not guard or not isinstance(term, Apply):
@@ -330,17 +335,17 @@ class Scalars(StatementTranslator):
             clauses[node.key], node = node, node.this
         if node.key != "anonymous" or node.this not in _SIGNATURES:
             known = ", ".join(sorted(_SIGNATURES))
-            raise self._refusal(node, f"expected an aggregate or window function: {known}")
+            raise self._error(node, f"expected an aggregate or window function: {known}")
         args = list(node.expressions)
         while args and args[-1].key in ("order", "ignorenulls", "respectnulls"):
             last = args.pop()
             clauses[last.key] = last
             args += [last.this] if last.this else []
         if [each.key for each in args] == ["distinct"]:
-            self._only(args[0], "expressions")
+            self._check_args(args[0], "expressions")
             clauses["distinct"], args = args[0], args[0].expressions
         elif node.this == "count" and [each.key for each in args] == ["star"]:
-            self._only(args.pop())
+            self._check_args(args.pop())
         return node, args, clauses
 
     def _arguments(
@@ -350,8 +355,8 @@ class Scalars(StatementTranslator):
         name = call.this
         least, wanted, result = _SIGNATURES[name]
         if not least <= len(nodes) <= len(wanted):
-            raise self._refusal(call, f"wrong number of arguments for {name}()")
-        values: list[Field] = []
+            raise self._error(call, f"wrong number of arguments for {name}()")
+        values: list[CompiledField] = []
         kinds = []
         for node, kind in zip(nodes, wanted, strict=False):
             expression = self.expression(node)
@@ -373,17 +378,17 @@ class Scalars(StatementTranslator):
         parts: dict[str, Node] = {}
         windows = self.scope.windows
         while True:
-            self._only(node, "this", "partition_by", "order", "spec", "alias", "over")
+            self._check_args(node, "this", "partition_by", "order", "spec", "alias", "over")
             if node.args.get("over") not in (None, "OVER"):
-                raise self._refusal(node, f"{node.args['over']} is not supported")
+                raise self._error(node, f"{node.args['over']} is not supported")
             for name in ("partition_by", "order", "spec"):
                 if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
-                    raise self._refusal(node, "a window cannot override a clause of the one that it extends")
+                    raise self._error(node, "a window cannot override a clause of the one that it extends")
             if not (base := node.args.get("alias")):
                 break
             n = find(self.parsed, base, ((each.name, n) for n, each in enumerate(windows)))
             if n is None:
-                raise self._refusal(base, f"there is no window {base.name!r}")
+                raise self._error(base, f"there is no window {base.name!r}")
             node, windows = windows[n], windows[:n]
         keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
         order, spec = parts.get("order"), parts.get("spec")
@@ -393,7 +398,7 @@ class Scalars(StatementTranslator):
             sql += self.order(order, (lambda _: _widened(key)) if key else None)
         return sql + (self._frame(spec, key is not None) if spec else "")
 
-    def _decimal_range_key(self, order: Node, spec: Node) -> Field | None:
+    def _decimal_range_key(self, order: Node, spec: Node) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
         offsets = [x for x in map(spec.args.get, ("start", "end")) if x and not isinstance(x, str)]
         if spec.text("kind").upper() != "RANGE" or len(order.expressions) != 1 or not offsets:
@@ -404,7 +409,7 @@ class Scalars(StatementTranslator):
     def _frame(self, spec: Node, is_decimal: bool) -> str:
         def word(name: str, *allowed: str) -> str:
             if (found := str(spec.text(name)).upper()) not in allowed:
-                raise self._refusal(spec, f"invalid window frame; expected {' or '.join(allowed)}")
+                raise self._error(spec, f"invalid window frame; expected {' or '.join(allowed)}")
             return found
 
         def bound(name: str) -> str:

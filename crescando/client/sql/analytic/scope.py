@@ -8,17 +8,17 @@ from typing import NamedTuple, TypeVar
 
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.client.expressions.translate import Node
-from crescando.client.sql.analytic.pushdown import Origin, Scan
+from crescando.client.sql.analytic.pushdown import Origin, TableScan
 from crescando.client.sql.analytic.terms import sql_type
 from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import name_of, only
+from crescando.client.sql.translate import check_args, name_of
 from crescando.errors import UnknownColumnError
 from crescando.schema import DIGITS_MAX, DataType
 
 T = TypeVar("T")
 
 
-class Field(NamedTuple):
+class CompiledField(NamedTuple):
     """A compiled column or expression."""
 
     name: str
@@ -30,18 +30,18 @@ class Field(NamedTuple):
     literal_scale: int | None = None
     """For a float64 that holds only decimal literals, their scale. Combined with decimals, it is exact."""
 
-    def exact(self) -> Field:
+    def exact(self) -> CompiledField:
         """Return a column of decimal literals as a decimal, and any other unchanged."""
         if self.literal_scale is None or self.constant is not UNBOUND:
             return self
         kind = DataType.decimal(DIGITS_MAX, self.literal_scale)
-        return Field(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
+        return CompiledField(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
 
-    def seen_as(self, sql: str) -> Field:
+    def seen_as(self, sql: str) -> CompiledField:
         """Return an output as the enclosing query sees it. Only NULL stays constant in an outer join."""
         return self._replace(sql=sql, constant=None if self.constant is None else UNBOUND)
 
-    def use(self) -> Field:
+    def use(self) -> CompiledField:
         """Record that the query reads this column."""
         if self.origin:
             self.origin[0].used.add(self.origin[1])
@@ -52,22 +52,22 @@ class Query(NamedTuple):
     """A compiled query. The `sql` of each field is the name of its output column."""
 
     sql: str
-    fields: Sequence[Field]
+    fields: Sequence[CompiledField]
 
 
-class Source(NamedTuple):
+class FromItem(NamedTuple):
     """A compiled FROM item."""
 
     sql: str = ""
-    fields: tuple[Field, ...] = ()
+    fields: tuple[CompiledField, ...] = ()
     """What ``*`` and unqualified names see."""
-    tables: tuple[tuple[str, tuple[Field, ...]], ...] = ()
-    scans: tuple[Scan, ...] = ()
+    tables: tuple[tuple[str, tuple[CompiledField, ...]], ...] = ()
+    scans: tuple[TableScan, ...] = ()
 
-    def joined(self, word: str, other: Source) -> Source:
+    def joined(self, word: str, other: FromItem) -> FromItem:
         """Return both items, connected by a comma or a JOIN keyword."""
         sql = f"{self.sql}{word} {other.sql}" if self.sql else other.sql
-        return Source(sql, self.fields + other.fields, self.tables + other.tables, self.scans + other.scans)
+        return FromItem(sql, self.fields + other.fields, self.tables + other.tables, self.scans + other.scans)
 
 
 def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
@@ -80,29 +80,29 @@ def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) 
     return found[0][1] if found else None
 
 
-def find_field(parsed: Parsed, identifier: Node, fields: Iterable[Field]) -> Field | None:
+def find_field(parsed: Parsed, identifier: Node, fields: Iterable[CompiledField]) -> CompiledField | None:
     """Like `find`, for fields."""
     return find(parsed, identifier, ((each.name, each) for each in fields))
 
 
 @dataclass
-class Scope:
+class NameScope:
     """One level of name resolution."""
 
     parsed: Parsed
-    outer: Scope | None = None
-    source: Source = field(default_factory=Source)
+    outer: NameScope | None = None
+    source: FromItem = field(default_factory=FromItem)
     ctes: Mapping[str, Query] = field(default_factory=dict)
     """WITH queries; `sql` is their generated name."""
     windows: Sequence[Node] = ()
-    outputs: list[Field] = field(default_factory=list)
+    outputs: list[CompiledField] = field(default_factory=list)
 
-    def over(self, source: Source) -> Scope:
+    def over(self, source: FromItem) -> NameScope:
         """Return a nested scope that also sees `source`."""
-        return Scope(self.parsed, self, source)
+        return NameScope(self.parsed, self, source)
 
-    def _levels(self) -> Iterator[Scope]:
-        level: Scope | None = self
+    def _levels(self) -> Iterator[NameScope]:
+        level: NameScope | None = self
         while level:
             yield level
             level = level.outer
@@ -112,15 +112,15 @@ class Scope:
         found = (find(self.parsed, identifier, level.ctes.items()) for level in self._levels())
         return next(filter(None, found), None)
 
-    def table(self, column: Node) -> Sequence[Field]:
+    def table(self, column: Node) -> Sequence[CompiledField]:
         """Return the columns of the table that qualifies `column`."""
-        only(self.parsed, column, "this", "table")
+        check_args(self.parsed, column, "this", "table")
         for level in self._levels():
             if fields := find(self.parsed, column.args["table"], level.source.tables):
                 return fields
         raise self.parsed.error(column, f"there is no table or alias {column.table!r} here")
 
-    def column(self, node: Node) -> Field:
+    def column(self, node: Node) -> CompiledField:
         """Resolve a column: to an input, innermost first, or else to an output of this query."""
         inputs = [level.source.fields for level in self._levels()]
         choices = [self.table(node)] if node.table else [*inputs, self.outputs]

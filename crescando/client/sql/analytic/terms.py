@@ -146,7 +146,7 @@ def _bound(kind: DataType, stored: Any) -> Any:
     return str(python_value(DataType.TIMESTAMP_NTZ if kind.is_timestamp else kind, stored))
 
 
-class Writer:
+class TermWriter:
     """Writes the terms of one binder, given the SQL of its columns and the values of its parameters."""
 
     def __init__(self, bindings: Bindings, columns: Sequence[str], stored: Sequence[Any]) -> None:
@@ -190,9 +190,9 @@ class Writer:
             return f"CASE WHEN {is_equal} THEN NULL ELSE {self.write(args[0])} END"
         source = args[0].type
         if op == "cast":
-            is_alike = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
+            is_native = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
             is_widened = source.is_decimal and kind is DataType.FLOAT64
-            return self.write(args[0], kind) if is_alike or is_widened else None
+            return self.write(args[0], kind) if is_native or is_widened else None
         if op in ("like", "concat") and len(args) == 2:
             return f"({(' LIKE ' if op == 'like' else ' || ').join(map(self.write, args))})"
         if op not in _EQUIVALENTS or (op == "length" and source is DataType.BYTES):

@@ -9,6 +9,6 @@ each result. A statement that does not fit, or that fails, runs in DuckDB instea
 """
 
 from crescando.client.sql.joins.plan import SharedJoin, plan_join
-from crescando.client.sql.joins.scheduler import Scheduler
+from crescando.client.sql.joins.scheduler import JoinScheduler
 
-__all__ = ["Scheduler", "SharedJoin", "plan_join"]
+__all__ = ["JoinScheduler", "SharedJoin", "plan_join"]

@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import take, unite
+from crescando.client.data.columns import concatenate, take
 from crescando.client.data.constant import INT64_MAX, INT64_MIN
-from crescando.client.sql.joins.query import Unshared
+from crescando.client.sql.joins.query import UnshareableError
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import ReadOutcome
@@ -25,7 +25,7 @@ PAIRS_MAX = 1 << 20
 MISSING, NULL = -1, -2
 """The codes of values without a match. Arrays by code have two extra entries for them."""
 
-Translations = dict[tuple[Any, int], tuple[Texts, I64]]
+Translations = dict[tuple[Any, int], tuple[StringArray, I64]]
 """The codes of result dictionaries, by `Keys` and dictionary identity. The reads of a batch share one."""
 
 
@@ -46,13 +46,15 @@ class Keys:
             self._low, self._high, self._dense = low, high, np.full(high - low + 1, MISSING)
             self._dense[self._sorted - low] = np.arange(len(distinct))
 
-    def codes(self, column: Column, known: Translations) -> I64:
+    def codes(self, column: Column, translations: Translations) -> I64:
         """Return the code of each row's value."""
         valid, values = column.valid, column.values
         if column.type.is_textual:
-            if not len(column.texts):  # There are no rows, or all are NULL.
+            if not len(column.strings):  # There are no rows, or all are NULL.
                 return np.full(len(values), NULL)
-            codes = self._of_strings(column.texts, values if valid is None else values * valid, known)
+            codes = self._of_strings(
+                column.strings, values if valid is None else values * valid, translations
+            )
         elif self._dense is not None:
             inside = np.minimum(np.maximum(values.astype(np.int64, copy=False), self._low), self._high)
             codes = self._dense[inside - self._low]
@@ -61,12 +63,12 @@ class Keys:
             codes = np.where(self._sorted[at] == values, at, MISSING)
         return codes if valid is None else np.where(valid, codes, NULL)
 
-    def _of_strings(self, dictionary: Texts, rows: Any, known: Translations) -> I64:
-        if (found := known.get((self, id(dictionary)))) is None:
+    def _of_strings(self, dictionary: StringArray, rows: Any, translations: Translations) -> I64:
+        if (found := translations.get((self, id(dictionary)))) is None:
             strings = dictionary.to_list()
             if 8 * len(rows) < len(strings):
                 return self._looked_up([strings[row] for row in rows.tolist()])
-            found = known[self, id(dictionary)] = dictionary, self._looked_up(strings)
+            found = translations[self, id(dictionary)] = dictionary, self._looked_up(strings)
         codes: I64 = found[1].take(rows)
         return codes
 
@@ -76,19 +78,19 @@ class Keys:
 
 def _copied(outcome: ReadOutcome) -> list[Column]:
     """Return a read's columns without references to the results of its batch."""
-    parts = [[take(x, np.arange(len(piece))) for x in piece.columns] for piece in outcome.pieces]
-    return [unite(columns) for columns in zip(*parts, strict=True)]
+    parts = [[take(x, np.arange(len(page))) for x in page.columns] for page in outcome.pages]
+    return [concatenate(columns) for columns in zip(*parts, strict=True)]
 
 
 def fingerprint(outcome: ReadOutcome) -> list[bytes]:
     """Return a read's rows as bytes that depend neither on its batch nor on the order of replies."""
     parts = []
-    for piece in sorted(outcome.pieces, key=lambda piece: piece.scope):
-        for column in piece.columns if len(piece) else ():
+    for page in sorted(outcome.pages, key=lambda page: page.scope):
+        for column in page.columns if len(page) else ():
             valid = None if column.valid is None or column.valid.all() else column.valid
             parts.append(b"" if valid is None else valid.tobytes())
-            if column.type.is_textual and len(column.texts):
-                strings = column.texts.take(column.values, valid)
+            if column.type.is_textual and len(column.strings):
+                strings = column.strings.take(column.values, valid)
                 parts += strings.offsets.tobytes(), strings.heap.tobytes()
             else:
                 parts += column.values.tobytes(), b""
@@ -160,14 +162,14 @@ def expanded(starts: I64, counts: I64) -> tuple[I64, I64]:
     """Enumerate ranges: return the number of the range and the index for each of their elements."""
     total = int(counts.sum())
     if total > max(PAIRS_MAX, len(counts)):
-        raise Unshared
+        raise UnshareableError
     owners = np.arange(len(counts)).repeat(counts)
     return owners, np.arange(total) + (starts - counts.cumsum() + counts)[owners]
 
 
 def with_unique_strings(column: Column) -> Column:
     """Return a column in which equal strings have equal codes."""
-    strings = column.texts
+    strings = column.strings
     if not column.type.is_textual or (len(strings) <= 512 and len(set(strings.to_list())) == len(strings)):
         return column
     return to_column(from_column(column))

@@ -12,21 +12,21 @@ from crescando.client.binder.bind import Binder
 from crescando.client.binder.sizes import checked_size
 from crescando.client.binder.template import AggregateCall, Template
 from crescando.client.execution.clauses import BoundTerms
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder, connect
 from crescando.client.expressions.parameters import placeholders
 from crescando.client.sql.joins.dimension import Dimension
 from crescando.client.sql.joins.query import (
     JoinQuery,
-    Table,
-    Unshared,
+    JoinTable,
+    UnshareableError,
     columns_of,
     split_name,
     tables_of,
     unnumbered,
     with_columns,
 )
-from crescando.client.sql.plans import Binding, Values
+from crescando.client.sql.plans import Binding, ParamValues
 from crescando.client.sql.select import GroupClauses
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, Kind
@@ -49,10 +49,10 @@ _LIMIT = Placeholder("\0limit")
 
 
 @dataclass(eq=False)
-class Link:
+class DimensionLink:
     """A dimension, and the equalities that join it to the tables before it."""
 
-    table: Table
+    table: JoinTable
     probes: list[Expr]
     """The other side of each equality."""
     keys: list[Expr]
@@ -87,7 +87,7 @@ class Link:
         return is_single and not self.names and len(self.keys) == len(self.pushable) == 1
 
 
-class Access(NamedTuple):
+class FactAccess(NamedTuple):
     """How the fact is read."""
 
     pushed: tuple[bool, ...]
@@ -98,7 +98,7 @@ class Access(NamedTuple):
     """Whether the read returns the first rows in `JoinLayout.order`."""
 
 
-class Layout:
+class JoinLayout:
     """The reads and client-side expressions of a join with `fact` as its large table.
 
     The constructor raises `UnshareableError` unless equalities connect every table to `fact`.
@@ -113,8 +113,8 @@ class Layout:
         The leading sort keys of an ungrouped query that storage can apply.
     """
 
-    def __init__(self, desk: Desk, query: JoinQuery, fact: Table) -> None:
-        self._desk, self.query, self.fact = desk, query, fact
+    def __init__(self, dispatcher: Dispatcher, query: JoinQuery, fact: JoinTable) -> None:
+        self._dispatcher, self.query, self.fact = dispatcher, query, fact
         self._names: dict[str, str] = {}
         self.names = tuple(name for name, _ in query.items)
         self.bound: BoundTerms = {}
@@ -141,8 +141,8 @@ class Layout:
         ]
         for link in self.links:
             link.names = [name for name in used if split_name(name)[0] == link.table.number]
-        self._dimension_reads: dict[tuple[Link, bool], Binding] = {}
-        self._reads: dict[Access, tuple[Binding, list[str]]] = {}
+        self._dimension_reads: dict[tuple[DimensionLink, bool], Binding] = {}
+        self._reads: dict[FactAccess, tuple[Binding, list[str]]] = {}
 
     def _is_on_fact(self, term: Expr) -> bool:
         return tables_of(term) <= {self.fact.number}
@@ -163,7 +163,7 @@ class Layout:
 
     def _plan_groups(self, groups: GroupClauses) -> list[Expr]:
         if not all(map(tables_of, groups.keys.values())):
-            raise Unshared
+            raise UnshareableError
         self.keys = list(map(self._split, groups.keys.values()))
         self.aggregates[""], self.arguments = ROW_COUNT, {}
         for name, each in groups.aggregates.items():
@@ -203,7 +203,7 @@ class Layout:
         is_ordered = bool(self.order or not self.query.order_by)
         return self.groups is None and is_ordered and bool(self.query.node.args.get("limit"))
 
-    def dimension_request(self, link: Link, values: Values) -> Request:
+    def dimension_request(self, link: DimensionLink, values: ParamValues) -> Request:
         """Return the read of a dimension: its keys, then `DimensionLink.names`."""
         key = link, link.is_large
         if key not in self._dimension_reads:
@@ -212,10 +212,10 @@ class Layout:
             # Storage sorts the rows of a read that has a limit, so a small table is read without one.
             limit = Literal(DIMENSION_ROWS_MAX + 1) if link.is_large else None
             template = Template(Kind.READ, _where(link.filters), outputs, limit=limit)
-            self._dimension_reads[key] = binding(self._desk, template, link.table.schema)
+            self._dimension_reads[key] = binding(self._dispatcher, template, link.table.schema)
         return self._dimension_reads[key].request(values)
 
-    def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> Access:
+    def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> FactAccess:
         """Choose how to read the fact. Keys are sent if they are few, or far fewer than the rows they
         exclude.
         """
@@ -226,15 +226,15 @@ class Layout:
             is_valid = link.is_filter(dimension) if link.is_negated else bool(link.pushable)
             pushed.append(may_push and is_valid and pays)
             probed.append(not (pushed[-1] and link.is_filter(dimension)))
-        return Access(tuple(pushed), tuple(probed), is_sorted)
+        return FactAccess(tuple(pushed), tuple(probed), is_sorted)
 
-    def observe(self, access: Access, size: float) -> None:
+    def observe(self, access: FactAccess, size: float) -> None:
         """Record the number of groups or rows that a read of the fact has returned."""
         for link, is_pushed in zip(self.links, access.pushed, strict=True):
             if not is_pushed:
                 link.unfiltered_size = size
 
-    def covers(self, access: Access, predicted: Sequence[Dimension], actual: Sequence[Dimension]) -> bool:
+    def covers(self, access: FactAccess, predicted: Sequence[Dimension], actual: Sequence[Dimension]) -> bool:
         """Return whether a read that was made for some dimensions also suits their current rows."""
         for n, (link, old, new) in enumerate(zip(self.links, predicted, actual, strict=True)):
             if new is old or not access.pushed[n]:
@@ -245,7 +245,7 @@ class Layout:
                     return False
         return True
 
-    def read(self, access: Access) -> tuple[Binding, list[str]]:
+    def read(self, access: FactAccess) -> tuple[Binding, list[str]]:
         """Return the fact's read, and the names of its columns or grouping keys."""
         if (found := self._reads.get(access)) is not None:
             return found
@@ -267,10 +267,12 @@ class Layout:
             template = replace(
                 template, outputs=outputs, order=order if access.is_sorted else (), limit=_LIMIT
             )
-        found = self._reads[access] = binding(self._desk, template, self.fact.schema), names
+        found = self._reads[access] = binding(self._dispatcher, template, self.fact.schema), names
         return found
 
-    def request(self, access: Access, dimensions: Sequence[Dimension], values: Values, limit: int) -> Request:
+    def request(
+        self, access: FactAccess, dimensions: Sequence[Dimension], values: ParamValues, limit: int
+    ) -> Request:
         """Return the fact's read for one statement."""
         values[_LIMIT.key] = limit
         request = self.read(access)[0].request(values)
@@ -289,16 +291,16 @@ class Layout:
         parameters = list(request.parameters)
         for test, (keys, _) in zip(tests, lists, strict=True):
             parameters[_list_index(test)] = keys
-        ranges, bytes_max = request.ranges, self._desk.backend.request_bytes_max
+        ranges, bytes_max = request.ranges, self._dispatcher.backend.request_bytes_max
         if ranges != (FULL_RING,):
             ranges = key_ranges(self.fact.schema, where, tuple(parameters))
         request = msgspec.structs.replace(request, parameters=tuple(parameters), ranges=ranges)
         return checked_size(request, bytes_max) if 2 * sum(n for _, n in lists) > bytes_max else request
 
 
-def binding(desk: Desk, template: Template, schema: TableSchema) -> Binding:
+def binding(dispatcher: Dispatcher, template: Template, schema: TableSchema) -> Binding:
     """Return a binding whose reads fail after any schema change, which may change what a name means."""
-    bound = Binding(desk, template, schema)
+    bound = Binding(dispatcher, template, schema)
     bound.is_for_one_version = True
     return bound
 
@@ -317,11 +319,11 @@ def _where(filters: Sequence[Expr], *lists: Expr) -> Expr | None:
     return connect("and", *map(unnumbered, filters), *lists) if filters or lists else None
 
 
-def _links(query: JoinQuery, fact: Table, conditions: list[Expr]) -> list[Link]:
+def _links(query: JoinQuery, fact: JoinTable, conditions: list[Expr]) -> list[DimensionLink]:
     """Order the dimensions, and remove the conjuncts that their links absorb from `conditions`."""
     typed = [(f"{t.number}.{each.name}", each.type) for t in query.tables for each in t.schema.columns]
     schema = TableSchema("join", tuple(ColumnDef(*each, True, n) for n, each in enumerate(typed)), "")
-    links: list[Link] = []
+    links: list[DimensionLink] = []
     joined = {fact.number}
     while len(joined) < len(query.tables):
         for table in (each for each in query.tables if each.number not in joined):
@@ -331,7 +333,7 @@ def _links(query: JoinQuery, fact: Table, conditions: list[Expr]) -> list[Link]:
             if link.keys and (table.kind == "inner" or not rest):
                 break
         else:
-            raise Unshared
+            raise UnshareableError
         if table.kind == "inner":
             conditions[:] = rest
         links.append(link)
@@ -340,10 +342,10 @@ def _links(query: JoinQuery, fact: Table, conditions: list[Expr]) -> list[Link]:
 
 
 def _link(
-    table: Table, conditions: Sequence[Expr], joined: set[int], schema: TableSchema
-) -> tuple[Link, list[Expr]]:
+    table: JoinTable, conditions: Sequence[Expr], joined: set[int], schema: TableSchema
+) -> tuple[DimensionLink, list[Expr]]:
     """Return the link that some conjuncts make, and the other conjuncts."""
-    link, rest, own = Link(table, [], [], [], []), [], {table.number}
+    link, rest, own = DimensionLink(table, [], [], [], []), [], {table.number}
     for each in conditions:
         if tables_of(each) == own or (not tables_of(each) and table.kind != "inner"):
             link.filters.append(each)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.client.data.columns import unite
-from crescando.client.execution.clauses import Rows, ordered
+from crescando.client.data.columns import concatenate
+from crescando.client.execution.clauses import RowEvaluator, sort_and_slice
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr
 from crescando.client.sql.joins.dimension import (
@@ -16,27 +16,32 @@ from crescando.client.sql.joins.dimension import (
     Translations,
     with_unique_strings,
 )
-from crescando.client.sql.joins.layout import Access, Layout
+from crescando.client.sql.joins.layout import FactAccess, JoinLayout
 from crescando.client.sql.joins.query import columns_of
 from crescando.client.sql.joins.states import counted, merged, weighted
-from crescando.client.sql.plans import Values
+from crescando.client.sql.plans import ParamValues
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import finish
-from crescando.engine.expressions.distinct import factorise, words
+from crescando.engine.expressions.distinct import equality_keys, factorise
 from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import ReadOutcome
 from crescando.schema import DataType
 
 
-class _Joined:
+class _JoinedRows:
     """The rows of a join, as row numbers of its tables. Columns are gathered on demand."""
 
     is_partial = False
     """Whether the fact may have further rows. They all sort after the ones that were read."""
 
     def __init__(
-        self, layout: Layout, access: Access, values: Values, pages: Sequence[Sequence[Column]], n_rows: int
+        self,
+        layout: JoinLayout,
+        access: FactAccess,
+        values: ParamValues,
+        pages: Sequence[Sequence[Column]],
+        n_rows: int,
     ) -> None:
         self._layout, self._access, self._values = layout, access, values
         self._pages = {name: [page[n] for page in pages] for n, name in enumerate(layout.read(access)[1])}
@@ -45,14 +50,16 @@ class _Joined:
         self.rows: I64 = np.arange(n_rows)
         """The fact's row or group in each row of the join, ascending."""
 
-    def join(self, dimensions: Sequence[Dimension], known: Translations) -> None:
+    def join(self, dimensions: Sequence[Dimension], translations: Translations) -> None:
         """Apply the joins and conditions that the fact's read has left to the client."""
         for link, dimension, is_probed in zip(
             self._layout.links, dimensions, self._access.probed, strict=True
         ):
             if not is_probed:
                 continue
-            parts = [self._codes(*pair, known) for pair in zip(dimension.keys, link.probes, strict=True)]
+            parts = [
+                self._codes(*pair, translations) for pair in zip(dimension.keys, link.probes, strict=True)
+            ]
             if link.table.kind in ("inner", "left"):
                 kept, rows = dimension.pairs(link.table.kind, parts)
                 self._keep(kept)
@@ -62,11 +69,11 @@ class _Joined:
         for condition in self._layout.residuals:
             self._keep(self._evaluator(condition).matching(condition))
 
-    def _codes(self, keys: Keys, probe: Expr, known: Translations) -> I64:
+    def _codes(self, keys: Keys, probe: Expr, translations: Translations) -> I64:
         if not isinstance(probe, ColumnName) or probe.name not in self._pages:
-            return keys.codes(self._computed(probe), known)
+            return keys.codes(self._computed(probe), translations)
         # Page by page, because the reads of a batch share each page's dictionary.
-        return np.concatenate([keys.codes(each, known) for each in self._pages[probe.name]])[self.rows]
+        return np.concatenate([keys.codes(each, translations) for each in self._pages[probe.name]])[self.rows]
 
     def _keep(self, kept: I64) -> None:
         self.rows = self.rows[kept]
@@ -77,25 +84,27 @@ class _Joined:
             dimension, rows = next(each for each in self._others if name in each[0].columns)
             return _compact(_gathered(dimension.columns[name], rows))
         if name not in self._fact:
-            self._fact[name] = with_unique_strings(unite(list(map(_compact, self._pages[name]))))
+            self._fact[name] = with_unique_strings(concatenate(list(map(_compact, self._pages[name]))))
         return _gathered(self._fact[name], self.rows)
 
-    def _evaluator(self, term: Expr) -> Rows:
+    def _evaluator(self, term: Expr) -> RowEvaluator:
         names = list(dict.fromkeys(columns_of(term)))
         columns = [Column(DataType.INT64, self.rows), *map(self._column, names)]
-        return Rows(["", *names], columns, "a join", self._values, self._layout.bound)
+        return RowEvaluator(["", *names], columns, "a join", self._values, self._layout.bound)
 
     def _computed(self, term: Expr) -> Column:
         """Return an expression's value on every row. Equal strings have equal codes."""
         if isinstance(term, ColumnName):
             return self._column(term.name)
-        return self._evaluator(term).computed(term)
+        return self._evaluator(term).compute(term)
 
 
-class FactGroups(_Joined):
+class FactGroups(_JoinedRows):
     """The join of a grouped read. A group may occur once per storage process."""
 
-    def __init__(self, layout: Layout, access: Access, values: Values, outcome: ReadOutcome) -> None:
+    def __init__(
+        self, layout: JoinLayout, access: FactAccess, values: ParamValues, outcome: ReadOutcome
+    ) -> None:
         pages = [each.block.partials.of_read(each.index) for each in outcome.groups]
         self._sizes, keys, self._states = zip(*pages, strict=True)
         self.size: int = sum(self._sizes)
@@ -125,14 +134,14 @@ class FactGroups(_Joined):
         return layout.groups.apply(self._values, offset, limit, columns)
 
 
-class FactRows(_Joined):
+class FactRows(_JoinedRows):
     """The join of a read that has requested `limit` rows from each storage process."""
 
     def __init__(
-        self, layout: Layout, access: Access, values: Values, outcome: ReadOutcome, limit: int
+        self, layout: JoinLayout, access: FactAccess, values: ParamValues, outcome: ReadOutcome, limit: int
     ) -> None:
-        pages = [piece.columns for piece in outcome.pieces]
-        self.size = n_rows = sum(map(len, outcome.pieces))
+        pages = [page.columns for page in outcome.pages]
+        self.size = n_rows = sum(map(len, outcome.pages))
         self.is_partial = n_rows >= limit
         if self.is_partial and access.is_sorted and layout.order:
             names = layout.read(access)[1]
@@ -147,7 +156,7 @@ class FactRows(_Joined):
     def result(self, offset: int, limit: int | None) -> Sequence[Column]:
         """Return the output columns, after `join`."""
         keys = [(self._computed(term), is_descending) for term, is_descending in self._layout.sort_keys]
-        return ordered(list(map(self._computed, self._layout.outputs)), keys, limit, offset)
+        return sort_and_slice(list(map(self._computed, self._layout.outputs)), keys, limit, offset)
 
 
 def _gathered(column: Column, rows: I64) -> Column:
@@ -157,16 +166,16 @@ def _gathered(column: Column, rows: I64) -> Column:
 
 def _compact(column: Column) -> Column:
     """Drop the unused strings of a dictionary, if they are many. Unlike `take`, it never repeats a string."""
-    if len(column.texts) <= 2 * len(column):
+    if len(column.strings) <= 2 * len(column):
         return column
     codes = column.values if column.valid is None else column.values * column.valid
-    used, codes = distinct_codes(codes, len(column.texts))
-    return Column(column.type, codes.astype(np.int32), column.valid, column.texts.take(used))
+    used, codes = distinct_codes(codes, len(column.strings))
+    return Column(column.type, codes.astype(np.int32), column.valid, column.strings.take(used))
 
 
 def _words(columns: Sequence[Column]) -> list[I64]:
     """Return integers that are equal where rows are, for columns without duplicate strings."""
-    return [word for each in columns for word in words(Value(each.type, each.values, each.valid))]
+    return [word for each in columns for word in equality_keys(Value(each.type, each.values, each.valid))]
 
 
 def _group_key(column: Column, rows: I64) -> Column:

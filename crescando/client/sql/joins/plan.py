@@ -9,17 +9,17 @@ from copy import copy
 from typing import Any
 
 from crescando.client.binder.template import Params
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import count_answer
 from crescando.client.expressions.expression import Expr
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, wait
-from crescando.client.sql.joins.layout import DIMENSION_ROWS_MAX, Layout, binding, count_template
-from crescando.client.sql.joins.query import JoinQuery, Table, Unshared, tables_of
+from crescando.client.sql.joins.layout import DIMENSION_ROWS_MAX, JoinLayout, binding, count_template
+from crescando.client.sql.joins.query import JoinQuery, JoinTable, UnshareableError, tables_of
 from crescando.client.sql.parsing import parse
-from crescando.client.sql.plans import Context, Plan, Values, indented
-from crescando.client.sql.running import Run
+from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan, indented
+from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.errors import ReadFailedError, ReadLostError, RefusedError, StatementError
 from crescando.protocol.requests import Request, SchemaChanged
@@ -27,7 +27,14 @@ from crescando.protocol.requests import Request, SchemaChanged
 CHOICE_S = 5.0
 """How long the choice of the fact, or of DuckDB, holds before the tables are counted again."""
 
-DOUBTS = (Unshared, StatementError, ReadFailedError, ReadLostError, RefusedError, SchemaChanged)
+FALLBACK_ERRORS = (
+    UnshareableError,
+    StatementError,
+    ReadFailedError,
+    ReadLostError,
+    RefusedError,
+    SchemaChanged,
+)
 """Errors after which DuckDB runs the query. It reports them in the user's terms, or never evaluates the row.
 """
 
@@ -35,29 +42,29 @@ Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
 """Sends reads as one batch and waits for all of them."""
 
 
-def plan_join(context: Context, node: Node) -> SharedJoin | None:
+def plan_join(context: PlanContext, node: Node) -> SharedJoin | None:
     """Return the plan of a query that has the form of a shared join."""
     if not any(each.key in ("join", "select") for each in node.walk() if each is not node):
         return None
     try:
-        return SharedJoin(context, Layouts(context.desk, JoinQuery(context, node)))
-    except (Unshared, StatementError):
+        return SharedJoin(context, LayoutChooser(context.dispatcher, JoinQuery(context, node)))
+    except (UnshareableError, StatementError):
         return None
 
 
-class Layouts:
+class LayoutChooser:
     """The layout of a query for each possible fact, and the current choice among them."""
 
-    def __init__(self, desk: Desk, query: JoinQuery) -> None:
-        self._desk, self._query = desk, query
-        self._layouts: dict[Table, Layout] = {}
+    def __init__(self, dispatcher: Dispatcher, query: JoinQuery) -> None:
+        self._dispatcher, self._query = dispatcher, query
+        self._layouts: dict[JoinTable, JoinLayout] = {}
         for table in query.tables:
             if table.kind == "inner":
-                with suppress(Unshared):
-                    self._layouts[table] = Layout(desk, query, table)
+                with suppress(UnshareableError):
+                    self._layouts[table] = JoinLayout(dispatcher, query, table)
         if not self._layouts:
-            raise Unshared
-        self._choice: tuple[Layout | None, float] = None, 0.0
+            raise UnshareableError
+        self._choice: tuple[JoinLayout | None, float] = None, 0.0
 
     @property
     def is_declined(self) -> bool:
@@ -73,7 +80,7 @@ class Layouts:
         """Leave the query to DuckDB for a while."""
         self._choice = None, time.monotonic() + CHOICE_S
 
-    def choose(self, read: Read, values: Values) -> Steps[Layout]:
+    def choose(self, read: Read, values: ParamValues) -> Steps[JoinLayout]:
         """Return the layout whose dimensions are small, or raise `UnshareableError`."""
         layout, until_s = self._choice
         if time.monotonic() >= until_s:
@@ -89,30 +96,32 @@ class Layouts:
                 link.is_large = sizes[link.table] > DIMENSION_ROWS_MAX
             self._choice = layout, time.monotonic() + CHOICE_S
         if layout is None:
-            raise Unshared
+            raise UnshareableError
         return layout
 
-    def _filters(self, table: Table) -> list[Expr]:
+    def _filters(self, table: JoinTable) -> list[Expr]:
         conditions = self._query.conditions if table.kind == "inner" else table.conditions
         return [each for each in conditions if tables_of(each) == {table.number}]
 
     def _counts(
-        self, read: Read, values: Values, filters: dict[Table, list[Expr]]
-    ) -> Steps[dict[Table, int]]:
-        bindings = [binding(self._desk, count_template(x), table.schema) for table, x in filters.items()]
+        self, read: Read, values: ParamValues, filters: dict[JoinTable, list[Expr]]
+    ) -> Steps[dict[JoinTable, int]]:
+        bindings = [
+            binding(self._dispatcher, count_template(x), table.schema) for table, x in filters.items()
+        ]
         sent = yield from read([each.request(values) for each in bindings])
         return {table: count_answer(each.result()) for table, each in zip(filters, sent, strict=True)}
 
 
-class SharedJoin(Plan):
+class SharedJoin(SqlPlan):
     """A query that a `JoinScheduler` can execute. Its own `run` is the fallback to DuckDB."""
 
-    def __init__(self, context: Context, layouts: Layouts) -> None:
+    def __init__(self, context: PlanContext, layouts: LayoutChooser) -> None:
         super().__init__(context)
         self.layouts = layouts
-        self._home, self._text = context.desk, context.parsed.text
+        self._home, self._text = context.dispatcher, context.parsed.text
         self._literals: tuple[Any, ...] | None = None
-        self._analytic: Plan | None = plan_query(context, context.parsed.tree)
+        self._analytic: SqlPlan | None = plan_query(context, context.parsed.tree)
 
     def with_literals(self, text: str, literals: tuple[Any, ...]) -> SharedJoin:
         """Return the plan of the statement `text`, whose lifted literals are this plan's parameters."""
@@ -120,37 +129,37 @@ class SharedJoin(Plan):
         plan._text, plan._literals, plan._analytic = text, literals, None
         return plan
 
-    def values(self, params: Params | Values) -> Values:
+    def values(self, params: Params | ParamValues) -> ParamValues:
         """See `SqlPlan.values`."""
         if self._literals is not None and params:
-            raise Unshared
+            raise UnshareableError
         return super().values(self._literals or params)
 
-    def _as_written(self) -> Plan:
+    def _as_written(self) -> SqlPlan:
         if self._analytic is None:
             parsed = parse(self._text)
-            self._analytic = plan_query(Context(self._home, parsed, self.catalog), parsed.tree)
+            self._analytic = plan_query(PlanContext(self._home, parsed, self.catalog), parsed.tree)
         return self._analytic
 
-    def run(self, run: Run, params: Params) -> Any:
+    def run(self, run: StatementRun, params: Params) -> Any:
         """Execute the query in DuckDB."""
         return self._as_written().run(run, params)
 
-    def explain(self, run: Run, params: Params) -> list[str]:
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the path that the current table sizes select."""
 
         def read(requests: Sequence[Request]) -> Steps[Sequence[Pending]]:
             sent = [Pending() for _ in requests]
-            run.desk.backend.submit_batch(requests, sent)
+            run.dispatcher.backend.submit_batch(requests, sent)
             yield from sent
             return sent
 
         lines = self._as_written().explain(run, params)
-        if run.desk.home is not run.desk:
+        if run.dispatcher.home is not run.dispatcher:
             return lines
         try:
             layout = wait(self.layouts.choose(read, self.values(params)), run.left_s, what="EXPLAIN")
-        except DOUBTS:
+        except FALLBACK_ERRORS:
             return lines
         steps = [f"{'Read' if layout.groups is None else 'Aggregate'} {_scan(layout.fact, layout.filters)}"]
         for link in layout.links:
@@ -164,5 +173,5 @@ class SharedJoin(Plan):
         ]
 
 
-def _scan(table: Table, filters: Sequence[Expr]) -> str:
+def _scan(table: JoinTable, filters: Sequence[Expr]) -> str:
     return table.schema.name + (f" where {count_template(filters).where!r}" if filters else "")

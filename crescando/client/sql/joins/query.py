@@ -12,9 +12,9 @@ from typing import Literal
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, call
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.scope import find
-from crescando.client.sql.plans import Context
+from crescando.client.sql.plans import PlanContext
 from crescando.client.sql.select import Select, has_aggregate, is_analytic
-from crescando.client.sql.translate import Scope, output_name
+from crescando.client.sql.translate import TableScope, output_name
 from crescando.schema import TableSchema
 
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
@@ -25,12 +25,12 @@ TABLES_MAX = 12
 _CLOCK = ("current_date", "current_timestamp")
 
 
-class Unshared(Exception):  # noqa: N818  # A signal, not an error.
+class UnshareableError(Exception):  # A signal, not an error.
     """The statement must run in DuckDB."""
 
 
 @dataclass(eq=False)
-class Table:
+class JoinTable:
     """One occurrence of a table in a query."""
 
     number: int
@@ -50,43 +50,43 @@ class Table:
 class _Names:
     """The names of one query level."""
 
-    tables: list[Table]
+    tables: list[JoinTable]
     fields: list[tuple[str, str]]
 
 
 class JoinQuery(Select):
     """A SELECT on several tables. Unsupported forms raise `UnshareableError` or `StatementError`."""
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node) -> None:
         self._catalog = context.catalog
-        self.tables: list[Table] = []
+        self.tables: list[JoinTable] = []
         self.conditions: list[Expr] = []
         """The conjuncts of WHERE and of inner joins."""
         self._levels: list[_Names] = []
         self._n_clocks = 0
         if node.key != "select" or not node.args.get("from_"):
-            raise Unshared
+            raise UnshareableError
         if any(is_analytic(each) and each.key not in ("join", "select", "subquery") for each in node.walk()):
-            raise Unshared
+            raise UnshareableError
         super().__init__(context, node)
         # Each use of the clock could be bound at another time.
         if not 2 <= len(self.tables) <= TABLES_MAX or self._n_clocks > 1:
-            raise Unshared
+            raise UnshareableError
 
-    def _table(self, node: Node, kind: JoinKind) -> Table:
-        scope = Scope(self.parsed, self._catalog, node)
-        self.tables.append(Table(len(self.tables), scope.label, scope.schema, kind))
+    def _table(self, node: Node, kind: JoinKind) -> JoinTable:
+        scope = TableScope(self.parsed, self._catalog, node)
+        self.tables.append(JoinTable(len(self.tables), scope.label, scope.schema, kind))
         return self.tables[-1]
 
     def _other_clauses(self, node: Node) -> tuple[str, ...]:
         first = self._table(node.args["from_"].this, "inner")
         items = [_Names([first], first.fields)]  # One per comma, which binds less tightly than JOIN.
         for join in node.args.get("joins") or ():
-            self._only(join, "this", "on", "using", "side", "kind")
+            self._check_args(join, "this", "on", "using", "side", "kind")
             on, using = join.args.get("on"), join.args.get("using") or ()
             kinds = {"": ("", "INNER", "CROSS"), "LEFT": ("", "OUTER")}.get(join.side, ())
             if join.kind not in kinds or (on and using):
-                raise Unshared
+                raise UnshareableError
             table = self._table(join.this, "left" if join.side else "inner")
             if not (on or using or join.kind or join.side):
                 items.append(_Names([], []))
@@ -94,7 +94,7 @@ class JoinQuery(Select):
             pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
             merged = [each for pair in pairs for each in pair]
             if len(set(merged)) < len(merged):
-                raise Unshared
+                raise UnshareableError
             conditions += (ColumnName(left[1]) == ColumnName(right[1]) for left, right in pairs)
             names.tables.append(table)
             names.fields = merged[::2] + [x for x in names.fields + table.fields if x not in merged]
@@ -106,13 +106,13 @@ class JoinQuery(Select):
     def _field(self, identifier: Node, fields: Sequence[tuple[str, str]]) -> tuple[str, str]:
         found = find(self.parsed, identifier, ((each[0], each) for each in fields))
         if found is None:
-            raise Unshared
+            raise UnshareableError
         return found
 
     def _conjuncts(self, node: Node) -> Sequence[Expr]:
         whole = self.expression(node)
         if has_aggregate(whole):
-            raise Unshared
+            raise UnshareableError
         return whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,)
 
     def _where(self, node: Node) -> None:
@@ -124,33 +124,33 @@ class JoinQuery(Select):
             if each.key == "and":
                 pending += each.expression, each.this
             elif test.key == "exists":
-                self._only(test, "this")
+                self._check_args(test, "this")
                 self._semi_join(test.this, "anti" if is_negated else "semi", ())
             elif test.key == "in" and test.args.get("query"):
-                self._only(test, "this", "query")
-                self._only(test.args["query"], "this")
+                self._check_args(test, "this", "query")
+                self._check_args(test.args["query"], "this")
                 tested = test.this.expressions if test.this.key == "tuple" else [test.this]
                 self._semi_join(test.args["query"].this, "not in" if is_negated else "semi", tested)
             else:
                 self.conditions += self._conjuncts(each)
 
     def _semi_join(self, node: Node, kind: JoinKind, tested: Sequence[Node]) -> None:
-        self._only(node, "expressions", "distinct", "from_", "where")
+        self._check_args(node, "expressions", "distinct", "from_", "where")
         if node.key != "select" or not node.args.get("from_") or not node.expressions:
-            raise Unshared
+            raise UnshareableError
         outer, table = list(map(self.expression, tested)), self._table(node.args["from_"].this, kind)
         self._levels.append(_Names([table], table.fields))
         inner = [term for _, term in self.outputs(node.expressions)]
         if any(map(has_aggregate, outer + inner)):
-            raise Unshared
+            raise UnshareableError
         if outer:
             if len(outer) != len(inner) or not all(map(tables_of, outer)):
-                raise Unshared
+                raise UnshareableError
             if any(tables_of(each) != {table.number} for each in inner):
-                raise Unshared
+                raise UnshareableError
             table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
         elif any(each.children() for each in inner):  # Never bound, it could hide a type error.
-            raise Unshared
+            raise UnshareableError
         if node.args.get("where"):
             table.conditions += self._conjuncts(node.args["where"].this)
         self._levels.pop()
@@ -162,7 +162,7 @@ class JoinQuery(Select):
         return term
 
     def _column(self, node: Node) -> Expr:
-        self._only(node, "this", "table")
+        self._check_args(node, "this", "table")
         if node.table:
             return ColumnName(self._field(node.this, self._qualified(node).fields)[1])
         for level in reversed(self._levels):
@@ -172,14 +172,14 @@ class JoinQuery(Select):
             self._n_clocks *= 2  # The output may be one that reads the clock.
             return output
         if node.name.lower() not in _CLOCK or node.this.quoted:
-            raise Unshared
+            raise UnshareableError
         return call(node.name.lower())
 
-    def _qualified(self, column: Node) -> Table:
+    def _qualified(self, column: Node) -> JoinTable:
         for level in reversed(self._levels):
             if table := find(self.parsed, column.args["table"], ((x.label, x) for x in level.tables)):
                 return table
-        raise Unshared
+        raise UnshareableError
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
         """See `TableScope.outputs`."""
@@ -187,9 +187,9 @@ class JoinQuery(Select):
         for item in items:
             star = item.this if item.key == "column" else item
             if star.key == "star":
-                self._only(star)
+                self._check_args(star)
                 if star is not item:
-                    self._only(item, "this", "table")
+                    self._check_args(item, "this", "table")
                 source = self._levels[-1] if star is item else self._qualified(item)
                 outputs += ((name, ColumnName(numbered)) for name, numbered in source.fields)
                 continue

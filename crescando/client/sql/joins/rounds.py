@@ -22,11 +22,11 @@ from crescando.client.execution.backend import Backend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.sql.joins.dimension import Dimension, Translations, fingerprint
-from crescando.client.sql.joins.layout import DIMENSION_ROWS_MAX, Access, Layout, Link
+from crescando.client.sql.joins.layout import DIMENSION_ROWS_MAX, DimensionLink, FactAccess, JoinLayout
 from crescando.client.sql.joins.merge import FactGroups, FactRows
-from crescando.client.sql.joins.plan import Layouts
-from crescando.client.sql.joins.query import Unshared
-from crescando.client.sql.plans import Values
+from crescando.client.sql.joins.plan import LayoutChooser
+from crescando.client.sql.joins.query import UnshareableError
+from crescando.client.sql.plans import ParamValues
 from crescando.client.sql.select import row_bounds
 from crescando.errors import ReadFailedError
 from crescando.protocol.requests import ReadOutcome, Request
@@ -63,10 +63,10 @@ class DimensionCache:
 
 
 @dataclass(eq=False, slots=True)
-class Statement:
+class JoinStatement:
     """One execution of a join."""
 
-    values: Values
+    values: ParamValues
     outcome: Answer | Exception | None = None
     """Set by its round, or by a cancellation."""
     reads: list[_DimensionRead] = field(default_factory=list)
@@ -77,7 +77,7 @@ class Statement:
 
 @dataclass(eq=False, slots=True)
 class _DimensionRead:
-    link: Link
+    link: DimensionLink
     key: Hashable
     request: Request
     latest: Any
@@ -86,25 +86,25 @@ class _DimensionRead:
 
 
 class _FactRead(NamedTuple):
-    access: Access
+    access: FactAccess
     predicted: list[Dimension]
     bounds: tuple[int, int | None]
     limit: int
     request: Request
 
 
-class Round:
+class JoinRound:
     """Executes statements of one join together. `publish` is called with each group that has an outcome."""
 
     def __init__(
         self,
         backend: Backend,
         cache: DimensionCache,
-        layouts: Layouts,
-        publish: Callable[[Sequence[Statement]], None],
+        layouts: LayoutChooser,
+        publish: Callable[[Sequence[JoinStatement]], None],
     ) -> None:
         self._backend, self._cache, self._layouts, self._publish = backend, cache, layouts, publish
-        self.statements: list[Statement] = []
+        self.statements: list[JoinStatement] = []
         self._sent: Sequence[Pending] = ()
 
     def cancel_if_unwanted(self) -> None:
@@ -125,7 +125,7 @@ class Round:
 
     def steps(self) -> Steps[None]:
         """Set and publish the outcome of every statement."""
-        error: Exception = Unshared()
+        error: Exception = UnshareableError()
         try:
             yield from self._execute()
         except Exception as caught:  # noqa: BLE001  # The waiters receive it.
@@ -135,10 +135,10 @@ class Round:
             each.outcome = error
         self._publish(self.statements)
 
-    def _unfinished(self) -> list[Statement]:
+    def _unfinished(self) -> list[JoinStatement]:
         return [each for each in self.statements if each.outcome is None]
 
-    def _each(self, action: Callable[[Statement], Any]) -> dict[Statement, Any]:
+    def _each(self, action: Callable[[JoinStatement], Any]) -> dict[JoinStatement, Any]:
         """Apply an action to the unfinished statements; an error ends only its own statement."""
         results = {}
         for each in self._unfinished():
@@ -160,12 +160,12 @@ class Round:
                 return
             self._publish([each for each in self.statements if each.outcome is not None])
 
-    def _attempt(self, layout: Layout) -> Steps[None]:
+    def _attempt(self, layout: JoinLayout) -> Steps[None]:
         facts = self._each(lambda statement: _fact_read(layout, statement))
         reads = list(dict.fromkeys(each for statement in facts for each in statement.reads))
         requests = [each.request for each in reads]
         slots: dict[Hashable, int] = {}
-        slot_of: dict[Statement, int] = {}
+        slot_of: dict[JoinStatement, int] = {}
         for statement, fact in facts.items():
             key = id(fact.request.shape), fact.request.parameters
             slot_of[statement] = slots.setdefault(key, len(requests))
@@ -174,9 +174,9 @@ class Round:
         sent = yield from self.read(requests)
         self._refresh(reads, sent)
         run_of = _runs([each.result().position for each in sent if each.exception() is None])
-        known: Translations = {}
+        translations: Translations = {}
 
-        def finish(statement: Statement) -> None:
+        def finish(statement: JoinStatement) -> None:
             fact, pending, dimensions = facts[statement], sent[slot_of[statement]], _dimensions(statement)
             if isinstance(pending.exception(), ReadFailedError):
                 # The keys may exclude the row that failed, or most of too many groups.
@@ -187,12 +187,17 @@ class Round:
             if not layout.covers(fact.access, fact.predicted, dimensions):
                 statement.n_mispredicted += 1
                 return
-            statement.outcome = self._answer(layout, statement, fact, outcome, known)
+            statement.outcome = self._answer(layout, statement, fact, outcome, translations)
 
         self._each(finish)
 
     def _answer(
-        self, layout: Layout, statement: Statement, fact: _FactRead, outcome: ReadOutcome, known: Translations
+        self,
+        layout: JoinLayout,
+        statement: JoinStatement,
+        fact: _FactRead,
+        outcome: ReadOutcome,
+        translations: Translations,
     ) -> Answer | None:
         """Return the result, or None if the fact must be read in another way."""
         access, dimensions, (offset, limit) = fact.access, _dimensions(statement), fact.bounds
@@ -206,8 +211,8 @@ class Round:
             if layout.access(dimensions, may_push=True, is_sorted=access.is_sorted) != access:
                 return None
             self._layouts.decline()
-            raise Unshared
-        found.join(dimensions, known)
+            raise UnshareableError
+        found.join(dimensions, translations)
         if found.is_partial and (limit is None or len(found.rows) < offset + limit):
             statement.overfetch *= 32
             layout.observe(access, float("inf"))
@@ -215,7 +220,7 @@ class Round:
         return Answer.of(outcome.position, layout.names, found.result(offset, limit))
 
     def _bind_dimensions(
-        self, layout: Layout, statement: Statement, reads: dict[Hashable, _DimensionRead]
+        self, layout: JoinLayout, statement: JoinStatement, reads: dict[Hashable, _DimensionRead]
     ) -> None:
         for link in layout.links:
             request = layout.dimension_request(link, statement.values)
@@ -230,8 +235,8 @@ class Round:
                 read.latest = error
                 continue
             outcome, link = pending.result(), read.link
-            if sum(map(len, outcome.pieces)) > DIMENSION_ROWS_MAX:
-                read.latest = Unshared()
+            if sum(map(len, outcome.pages)) > DIMENSION_ROWS_MAX:
+                read.latest = UnshareableError()
                 self._layouts.forget()
                 continue
             if read.latest is None or read.latest.fingerprint != fingerprint(outcome):
@@ -240,14 +245,14 @@ class Round:
             self._cache.put(read.key, read.latest)
 
 
-def _dimensions(statement: Statement) -> list[Dimension]:
+def _dimensions(statement: JoinStatement) -> list[Dimension]:
     for each in statement.reads:
         if isinstance(each.latest, Exception):
             raise each.latest
     return [each.latest for each in statement.reads]
 
 
-def _fact_read(layout: Layout, statement: Statement) -> _FactRead:
+def _fact_read(layout: JoinLayout, statement: JoinStatement) -> _FactRead:
     dimensions, (offset, limit) = _dimensions(statement), row_bounds(layout.query.bounds, statement.values)
     wanted = FACT_ROWS_MAX + 1
     if layout.can_limit and limit is not None:

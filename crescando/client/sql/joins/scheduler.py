@@ -13,14 +13,14 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
 from crescando.client.futures.workers import Workers
-from crescando.client.sql.joins.plan import DOUBTS, Layouts, SharedJoin
-from crescando.client.sql.joins.rounds import DimensionCache, Round, Statement
-from crescando.client.sql.running import Run, StatementHandle
+from crescando.client.sql.joins.plan import FALLBACK_ERRORS, LayoutChooser, SharedJoin
+from crescando.client.sql.joins.rounds import DimensionCache, JoinRound, JoinStatement
+from crescando.client.sql.running import StatementHandle, StatementRun
 from crescando.errors import CrescandoError, ReadCancelledError
 
 ROUND_MAX = 256
@@ -37,9 +37,13 @@ class JoinHandle(_Handle[Answer]):
     """A submitted join. Call `result` or await the handle."""
 
     def __init__(
-        self, scheduler: Scheduler, round_: Round, statement: Statement, fallback: Callable[[], Any]
+        self,
+        scheduler: JoinScheduler,
+        round_: JoinRound,
+        statement: JoinStatement,
+        fallback: Callable[[], Any],
     ) -> None:
-        self._desk, self._scheduler, self._round = scheduler.desk, scheduler, weakref.ref(round_)
+        self._dispatcher, self._scheduler, self._round = scheduler.dispatcher, scheduler, weakref.ref(round_)
         self._statement, self._fallback = statement, fallback
         self.settled = Pending()
         """Yields the result, or what `fallback` has returned. It changes only under the scheduler's lock."""
@@ -49,30 +53,30 @@ class JoinHandle(_Handle[Answer]):
         outcome = self._statement.outcome
         self._statement.reads.clear()
         try:
-            outcome = self._fallback() if isinstance(outcome, DOUBTS) else outcome
+            outcome = self._fallback() if isinstance(outcome, FALLBACK_ERRORS) else outcome
         except CrescandoError as error:
             outcome = error
         if isinstance(outcome, Exception):
             self.settled.fail(outcome)
         else:
-            self.settled.keep(outcome)
+            self.settled.fulfil(outcome)
 
     def result(self, timeout_s: float | None = None) -> Answer:
         """Block until the query completes and return its result."""
-        self._desk.check_process()
-        self._scheduler.hurry()
+        self._dispatcher.check_process()
+        self._scheduler.flush_in_worker()
         return super().result(timeout_s)
 
     def cancel(self) -> None:
         """Cancel the query, unless it has completed."""
-        if self._desk.is_forked:
+        if self._dispatcher.is_forked:
             return
         error = ReadCancelledError("the statement was cancelled")
         with self._scheduler.lock:
             if not self.settled.done():
                 self._statement.outcome = error
                 self.settled.fail(error)
-        self.settled.tell()
+        self.settled.notify()
         if (delegate := self._delegate()) is not None:
             delegate.cancel()
         elif (round_ := self._round()) is not None:
@@ -99,21 +103,21 @@ class JoinHandle(_Handle[Answer]):
         return "the statement"
 
 
-class Scheduler:
+class JoinScheduler:
     """Runs the shared joins of one session. It is thread-safe."""
 
-    def __init__(self, desk: Desk) -> None:
-        self.desk, self.lock = desk, threading.RLock()
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.dispatcher, self.lock = dispatcher, threading.RLock()
         self._cache = DimensionCache()
         self._workers = Workers(WORKERS, "crescando-sql-join", is_daemon=True)
-        self._collecting: dict[Layouts, Round] = {}
-        self._handles: dict[Statement, JoinHandle] = {}
+        self._collecting: dict[LayoutChooser, JoinRound] = {}
+        self._handles: dict[JoinStatement, JoinHandle] = {}
         """The statements whose rounds have not published them."""
 
-    def run(self, plan: SharedJoin, run: Run, params: Params) -> Any:
+    def run(self, plan: SharedJoin, run: StatementRun, params: Params) -> Any:
         """Execute a join in the caller's thread."""
         run.check(is_change=False)
-        if run.desk is not self.desk or (statement := _statement(plan, params)) is None:
+        if run.dispatcher is not self.dispatcher or (statement := _statement(plan, params)) is None:
             return plan.run(run, params)
         round_ = self._round(plan)
         with self.lock:
@@ -130,7 +134,7 @@ class Scheduler:
 
     def submit(self, plan: SharedJoin, params: Params, fallback: Callable[[], StatementHandle]) -> Any:
         """Start a join and return its handle. `fallback` starts it in DuckDB, without blocking."""
-        self.desk.check_usable()
+        self.dispatcher.check_usable()
         if (statement := _statement(plan, params)) is None:
             return fallback()
         with self.lock:
@@ -142,22 +146,24 @@ class Scheduler:
         elif is_first:
             if (loop := _get_running_loop()) is not None:
                 loop.call_soon(self.flush)
-            self.desk.backend.call_later(TURN_S if loop else LINGER_S, partial(self._on_timer, collecting))
+            self.dispatcher.backend.call_later(
+                TURN_S if loop else LINGER_S, partial(self._on_timer, collecting)
+            )
         return handle
 
-    def _round(self, plan: SharedJoin) -> Round:
-        return Round(self.desk.backend, self._cache, plan.layouts, self._publish)
+    def _round(self, plan: SharedJoin) -> JoinRound:
+        return JoinRound(self.dispatcher.backend, self._cache, plan.layouts, self._publish)
 
-    def _add(self, round_: Round, statement: Statement, fallback: Callable[[], Any]) -> JoinHandle:
+    def _add(self, round_: JoinRound, statement: JoinStatement, fallback: Callable[[], Any]) -> JoinHandle:
         round_.statements.append(statement)
         handle = self._handles[statement] = JoinHandle(self, round_, statement, fallback)
         return handle
 
-    def _on_timer(self, collecting: dict[Layouts, Round]) -> None:
+    def _on_timer(self, collecting: dict[LayoutChooser, JoinRound]) -> None:
         if collecting is self._collecting:
-            self.hurry()
+            self.flush_in_worker()
 
-    def hurry(self) -> None:
+    def flush_in_worker(self) -> None:
         """Start the collected rounds in a worker, where no signal can interrupt other callers' statements."""
         if self._collecting:
             self._workers.submit(Future(), self.flush)
@@ -179,7 +185,7 @@ class Scheduler:
                 )
                 return
 
-    def _publish(self, statements: Sequence[Statement]) -> None:
+    def _publish(self, statements: Sequence[JoinStatement]) -> None:
         settled = []
         with self.lock:
             for statement in statements:
@@ -188,9 +194,9 @@ class Scheduler:
                     handle.settle()
                     settled.append(handle.settled)
         # Woken together, the tasks of an event loop submit their next statements together too.
-        Pending.tell_all(settled)
+        Pending.notify_all(settled)
 
-    def close(self, closing: Run) -> None:
+    def close(self, closing: StatementRun) -> None:
         """Wait for the joins until the deadline of `closing`, then cancel what is left."""
         self.flush()
         for handle in self._handles.copy().values():
@@ -198,7 +204,7 @@ class Scheduler:
                 handle.cancel()
 
 
-def _statement(plan: SharedJoin, params: Params) -> Statement | None:
-    with suppress(*DOUBTS):
-        return None if plan.layouts.is_declined else Statement(plan.values(params))
+def _statement(plan: SharedJoin, params: Params) -> JoinStatement | None:
+    with suppress(*FALLBACK_ERRORS):
+        return None if plan.layouts.is_declined else JoinStatement(plan.values(params))
     return None

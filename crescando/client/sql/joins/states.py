@@ -11,7 +11,7 @@ import numpy as np
 
 from crescando.client.data.columns import take
 from crescando.client.sql.joins.dimension import expanded
-from crescando.client.sql.joins.query import Unshared
+from crescando.client.sql.joins.query import UnshareableError
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import Accumulator, States, finish, merge_states
 from crescando.engine.expressions.values import from_column
@@ -60,7 +60,7 @@ def weighted(function: str, argument: Column, counts: I64, groups: I64, n_groups
         accumulator.add(np.arange(len(counts)), len(counts), from_column(argument))
         each = accumulator.states()
         if not _fits(each.digit, counts):
-            raise Unshared
+            raise UnshareableError
         digits = each.digit * counts[each.group]
         return _finished([States(function, each.type, groups[each.group], each.limb, digits)], n_groups)
     return finish(accumulator.states(), n_groups)

@@ -23,25 +23,25 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
-from crescando.engine.pinned_reads import NOBODY, check_pinned_read
-from crescando.engine.plan import Plan
-from crescando.engine.scan.match.group import Group
+from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matcher
-from crescando.engine.scan.read.collector import Reader
-from crescando.engine.statement.arcs import NONE, PART, cover_arc, lie_in
+from crescando.engine.scan.read.collector import Collector
+from crescando.engine.statement.arcs import NONE, PART, coverage, in_scope
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.shape import ColumnRef, Operation, Shape
-from crescando.engine.storage.segment import Block, Segment, Still
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
+from crescando.engine.storage.table import ScanTable
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
 
-LOOK_ROWS = 1 << 16
+SCAN_ROWS = 1 << 16
 """The rows scanned per call."""
 
 
-Planner = Callable[[Shape, Table], Plan | Exception]
+Planner = Callable[[Shape, ScanTable], ShapePlan | Exception]
 
 
 class ScanPin:
@@ -49,19 +49,19 @@ class ScanPin:
 
     def __init__(
         self,
-        tables: Iterable[Table],
-        arcs: Sequence[KeyRange],
+        tables: Iterable[ScanTable],
+        ranges: Sequence[KeyRange],
         planner: Planner,
         evaluator: Evaluator,
         workers: Workers,
     ) -> None:
-        self._tables: dict[int, Table] = {}
-        self._stills: list[Still] = []
+        self._tables: dict[int, ScanTable] = {}
+        self._snapshots: list[SegmentSnapshot] = []
         for table in tables:
-            pinned, stills = table.still()
+            pinned, snapshots = table.snapshot()
             self._tables[table.schema.id] = pinned
-            self._stills += stills
-        self._arcs = tuple(arcs)
+            self._snapshots += snapshots
+        self._ranges = tuple(ranges)
         self._planner = planner
         self._evaluator = evaluator
         self._workers = workers
@@ -69,7 +69,7 @@ class ScanPin:
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of some key ranges."""
-        return self._tables[table].weigh(scope)
+        return self._tables[table].estimate_size(scope)
 
     def read(
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
@@ -78,58 +78,58 @@ class ScanPin:
         table = self._tables.get(shape.table)
         if table is None:
             raise StatementError(f"table {shape.table} is not pinned")
-        made = self._planner(shape, table)
-        plan = check_pinned_read(shape, parameters, table.schema, made, key_range, n_strips)
-        chosen = [place for place, arc in enumerate(self._arcs) if cover_arc((key_range,), arc) != NONE]
-        parts = [(segment, self._arcs[place]) for place in chosen for segment in table.segments[place]]
-        operation = Operation(0, NOBODY, 0, shape, parameters, (key_range,))
+        planned = self._planner(shape, table)
+        plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
+        chosen = [index for index, owned in enumerate(self._ranges) if coverage((key_range,), owned) != NONE]
+        parts = [(segment, self._ranges[index]) for index in chosen for segment in table.segments[index]]
+        operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
         return ScanPinnedRead(table, parts, plan, operation, n_strips, self._evaluator, self._workers)
 
     def close(self) -> None:
         """Release the segment snapshots."""
-        for still in self._stills:
-            still.close()
-        self._stills, self._tables = [], {}
+        for snapshot in self._snapshots:
+            snapshot.close()
+        self._snapshots, self._tables = [], {}
 
     def array_bytes(self) -> dict[int, int]:
         """Return the bytes retained in each array and dictionary, by object id."""
         kept: dict[int, int] = {}
-        for still in self._stills:
-            kept |= still.array_bytes()
+        for snapshot in self._snapshots:
+            kept |= snapshot.array_bytes()
         for table in self._tables.values():
-            kept |= {id(pool): pool.n_bytes for pool in table.pools.values()}
+            kept |= {id(dictionary): dictionary.n_bytes for dictionary in table.dictionaries.values()}
         return kept
 
 
 @dataclass(slots=True)
-class _Found:
+class _SegmentMatches:
     """The matching rows of one segment, and the sub-range of each."""
 
     block: Block
     rows: list[I64] = field(default_factory=list)
-    strips: list[I64] = field(default_factory=list)
+    subranges: list[I64] = field(default_factory=list)
     order: I64 = field(default_factory=lambda: np.zeros(0, np.int64))
     """The row numbers, grouped by sub-range. Set by `finish`."""
     ends: I64 = field(default_factory=lambda: np.zeros(0, np.int64))
     """The offsets of the sub-ranges in `order`, from 0 to its length."""
 
-    def settle(self, n_strips: int) -> None:
+    def finish(self, n_subranges: int) -> None:
         """Sort the rows by sub-range, then by row number.
 
         The order must be repeatable, since a read that resumes within a sub-range may be matched again. It
         may then use another access path, because the live table adds strings to the shared dictionary.
         """
-        none = np.zeros(0, np.int64)
-        rows = np.concatenate([none, *self.rows])
-        strips = np.concatenate([none, *self.strips])
-        self.rows, self.strips = [], []
+        empty = np.zeros(0, np.int64)
+        rows = np.concatenate([empty, *self.rows])
+        subranges = np.concatenate([empty, *self.subranges])
+        self.rows, self.subranges = [], []
         if (rows[1:] < rows[:-1]).any():
             ordered = np.argsort(rows, kind="stable")
-            rows, strips = rows[ordered], strips[ordered]
-        self.ends = np.append(0, np.cumsum(np.bincount(strips, minlength=n_strips)))
+            rows, subranges = rows[ordered], subranges[ordered]
+        self.ends = np.append(0, np.cumsum(np.bincount(subranges, minlength=n_subranges)))
         # Radix sort needs fewer passes for 16-bit keys.
-        kind = np.uint16 if n_strips <= 1 << 16 else np.int64
-        self.order = rows if n_strips == 1 else rows[np.argsort(strips.astype(kind), kind="stable")]
+        kind = np.uint16 if n_subranges <= 1 << 16 else np.int64
+        self.order = rows if n_subranges == 1 else rows[np.argsort(subranges.astype(kind), kind="stable")]
 
 
 class ScanPinnedRead:
@@ -140,54 +140,54 @@ class ScanPinnedRead:
 
     def __init__(
         self,
-        table: Table,
+        table: ScanTable,
         parts: Sequence[tuple[Segment, KeyRange]],
-        plan: Plan,
+        plan: ShapePlan,
         operation: Operation,
-        n_strips: int,
+        n_subranges: int,
         evaluator: Evaluator,
         workers: Workers,
     ) -> None:
         self._table = table
         ((_, members),) = by_shape([operation])
-        constants = Constants(members.given)
-        self._group = Group(plan, members, constants)
+        constants = Constants(members.parameters)
+        self._group = ShapeGroup(plan, members, constants)
         self._evaluator = evaluator
         self._workers = workers
         self._matcher = Matcher(plan, constants, self._group.every, table, evaluator)
         (self._range,) = operation.scope
-        self._n_strips = n_strips
-        self._width = -(-(self._range.high - self._range.low + 1) // n_strips)
-        self._found: list[_Found] = []
-        self._left: deque[tuple[_Found, Block, bool]] = deque()
-        for segment, arc in parts:
-            found = _Found(Block(segment, 0, segment.n_rows, table.types, table.pools))
+        self._n_subranges = n_subranges
+        self._width = -(-(self._range.high - self._range.low + 1) // n_subranges)
+        self._found: list[_SegmentMatches] = []
+        self._pending: deque[tuple[_SegmentMatches, Block, bool]] = deque()
+        for segment, key_range in parts:
+            found = _SegmentMatches(Block(segment, 0, segment.n_rows, table.types, table.dictionaries))
             self._found.append(found)
-            is_cut = cover_arc((self._range,), arc) == PART
-            for start in range(0, segment.n_rows, LOOK_ROWS):
-                stop = min(start + LOOK_ROWS, segment.n_rows)
-                block = Block(segment, start, stop, table.types, table.pools)
-                self._left.append((found, block, is_cut))
-        self._is_settled = False
-        self._erring = self._reader()
+            is_partial = coverage((self._range,), key_range) == PART
+            for start in range(0, segment.n_rows, SCAN_ROWS):
+                stop = min(start + SCAN_ROWS, segment.n_rows)
+                block = Block(segment, start, stop, table.types, table.dictionaries)
+                self._pending.append((found, block, is_partial))
+        self._is_matched = False
+        self._errors = self._new_collector()
         self._fault: ReadFault | None = None
-        self._row_bytes = self._weigh_row(plan.shape)
+        self._row_bytes = self._estimate_row_bytes(plan.shape)
 
-    def _reader(self) -> Reader:
-        return Reader(self._group, self._table.key_ids, self._evaluator)
+    def _new_collector(self) -> Collector:
+        return Collector(self._group, self._table.key_ids, self._evaluator)
 
-    def _weigh_row(self, shape: Shape) -> int:
+    def _estimate_row_bytes(self, shape: Shape) -> int:
         """Estimate the bytes of one result row."""
-        weight = 0
+        n_bytes = 0
         for projection in shape.projections:
             term = projection.term
-            weight += PHYSICAL[term.type].itemsize + 1
-            pool = self._table.pools.get(term.column) if isinstance(term, ColumnRef) else None
-            if pool is not None:
-                weight += pool.text_bytes // max(len(pool), 1)
+            n_bytes += PHYSICAL[term.type].itemsize + 1
+            dictionary = self._table.dictionaries.get(term.column) if isinstance(term, ColumnRef) else None
+            if dictionary is not None:
+                n_bytes += dictionary.string_bytes // max(len(dictionary), 1)
             elif term.type.is_textual:
-                weight += 16
-        return max(weight, 1)
+                n_bytes += 16
+        return max(n_bytes, 1)
 
     @property
     def n_bytes(self) -> int:
@@ -201,24 +201,24 @@ class ScanPinnedRead:
 
     def look(self) -> bool:
         """Scan one more block; return True once matching is complete."""
-        if self._left:
+        if self._pending:
             with np.errstate(all="ignore"):
-                self._look_at(*self._left.popleft())
+                self._scan_block(*self._pending.popleft())
             return False
-        if not self._is_settled:
-            self._is_settled = True
+        if not self._is_matched:
+            self._is_matched = True
             for found in self._found:
-                found.settle(self._n_strips)
+                found.finish(self._n_subranges)
             self._found = [found for found in self._found if len(found.order)]
-            _, failed = self._erring.answers()
+            _, failed = self._errors.results()
             for failure in failed.values():
                 self._fault = ReadFault(failure.key, failure.text)
         return True
 
-    def _look_at(self, found: _Found, block: Block, is_cut: bool) -> None:
+    def _scan_block(self, found: _SegmentMatches, block: Block, is_partial: bool) -> None:
         live = block.live()
-        if is_cut:
-            inside = lie_in(block.positions(), (self._range,))
+        if is_partial:
+            inside = in_scope(block.positions(), (self._range,))
             if not inside.any():
                 return
             live = inside if live is None else inside & live
@@ -226,15 +226,15 @@ class ScanPinnedRead:
             rows = matched.rows
             if matched.errors is not None and matched.errors.any():
                 bad = matched.errors != 0
-                self._erring.add(block, rows[bad], matched.operations[bad], matched.errors[bad])
+                self._errors.add(block, rows[bad], matched.operations[bad], matched.errors[bad])
                 rows = rows[~bad]
             found.rows.append(rows + block.start)
-            if self._n_strips == 1:
+            if self._n_subranges == 1:
                 # The width of the whole ring does not fit a uint64.
-                found.strips.append(np.zeros(len(rows), np.int64))
+                found.subranges.append(np.zeros(len(rows), np.int64))
                 continue
             at = block.positions(rows) - np.uint64(self._range.low)
-            found.strips.append((at // np.uint64(self._width)).astype(np.int64))
+            found.subranges.append((at // np.uint64(self._width)).astype(np.int64))
 
     # Paging.
 
@@ -244,9 +244,9 @@ class ScanPinnedRead:
             return self._fault
         n_rows_max = max(bytes_max // self._row_bytes, 1)
         while True:
-            chosen, after = self._choose(min(strip, self._n_strips), offset, n_rows_max)
-            pieces, fault = self._answer(chosen)
-            is_long = len(pieces) > 1 if fault is None else not fault.key
+            chosen, after = self._page_rows(min(strip, self._n_subranges), offset, n_rows_max)
+            pages, fault = self._materialize(chosen)
+            is_long = len(pages) > 1 if fault is None else not fault.key
             if is_long and n_rows_max > 1:
                 # These rows have unusually long strings, or many of them share a long one.
                 n_rows_max //= 2
@@ -254,44 +254,44 @@ class ScanPinnedRead:
             if fault is not None:
                 self._fault = fault
                 return fault
-            rows = pieces[0]
+            rows = pages[0]
             return Strips(rows.names, rows.columns, *after)
 
-    def _choose(
-        self, strip: int, offset: int, n_rows_max: int
+    def _page_rows(
+        self, subrange: int, offset: int, n_rows_max: int
     ) -> tuple[list[tuple[Block, I64]], tuple[int, int]]:
         """Return the rows of the next page, and the (sub-range, offset) that follows it.
 
         A page holds whole sub-ranges, or part of one that is too large or already begun.
         """
-        ends = sum((found.ends for found in self._found), np.zeros(self._n_strips + 1, np.int64))
-        last = int(np.searchsorted(ends, int(ends[strip]) + n_rows_max, "right")) - 1
-        if not offset and last > strip:
-            return self._between(strip, last, 0, n_rows_max), (last, 0)
-        if strip == self._n_strips:
-            return [], (strip, 0)
-        behind = offset + n_rows_max
-        after = (strip, behind) if behind < int(ends[strip + 1] - ends[strip]) else (strip + 1, 0)
-        return self._between(strip, strip + 1, offset, n_rows_max), after
+        ends = sum((found.ends for found in self._found), np.zeros(self._n_subranges + 1, np.int64))
+        last = int(np.searchsorted(ends, int(ends[subrange]) + n_rows_max, "right")) - 1
+        if not offset and last > subrange:
+            return self._rows_between(subrange, last, 0, n_rows_max), (last, 0)
+        if subrange == self._n_subranges:
+            return [], (subrange, 0)
+        end = offset + n_rows_max
+        after = (subrange, end) if end < int(ends[subrange + 1] - ends[subrange]) else (subrange + 1, 0)
+        return self._rows_between(subrange, subrange + 1, offset, n_rows_max), after
 
-    def _between(self, strip: int, last: int, skipped: int, wanted: int) -> list[tuple[Block, I64]]:
+    def _rows_between(self, first: int, last: int, offset: int, limit: int) -> list[tuple[Block, I64]]:
         """Return up to `limit` rows of sub-ranges ``first:last`` by segment, after skipping `offset` rows."""
         chosen: list[tuple[Block, I64]] = []
         for found in self._found:
-            rows = found.order[int(found.ends[strip]) : int(found.ends[last])]
-            some = rows[skipped : skipped + wanted]
-            skipped = max(skipped - len(rows), 0)
-            wanted -= len(some)
-            if len(some):
-                chosen.append((found.block, some))
+            rows = found.order[int(found.ends[first]) : int(found.ends[last])]
+            subset = rows[offset : offset + limit]
+            offset = max(offset - len(rows), 0)
+            limit -= len(subset)
+            if len(subset):
+                chosen.append((found.block, subset))
         return chosen
 
-    def _answer(self, chosen: Iterable[tuple[Block, I64]]) -> tuple[list[Rows], ReadFault | None]:
-        reader = self._reader()
+    def _materialize(self, chosen: Iterable[tuple[Block, I64]]) -> tuple[list[Rows], ReadFault | None]:
+        collector = self._new_collector()
         with np.errstate(all="ignore"):
             for block, rows in chosen:
-                reader.add(block, rows, np.zeros(len(rows), np.int64), None)
-            pieces, failed = reader.answers(self._workers)
+                collector.add(block, rows, np.zeros(len(rows), np.int64), None)
+            pages, failed = collector.results(self._workers)
         for failure in failed.values():
             return [], ReadFault(failure.key, failure.text)
-        return [piece for _, piece in pieces if isinstance(piece, Rows)], None
+        return [page for _, page in pages if isinstance(page, Rows)], None

@@ -16,8 +16,8 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Errors, Value, concatenate
 from crescando.engine.load_executor import StepCounts
-from crescando.engine.load_state import part_of
-from crescando.engine.scan.match.row_errors import Failures
+from crescando.engine.load_state import pack_attempt
+from crescando.engine.scan.match.row_errors import RowFailures
 from crescando.engine.scan.write.inserts import KeyIndex, fingerprint, key_words
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
@@ -29,15 +29,15 @@ from crescando.engine.statement.load_steps import (
 from crescando.engine.statement.partition import U64, carries_positions
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage.segment import Segment
-from crescando.engine.storage.segment_set import Holding
-from crescando.engine.storage.table import STAGED_PART, STAGED_ROW, Hidden, Table
+from crescando.engine.storage.segment_set import SegmentSet
+from crescando.engine.storage.table import STAGED_ATTEMPT, STAGED_ROW, ScanTable, StagedRows
 from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 
 BLOCK_ROWS = 1 << 18
 """The block size for joining visible rows with staged keys."""
 
-_AGAIN = {
+_OVERWRITE_COUNT = {
     LoadWrite.INSERT: LoadCount.REPLACED,
     LoadWrite.UPSERT: LoadCount.UPDATED,
     LoadWrite.OVERWRITE: LoadCount.REPLACED,
@@ -45,45 +45,45 @@ _AGAIN = {
 """How a staged row is counted when it overwrites an existing key."""
 
 
-class Shares(StepCounts):
+class ScanStepCounts(StepCounts):
     """The row counts of one load step, by category and key range."""
 
     def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
         super().__init__(ranges)
-        self._failures = Failures()
+        self._failures = RowFailures()
 
-    def add(self, count: LoadCount, arcs: I64) -> None:
+    def add(self, count: LoadCount, range_indexes: I64) -> None:
         """Count rows, given the key range index of each."""
-        self._affected[count] += np.bincount(arcs, minlength=len(self._ranges))
+        self._affected[count] += np.bincount(range_indexes, minlength=len(self._ranges))
 
-    def add_segments(self, count: LoadCount, rows: Holding) -> None:
+    def add_segments(self, count: LoadCount, rows: SegmentSet) -> None:
         """Count all live rows of some segments."""
         for segment in rows.all_segments():
-            self._affected[count, segment.arc] += segment.n_rows - segment.n_dead
+            self._affected[count, segment.range_index] += segment.n_rows - segment.n_dead
 
-    def reject(self, count: LoadCount, arcs: I64, keys: Sequence[Value], causes: Errors) -> None:
+    def reject(self, count: LoadCount, range_indexes: I64, keys: Sequence[Value], causes: Errors) -> None:
         """Count rows as rejected, and keep the smallest failing key of each key range."""
-        if len(arcs):
-            self._failures.add(int(count) * len(self._ranges) + arcs, keys, causes)
+        if len(range_indexes):
+            self._failures.add(int(count) * len(self._ranges) + range_indexes, keys, causes)
 
     def _rejected(self) -> dict[int, tuple[int, Rejection]]:
         return {
-            cell: (self._failures.counts[cell], Rejection(failure.key, failure.cause.text))
+            cell: (self._failures.counts[cell], Rejection(failure.key, failure.cause.message))
             for cell, failure in self._failures.smallest.items()
         }
 
 
-class _Staged:
+class _StagedView:
     """The live staged rows of a load, numbered consecutively across its segments."""
 
-    def __init__(self, hidden: Hidden) -> None:
-        self._types, self._pools = hidden.types, hidden.pools
-        self._segments = [segment for segment in hidden.all_segments() if segment.n_rows > segment.n_dead]
+    def __init__(self, staged: StagedRows) -> None:
+        self._types, self._dictionaries = staged.types, staged.dictionaries
+        self._segments = [segment for segment in staged.all_segments() if segment.n_rows > segment.n_dead]
         self._rows = [segment.live_rows().nonzero()[0] for segment in self._segments]
         self._starts = np.cumsum([0, *map(len, self._rows)])
         self.n_rows = int(self._starts[-1])
-        arcs = np.array([segment.arc for segment in self._segments], np.int64)
-        self.arc: I64 = np.repeat(arcs, np.diff(self._starts))
+        range_indexes = np.array([segment.range_index for segment in self._segments], np.int64)
+        self.range_index: I64 = np.repeat(range_indexes, np.diff(self._starts))
 
     def column(self, column_id: int) -> Value:
         """Return a column of all rows."""
@@ -96,7 +96,7 @@ class _Staged:
                     segment.data[column_id][rows],
                     None if mask is None else mask[rows],
                     None,
-                    self._pools.get(column_id),
+                    self._dictionaries.get(column_id),
                 )
             )
         return concatenate(values, [len(rows) for rows in self._rows])
@@ -108,12 +108,12 @@ class _Staged:
     def keep(self, kept: Mask) -> None:
         """Delete the other rows from their segments. The numbering of the rows does not change."""
         for segment, rows, start in zip(self._segments, self._rows, self._starts.tolist(), strict=False):
-            gone = rows[~kept[start : start + len(rows)]]
-            if len(gone):
-                segment.kill(gone)
+            dropped = rows[~kept[start : start + len(rows)]]
+            if len(dropped):
+                segment.mark_deleted(dropped)
 
 
-class _Keys:
+class _StagedKeys:
     """The distinct keys of the staged rows, and the chosen row of each: its first or else its last.
 
     Attributes
@@ -124,29 +124,29 @@ class _Keys:
         The chosen row of each key.
     """
 
-    def __init__(self, table: Table, staged: _Staged, *, is_first: bool) -> None:
+    def __init__(self, table: ScanTable, view: _StagedView, *, is_first: bool) -> None:
         self._table = table
-        self.values = [staged.column(key_id) for key_id in table.key_ids]
+        self.values = [view.column(key_id) for key_id in table.key_ids]
         words = [key_words(value) for value in self.values]
-        self._positions = staged.positions() if carries_positions(table.schema) else None
+        self._positions = view.positions() if carries_positions(table.schema) else None
         if self._positions is not None:
             words.append(self._positions.view(np.int64))
-        n_rows = staged.n_rows
+        n_rows = view.n_rows
         self.of_row = self.chosen = np.arange(n_rows)
-        if not _has_equal(words):
+        if not _may_have_duplicates(words):
             self.has_duplicates = False
             return
         self.has_duplicates = True
-        place = [staged.column(column_id).data for column_id in (STAGED_ROW, STAGED_PART)]
-        order = np.lexsort((*place, *words))
-        fresh = np.ones(n_rows, np.bool_)
-        fresh[1:] = False
+        load_order = [view.column(column_id).data for column_id in (STAGED_ROW, STAGED_ATTEMPT)]
+        order = np.lexsort((*load_order, *words))
+        starts_key = np.ones(n_rows, np.bool_)
+        starts_key[1:] = False
         for word in words:
             ordered = word[order]
-            fresh[1:] |= ordered[1:] != ordered[:-1]
+            starts_key[1:] |= ordered[1:] != ordered[:-1]
         self.of_row = np.empty(n_rows, np.int64)
-        self.of_row[order] = np.cumsum(fresh) - 1
-        self.chosen = order[fresh if is_first else np.append(fresh[1:], True)]
+        self.of_row[order] = np.cumsum(starts_key) - 1
+        self.chosen = order[starts_key if is_first else np.append(starts_key[1:], True)]
 
     @property
     def n_keys(self) -> int:
@@ -168,124 +168,129 @@ class _Keys:
         return KeyIndex(self._table.key_ids, keys, positions)
 
 
-_Met = list[tuple[Segment, I64, I64]]
+_KeyMatches = list[tuple[Segment, I64, I64]]
 """Per block: its segment, the visible rows that have a staged key, and their key numbers."""
 
 
-def drop_losers(hidden: Hidden, winners: Iterable[tuple[int, int]]) -> None:
+def drop_losers(staged: StagedRows, winners: Iterable[tuple[int, int]]) -> None:
     """Delete the staged rows of every (partition, attempt) that is not among `winners`."""
-    parts = np.array(sorted(part_of(*winner) for winner in winners), np.int64)
-    for segment in hidden.all_segments():
-        part = segment.data[STAGED_PART][: segment.n_rows]
+    parts = np.array(sorted(pack_attempt(*winner) for winner in winners), np.int64)
+    for segment in staged.all_segments():
+        part = segment.data[STAGED_ATTEMPT][: segment.n_rows]
         starts = np.append(True, part[1:] != part[:-1]).nonzero()[0]
         wins = np.isin(part[starts], parts)
         if not wins.all():
             lost = np.repeat(~wins, np.diff(np.append(starts, len(part))))
-            segment.kill((lost & segment.live_rows()).nonzero()[0])
+            segment.mark_deleted((lost & segment.live_rows()).nonzero()[0])
 
 
-def seal(table: Table, hidden: Hidden, shares: Shares) -> None:
+def seal(table: ScanTable, staged: StagedRows, counts: ScanStepCounts) -> None:
     """Reserve the staged keys against other inserts; reject and drop the rows that conflict."""
-    if _may_conflict(table, hidden):
-        staged = _Staged(hidden)
-        keys = _Keys(table, staged, is_first=True)
+    if _may_conflict(table, staged):
+        view = _StagedView(staged)
+        keys = _StagedKeys(table, view, is_first=True)
         index = keys.index()
         causes = np.zeros(keys.n_keys, np.uint8)
         causes[_reserved(table, index)] = Cause.RESERVED_KEY
-        for _, _, there in _meet(table, index):
-            causes[there] = Cause.DUPLICATE_KEY
+        for _, _, existing in _find_visible(table, index):
+            causes[existing] = Cause.DUPLICATE_KEY
         clashing = np.where(keys.is_chosen, causes[keys.of_row], 0).astype(np.uint8)
-        _reject(LoadCount.CLASHING, clashing, staged, keys, shares)
-        again = np.where(keys.is_chosen, 0, Cause.DUPLICATE_KEY).astype(np.uint8)
-        _reject(LoadCount.DUPLICATE, again, staged, keys, shares)
-        staged.keep((clashing == 0) & (again == 0))
-    hidden.is_sealed = True
-    shares.add_segments(LoadCount.RESERVED, hidden)
+        _reject(LoadCount.CLASHING, clashing, view, keys, counts)
+        duplicate = np.where(keys.is_chosen, 0, Cause.DUPLICATE_KEY).astype(np.uint8)
+        _reject(LoadCount.DUPLICATE, duplicate, view, keys, counts)
+        view.keep((clashing == 0) & (duplicate == 0))
+    staged.is_sealed = True
+    counts.add_segments(LoadCount.RESERVED, staged)
 
 
-def publish(table: Table, hidden: Hidden, shares: Shares) -> None:
+def publish(table: ScanTable, staged: StagedRows, counts: ScanStepCounts) -> None:
     """Make the rows of a sealed load visible. Their keys are reserved, so none can conflict."""
-    shares.add_segments(LoadCount.INSERTED, hidden)
-    _hang_over(table, hidden)
+    counts.add_segments(LoadCount.INSERTED, staged)
+    _attach(table, staged)
 
 
-def show(table: Table, hidden: Hidden, begin: Begin, shares: Shares) -> None:
+def commit(table: ScanTable, staged: StagedRows, begin: Begin, counts: ScanStepCounts) -> None:
     """Apply the staged rows according to the load's write mode and conflict rule, consuming them."""
     if begin.write is LoadWrite.OVERWRITE:
-        shares.add_segments(LoadCount.DELETED, table)
-        for arc in table.segments:
-            arc.clear()
-    if begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE) and not _may_conflict(table, hidden):
-        shares.add_segments(LoadCount.INSERTED, hidden)
-        _hang_over(table, hidden)
-    elif hidden.n_rows:
-        _show_keyed(table, hidden, _Staged(hidden), begin, shares)
+        counts.add_segments(LoadCount.DELETED, table)
+        for segments in table.segments:
+            segments.clear()
+    if begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE) and not _may_conflict(table, staged):
+        counts.add_segments(LoadCount.INSERTED, staged)
+        _attach(table, staged)
+    elif staged.n_rows:
+        _commit_keyed(table, staged, _StagedView(staged), begin, counts)
 
 
-def _may_conflict(table: Table, hidden: Hidden) -> bool:
+def _may_conflict(table: ScanTable, staged: StagedRows) -> bool:
     """Whether a staged key may be a duplicate; a table's first load thus needs no key index."""
-    if not table.schema.primary_key or not hidden.n_rows:
+    if not table.schema.primary_key or not staged.n_rows:
         return False
-    if table.n_rows or any(other.is_sealed for other in table.hidden.values()):
+    if table.n_rows or any(other.is_sealed for other in table.staged.values()):
         return True
-    words, done = np.empty(hidden.n_stored, np.int64), 0
-    for block in hidden.blocks(BLOCK_ROWS):
+    words, done = np.empty(staged.n_stored, np.int64), 0
+    for block in staged.blocks(BLOCK_ROWS):
         words[done : done + block.n_rows] = fingerprint([key_words(block.column(x)) for x in table.key_ids])
         done += block.n_rows
     words.sort()
     return bool((words[1:] == words[:-1]).any())
 
 
-def _show_keyed(table: Table, hidden: Hidden, staged: _Staged, begin: Begin, shares: Shares) -> None:
+def _commit_keyed(
+    table: ScanTable, staged: StagedRows, view: _StagedView, begin: Begin, counts: ScanStepCounts
+) -> None:
     write = begin.write
-    is_keeping = write is LoadWrite.INSERT and begin.rule is not LoadRule.REPLACE
-    keys = _Keys(table, staged, is_first=is_keeping)
+    keeps_existing = write is LoadWrite.INSERT and begin.rule is not LoadRule.REPLACE
+    keys = _StagedKeys(table, view, is_first=keeps_existing)
     index = keys.index()
-    met: _Met = [] if write is LoadWrite.OVERWRITE else _meet(table, index)
-    there = np.zeros(keys.n_keys, np.bool_)
-    for _, _, some in met:
-        there[some] = True
-    brings = write in (LoadWrite.INSERT, LoadWrite.UPSERT, LoadWrite.OVERWRITE)
+    matches: _KeyMatches = [] if write is LoadWrite.OVERWRITE else _find_visible(table, index)
+    exists = np.zeros(keys.n_keys, np.bool_)
+    for _, _, existing in matches:
+        exists[existing] = True
+    may_insert = write in (LoadWrite.INSERT, LoadWrite.UPSERT, LoadWrite.OVERWRITE)
     causes = np.zeros(keys.n_keys, np.uint8)
-    if brings:
+    if may_insert:
         causes[_reserved(table, index)] = Cause.RESERVED_KEY
         if any(not each.nullable and each.id not in begin.columns for each in table.schema.columns):
             causes[:] = Cause.NULL_VALUE
-        causes[there] = 0
+        causes[exists] = 0
     rejected = causes[keys.of_row]
-    _reject(LoadCount.INSERTED, rejected, staged, keys, shares)
+    _reject(LoadCount.INSERTED, rejected, view, keys, counts)
     # All rows of a key but the chosen one count as if that key already existed.
-    is_there, is_chosen, counts = there[keys.of_row], keys.is_chosen, rejected == 0
-    if brings:
-        shares.add(LoadCount.INSERTED, staged.arc[counts & is_chosen & ~is_there])
-        shares.add(
-            LoadCount.KEPT if is_keeping else _AGAIN[write], staged.arc[counts & (~is_chosen | is_there)]
+    row_exists, is_chosen, accepted = exists[keys.of_row], keys.is_chosen, rejected == 0
+    if may_insert:
+        counts.add(LoadCount.INSERTED, view.range_index[accepted & is_chosen & ~row_exists])
+        counts.add(
+            LoadCount.KEPT if keeps_existing else _OVERWRITE_COUNT[write],
+            view.range_index[accepted & (~is_chosen | row_exists)],
         )
         if write is LoadWrite.UPSERT:
-            _update(table, staged, keys, met, begin)
-        elif not is_keeping:
-            _kill(met)
-            is_there = np.zeros(len(is_there), np.bool_)
-        staged.keep(counts & is_chosen & ~is_there)
-        _hang_over(table, hidden)
+            _update(table, view, keys, matches, begin)
+        elif not keeps_existing:
+            _delete(matches)
+            row_exists = np.zeros(len(row_exists), np.bool_)
+        view.keep(accepted & is_chosen & ~row_exists)
+        _attach(table, staged)
         return
-    shares.add(LoadCount.MISSING, staged.arc[~is_there])
+    counts.add(LoadCount.MISSING, view.range_index[~row_exists])
     if write is LoadWrite.UPDATE:
-        shares.add(LoadCount.UPDATED, staged.arc[is_there])
-        _update(table, staged, keys, met, begin)
+        counts.add(LoadCount.UPDATED, view.range_index[row_exists])
+        _update(table, view, keys, matches, begin)
     else:
-        shares.add(LoadCount.DELETED, staged.arc[is_there & is_chosen])
-        shares.add(LoadCount.MISSING, staged.arc[is_there & ~is_chosen])
-        _kill(met)
+        counts.add(LoadCount.DELETED, view.range_index[row_exists & is_chosen])
+        counts.add(LoadCount.MISSING, view.range_index[row_exists & ~is_chosen])
+        _delete(matches)
 
 
-def _reject(count: LoadCount, causes: Errors, staged: _Staged, keys: _Keys, shares: Shares) -> None:
+def _reject(
+    count: LoadCount, causes: Errors, view: _StagedView, keys: _StagedKeys, counts: ScanStepCounts
+) -> None:
     bad = causes.nonzero()[0]
     if len(bad):
-        shares.reject(count, staged.arc[bad], [value.take(bad) for value in keys.values], causes[bad])
+        counts.reject(count, view.range_index[bad], [value.take(bad) for value in keys.values], causes[bad])
 
 
-def _has_equal(words: Sequence[I64]) -> bool:
+def _may_have_duplicates(words: Sequence[I64]) -> bool:
     """Whether two rows may have equal keys. Only single-column keys are actually checked."""
     if len(words) > 1:
         return True
@@ -293,9 +298,9 @@ def _has_equal(words: Sequence[I64]) -> bool:
     return bool((ordered[1:] == ordered[:-1]).any())
 
 
-def _meet(table: Table, index: KeyIndex) -> _Met:
+def _find_visible(table: ScanTable, index: KeyIndex) -> _KeyMatches:
     """Return the visible rows whose keys are in an index."""
-    found: _Met = []
+    found: _KeyMatches = []
     for block in table.blocks(BLOCK_ROWS):
         rows, keys = index.find(block)
         if len(rows):
@@ -303,44 +308,46 @@ def _meet(table: Table, index: KeyIndex) -> _Met:
     return found
 
 
-def _reserved(table: Table, index: KeyIndex) -> I64:
+def _reserved(table: ScanTable, index: KeyIndex) -> I64:
     """Return the numbers of the indexed keys that sealed loads have reserved."""
     return np.concatenate(
         [np.zeros(0, np.int64), *(index.find(block)[1] for block in table.reserved_blocks())]
     )
 
 
-def _kill(met: _Met) -> None:
-    for segment, rows, _ in met:
-        segment.kill(rows)
+def _delete(matches: _KeyMatches) -> None:
+    for segment, rows, _ in matches:
+        segment.mark_deleted(rows)
 
 
-def _update(table: Table, staged: _Staged, keys: _Keys, met: _Met, begin: Begin) -> None:
+def _update(
+    table: ScanTable, view: _StagedView, keys: _StagedKeys, matches: _KeyMatches, begin: Begin
+) -> None:
     """Copy the non-key columns of the chosen rows into the visible rows with the same keys."""
-    for column_id in begin.columns if met else ():
+    for column_id in begin.columns if matches else ():
         if column_id in table.key_ids:
             continue
-        value = staged.column(column_id).take(keys.chosen)
-        for segment, rows, places in met:
-            some = value.take(places)
-            segment.store(column_id, rows, some.data, some.valid)
+        value = view.column(column_id).take(keys.chosen)
+        for segment, rows, key_numbers in matches:
+            subset = value.take(key_numbers)
+            segment.store(column_id, rows, subset.data, subset.valid)
 
 
-def _hang_over(table: Table, hidden: Hidden) -> None:
+def _attach(table: ScanTable, staged: StagedRows) -> None:
     """Move the staged rows into the table: attach large segments, and copy the rows of small ones."""
-    for arc, (visible, segments) in enumerate(zip(table.segments, hidden.segments, strict=True)):
+    for range_index, (visible, segments) in enumerate(zip(table.segments, staged.segments, strict=True)):
         for segment in segments:
             n_rows = segment.n_rows - segment.n_dead
             if n_rows == 0:
                 continue
-            for column_id in (STAGED_PART, STAGED_ROW):
+            for column_id in (STAGED_ATTEMPT, STAGED_ROW):
                 segment.drop_column(column_id)
             for column_id in sorted(table.types.keys() - segment.data.keys()):
                 segment.add_column(column_id, table.types[column_id])
             if n_rows < holding.SMALL_ROWS:
                 rows = segment.live_rows().nonzero()[0]
                 while len(rows):
-                    rows = rows[table.room(arc, len(rows)).take_over(segment, rows) :]
+                    rows = rows[table.writable_segment(range_index, len(rows)).copy_rows(segment, rows) :]
             else:
                 if segment.is_sparse:
                     segment.compact()

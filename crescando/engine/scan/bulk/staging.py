@@ -11,11 +11,11 @@ from collections.abc import Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.values import Value, one_zero
+from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.load_executor import LoadExecutor
-from crescando.engine.load_state import part_of, place
-from crescando.engine.scan.bulk.publish import Shares, drop_losers, publish, seal, show
-from crescando.engine.scan.write.inserts import own, row_errors
+from crescando.engine.load_state import pack_attempt, pack_row
+from crescando.engine.scan.bulk.publish import ScanStepCounts, commit, drop_losers, publish, seal
+from crescando.engine.scan.write.inserts import row_errors, to_stored
 from crescando.engine.statement.load_steps import (
     Begin,
     Commit,
@@ -27,82 +27,82 @@ from crescando.engine.statement.load_steps import (
 )
 from crescando.engine.statement.partition import row_positions
 from crescando.engine.statement.shape import Column
-from crescando.engine.storage.export import export_hidden
+from crescando.engine.storage.export import export_staged
 from crescando.engine.storage.table import (
     HIDDEN_ORDINAL,
     HIDDEN_POSITION,
-    STAGED_PART,
+    STAGED_ATTEMPT,
     STAGED_ROW,
-    Hidden,
-    Table,
+    ScanTable,
+    StagedRows,
 )
 from crescando.schema import DataType
 from crescando.types import KeyRange
 
 
-class Loads(LoadExecutor[Table, Shares]):
+class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
     """The open loads of one scan engine. `LoadExecutor` tracks their state and calls these methods."""
 
-    def __init__(self, tables: dict[int, Table]) -> None:
-        super().__init__(tables, Shares)
+    def __init__(self, tables: dict[int, ScanTable]) -> None:
+        super().__init__(tables, ScanStepCounts)
 
     def _clear_staged(self) -> None:
         for table in self._tables.values():
-            table.hidden.clear()
+            table.staged.clear()
 
     def _open(self, load: OpenLoad) -> None:
         table = self._tables.get(load.begin.table)
         if table is not None:
-            given = [column_id for column_id in load.begin.columns if column_id in table.types]
-            hidden = table.hidden[load.begin.load] = Hidden(table, given)
-            hidden.is_sealed = load.sealed_at >= 0
+            supplied = [column_id for column_id in load.begin.columns if column_id in table.types]
+            staged = table.staged[load.begin.load] = StagedRows(table, supplied)
+            staged.is_sealed = load.sealed_at >= 0
 
-    def _count_staged(self, begin: Begin, count: LoadCount, counts: Shares) -> None:
-        counts.add_segments(count, self._tables[begin.table].hidden[begin.load])
+    def _count_staged(self, begin: Begin, count: LoadCount, counts: ScanStepCounts) -> None:
+        counts.add_segments(count, self._tables[begin.table].staged[begin.load])
 
-    def _abort(self, begin: Begin, counts: Shares) -> None:
+    def _abort(self, begin: Begin, counts: ScanStepCounts) -> None:
         if (table := self._tables.get(begin.table)) is not None:
-            counts.add_segments(LoadCount.DISCARDED, table.hidden.pop(begin.load))
-            table.look_for_texts()
+            counts.add_segments(LoadCount.DISCARDED, table.staged.pop(begin.load))
+            table.schedule_gc()
 
-    def _seal(self, begin: Begin, work: Seal, counts: Shares) -> None:
+    def _seal(self, begin: Begin, work: Seal, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
-        drop_losers(table.hidden[begin.load], work.winners)
-        seal(table, table.hidden[begin.load], counts)
+        drop_losers(table.staged[begin.load], work.winners)
+        seal(table, table.staged[begin.load], counts)
 
-    def _commit(self, begin: Begin, work: Commit | Publish, counts: Shares) -> None:
+    def _commit(self, begin: Begin, work: Commit | Publish, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
-        hidden = table.hidden[begin.load]
+        staged = table.staged[begin.load]
         if isinstance(work, Publish):
-            publish(table, hidden, counts)
+            publish(table, staged, counts)
         else:
-            drop_losers(hidden, work.winners)
-            show(table, hidden, begin, counts)
-        del table.hidden[begin.load]
-        table.look_for_texts()
+            drop_losers(staged, work.winners)
+            commit(table, staged, begin, counts)
+        del table.staged[begin.load]
+        table.schedule_gc()
 
-    def _stage(self, begin: Begin, work: Stage, position: int, counts: Shares) -> None:
+    def _stage(self, begin: Begin, work: Stage, position: int, counts: ScanStepCounts) -> None:
         table = self._tables[begin.table]
         schema = table.schema
-        given = dict(zip(begin.columns, work.columns, strict=False))
+        supplied = dict(zip(begin.columns, work.columns, strict=False))
         positions = row_positions(schema, begin.columns, work.columns)
-        arcs = table.arc_of(positions)
-        rows: I64 = np.arange(len(arcs))
-        if len(arcs) and int(arcs.min()) < 0:
-            rows = (arcs >= 0).nonzero()[0]
-        hidden = table.hidden[work.load]
-        part, first = part_of(work.partition, work.attempt), place(work.chunk, 0)
-        known = hidden.knows(part, first + rows, positions[rows])
-        if known.any():
-            counts.add(LoadCount.STAGED, arcs[rows[known]])
-            rows = rows[~known]
-        every: I64 | slice = slice(None) if len(rows) == len(arcs) else rows
-        values = {i: own(column, every, table.pools.get(i)) for i, column in given.items()}
+        range_indexes = table.range_index_of(positions)
+        rows: I64 = np.arange(len(range_indexes))
+        if len(range_indexes) and int(range_indexes.min()) < 0:
+            rows = (range_indexes >= 0).nonzero()[0]
+        staged = table.staged[work.load]
+        part, first = pack_attempt(work.partition, work.attempt), pack_row(work.chunk, 0)
+        is_duplicate = staged.already_staged(part, first + rows, positions[rows])
+        if is_duplicate.any():
+            counts.add(LoadCount.STAGED, range_indexes[rows[is_duplicate]])
+            rows = rows[~is_duplicate]
+        selected: I64 | slice = slice(None) if len(rows) == len(range_indexes) else rows
+        values = {i: to_stored(column, selected, table.dictionaries.get(i)) for i, column in supplied.items()}
         for key_id in table.key_ids if schema.primary_key else ():
-            values[key_id] = one_zero(values[key_id])
-        arcs, positions = arcs[every], positions[every]
+            values[key_id] = normalise_zero(values[key_id])
+        range_indexes, positions = range_indexes[selected], positions[selected]
         errors = row_errors(table, values, len(rows))
-        values[STAGED_PART] = Value(DataType.INT64, np.full(len(rows), part))
+        values[STAGED_ATTEMPT] = Value(DataType.INT64, np.full(len(rows), part))
         values[STAGED_ROW] = Value(DataType.INT64, first + rows)
         if not schema.primary_key:
             values[HIDDEN_POSITION] = Value(DataType.INT64, np.full(len(rows), position))
@@ -110,12 +110,12 @@ class Loads(LoadExecutor[Table, Shares]):
         if errors.any():
             bad, kept = errors.nonzero()[0], (errors == 0).nonzero()[0]
             keys = [values[key_id].take(bad) for key_id in table.key_ids]
-            counts.reject(LoadCount.STAGED, arcs[bad], keys, errors[bad])
+            counts.reject(LoadCount.STAGED, range_indexes[bad], keys, errors[bad])
             values = {column_id: value.take(kept) for column_id, value in values.items()}
-            arcs, positions = arcs[kept], positions[kept]
-        hidden.take_in(arcs, values, positions)
-        counts.add(LoadCount.STAGED, arcs)
+            range_indexes, positions = range_indexes[kept], positions[kept]
+        staged.add_rows(range_indexes, values, positions)
+        counts.add(LoadCount.STAGED, range_indexes)
 
     def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
         table = self._tables.get(begin.table)
-        return None if table is None else export_hidden(table.hidden[begin.load], key_range)
+        return None if table is None else export_staged(table.staged[begin.load], key_range)

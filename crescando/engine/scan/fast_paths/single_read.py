@@ -14,29 +14,29 @@ from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, order_keys
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import empty, to_column
 from crescando.engine.kernels.comparing import COMPARE, sweep
-from crescando.engine.plan import Access, Plan
+from crescando.engine.plan import ColumnPath, ShapePlan
 from crescando.engine.scan.match.comparisons import encoded, intervals
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS
-from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.read.paging import are_light
+from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.read.paging import fit_one_page
 from crescando.engine.scan.read.rowset import AllRows, TopRows
-from crescando.engine.statement.arcs import PART, WHOLE, cover_arc
+from crescando.engine.statement.arcs import PART, WHOLE, coverage
 from crescando.engine.statement.shape import ColumnRef, Operation
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 ROWS_MAX = 4_096
 """With more matches than this, the fixed cost of a cycle matters little."""
 
-_ONLY: I64 = np.zeros(1, np.int64)
+_SOLE_OPERATION: I64 = np.zeros(1, np.int64)
 
 _Test = tuple[int, int, int, int]
 """A comparison as (sampled rows that pass, column id, lowest key, highest key)."""
 
-_Found = list[tuple[Block, I64]]
+_BlockRows = list[tuple[Block, I64]]
 
 
-def qualifies(plan: Plan, table: Table) -> bool:
+def qualifies(plan: ShapePlan, table: ScanTable) -> bool:
     """Whether `try_read` may be called. Larger tables need the cycle's threads and cancellation."""
     shape = plan.shape
     return (
@@ -48,10 +48,10 @@ def qualifies(plan: Plan, table: Table) -> bool:
     )
 
 
-def read_alone(plan: Plan, table: Table, sample: Sample, operation: Operation) -> Rows | None:
+def try_read(plan: ShapePlan, table: ScanTable, sample: TableSample, operation: Operation) -> Rows | None:
     """Return the result of a read that `qualifies`, or None if it needs a cycle."""
     shape, constants = plan.shape, Constants([[operation.parameters]])
-    covers = [cover_arc(operation.scope, arc) for arc in table.arcs]
+    covers = [coverage(operation.scope, key_range) for key_range in table.ranges]
     if PART in covers or not constants.check(plan.parameters):
         return None
     limit = ROWS_MAX if shape.limit is None else operation.parameters[shape.limit.index]
@@ -59,9 +59,9 @@ def read_alone(plan: Plan, table: Table, sample: Sample, operation: Operation) -
         return None
     terms = [each.term for each in shape.projections]
     sink = AllRows(terms) if shape.limit is None else TopRows(terms, shape.order, np.array([limit]))
-    blocks = [each for each in table.blocks(POINT_BLOCK_ROWS) if covers[each.segment.arc] == WHOLE]
+    blocks = [each for each in table.blocks(POINT_BLOCK_ROWS) if covers[each.segment.range_index] == WHOLE]
     if isinstance(sink, TopRows) and not plan.comparisons:
-        found = _leading(table, sample, blocks, *sink.sort_columns[0], limit)
+        found = _first_rows(table, sample, blocks, *sink.sort_columns[0], limit)
     else:
         tests = []
         for access in plan.comparisons:
@@ -73,8 +73,8 @@ def read_alone(plan: Plan, table: Table, sample: Sample, operation: Operation) -
     for block, rows in found:
         if len(rows):
             sink.add(np.zeros(len(rows), np.int64), [None] * len(terms), block, rows)
-    offsets, values = sink.lay_out(_ONLY, 1)
-    if not are_light(values, offsets.item(1)):
+    offsets, values = sink.lay_out(_SOLE_OPERATION, 1)
+    if not fit_one_page(values, offsets.item(1)):
         return None
     columns = tuple(map(to_column, values or [empty(term.type) for term in terms]))
     head = np.array((operation.number, operation.position, 0), np.int64)
@@ -82,7 +82,9 @@ def read_alone(plan: Plan, table: Table, sample: Sample, operation: Operation) -
     return Rows(head[:1], head[1:2], head[2:], (operation.scope,), offsets, names, columns)
 
 
-def _matching(table: Table, sample: Sample, blocks: list[Block], tests: list[_Test]) -> _Found | None:
+def _matching(
+    table: ScanTable, sample: TableSample, blocks: list[Block], tests: list[_Test]
+) -> _BlockRows | None:
     """Return the live rows that pass all tests; None if they are many or a column must be decoded."""
     expected = float(table.n_stored)
     for n_sampled, _, low, high in tests:
@@ -98,7 +100,7 @@ def _matching(table: Table, sample: Sample, blocks: list[Block], tests: list[_Te
         columns, live = [encoded(block, test[1]) for test in tests], block.live()
         if None in columns:
             return None
-        for rows, _ in kernel(columns, block.n_rows, starts, entries, _ONLY, ROWS_MAX):
+        for rows, _ in kernel(columns, block.n_rows, starts, entries, _SOLE_OPERATION, ROWS_MAX):
             found.append((block, rows if live is None else rows[live[rows]]))
             n_found += len(rows)
             if n_found > ROWS_MAX:
@@ -106,17 +108,17 @@ def _matching(table: Table, sample: Sample, blocks: list[Block], tests: list[_Te
     return found
 
 
-def _leading(
-    table: Table, sample: Sample, blocks: list[Block], column: int, is_descending: bool, limit: int
-) -> _Found | None:
+def _first_rows(
+    table: ScanTable, sample: TableSample, blocks: list[Block], column: int, is_descending: bool, limit: int
+) -> _BlockRows | None:
     """Return the first `limit` rows by a column, with ties, or None.
 
     The sample suggests a threshold, which is correct if at least `limit` rows are within it.
     """
     nulls_lead = not is_descending and any(column in block.segment.valid for block in blocks)
-    if nulls_lead or column in table.pools:
+    if nulls_lead or column in table.dictionaries:
         return None
-    access = Access(column, (), (), ())
+    access = ColumnPath(column, (), (), ())
     keys, rank = sample.sorted_keys(access), 1 + 2 * limit * sample.n_rows // max(table.n_stored, 1)
     if rank >= len(keys):
         return None

@@ -13,12 +13,12 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import Selection, Source
+from crescando.engine.expressions.frame import RowSource, Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.scan.match import query_sets
 from crescando.engine.scan.match.bitmaps import OPERATIONS_MAX, Bitmaps
-from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, Comparisons
-from crescando.engine.scan.match.group import Group, number_places
+from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, ComparisonTable
+from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.keys import Located, locate_group
 from crescando.engine.scan.match.matcher import (
     POINT_BLOCK_ROWS,
@@ -27,10 +27,10 @@ from crescando.engine.scan.match.matcher import (
     Matcher,
     filter_pairs,
 )
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 LARGE_GROUP = 512
 """From this many operations, a shape's own index is cheaper than entries in the comparison table."""
@@ -59,61 +59,68 @@ class BatchMatcher:
     """
 
     def __init__(
-        self, table: Table, groups: Sequence[Group], n_operations: int, evaluator: Evaluator, sample: Sample
+        self,
+        table: ScanTable,
+        groups: Sequence[ShapeGroup],
+        n_operations: int,
+        evaluator: Evaluator,
+        sample: TableSample,
     ) -> None:
         self._table = table
         self._groups = groups
         self._n_operations = n_operations
         self._evaluator = evaluator
         self._sample = sample
-        self._group_of, self._local_of = number_places(groups, n_operations)
+        self._group_of, self._local_of = index_groups(groups, n_operations)
         self._located: dict[int, Located] = {}
         self._matchers: dict[int, Matcher] = {}
-        self._tabled: list[Group] = []
-        self.whole: list[int] = []
+        self._in_table: list[ShapeGroup] = []
+        self.unfiltered: list[int] = []
         self._sets = query_sets.QuerySets(table, n_operations, evaluator, sample)
         self._undecided: dict[int, tuple[Term, ...]] = {}
         """For each group in the query sets, the conjuncts that remain to be checked."""
         is_read_only = all(group.plan.is_read for group in groups)
         for index, group in enumerate(groups):
-            if not group.plan.gives_rows:
+            if not group.plan.is_insert:
                 self._route(index, group, is_read_only)
-        writes = [i for i, group in enumerate(groups) if not (group.plan.is_read or group.plan.gives_rows)]
+        writes = [i for i, group in enumerate(groups) if not (group.plan.is_read or group.plan.is_insert)]
         self.is_write = self.mask(writes) if writes else None
         self._scanned = ~self.mask(self._located) if self._located else None
         self._has_residual = None
-        if any(group.plan.residual for group in self._tabled):
+        if any(group.plan.residual for group in self._in_table):
             self._has_residual = self.mask(i for i, group in enumerate(groups) if group.plan.residual)
-        self._comparisons = Comparisons(table, self._tabled, n_operations, sample) if self._tabled else None
+        self._comparisons = (
+            ComparisonTable(table, self._in_table, n_operations, sample) if self._in_table else None
+        )
         self._scanning = {
             i: x for i, x in self._matchers.items() if i not in self._undecided and i not in self._located
         }
         self._in_sets: Mask | None = None
         self._is_undecided: Mask | None = None
-        self.is_condensed: Mask | None = None
+        self.uses_bitmaps: Mask | None = None
         if table.n_stored >= query_sets.ROWS_MIN:
-            self._find_condensed()
+            self._find_bitmap_reads()
 
-    def _find_condensed(self) -> None:
+    def _find_bitmap_reads(self) -> None:
         groups = self._groups
-        condensed = self.mask_of(
-            each for each in self._tabled if each.plan.condenses and not each.plan.residual
+        as_bitmaps = self.mask_of(
+            each for each in self._in_table if each.plan.reduces_rows and not each.plan.residual
         )
-        if self._comparisons is not None and condensed.any():
+        if self._comparisons is not None and as_bitmaps.any():
             is_frequent = np.zeros(self._n_operations, np.bool_)
             is_frequent[self._comparisons.frequent()] = True
-            condensed &= is_frequent
+            as_bitmaps &= is_frequent
         if self._undecided:
             self._sets.finish()
             self._in_sets = self.mask_of(groups[i] for i in self._undecided)
             undecided = self.mask_of(groups[i] for i, terms in self._undecided.items() if terms)
             self._is_undecided = undecided if undecided.any() else None
-            condensed |= (
-                self.mask_of(groups[i] for i in self._undecided if groups[i].plan.condenses) & ~undecided
+            as_bitmaps |= (
+                self.mask_of(groups[i] for i in self._undecided if groups[i].plan.reduces_rows) & ~undecided
             )
-        self.is_condensed = condensed if condensed.any() else None
+        self.uses_bitmaps = as_bitmaps if as_bitmaps.any() else None
 
-    def _route(self, index: int, group: Group, is_read_only: bool) -> None:
+    def _route(self, index: int, group: ShapeGroup, is_read_only: bool) -> None:
         """Assign a group to key lookups, the query sets, its own matcher or the comparison table."""
         plan = group.plan
         located = locate_group(self._table, group) if plan.fixes_key else None
@@ -129,14 +136,14 @@ class BatchMatcher:
             if not is_futile and self._beats_indexes(index, choice.cost) and self._sets.add(group, choice):
                 self._undecided[index] = choice.undecided
                 return
-        has_other_paths = plan.computed or len(plan.accesses) > len(plan.comparisons)
+        has_other_paths = plan.computed or len(plan.column_paths) > len(plan.comparisons)
         if not fits_table or (has_other_paths and self._matcher(index).path not in plan.comparisons):
             self._matcher(index)
-            if not plan.conjuncts and plan.condenses:
-                self.whole.append(index)
+            if not plan.conjuncts and plan.reduces_rows:
+                self.unfiltered.append(index)
             return
         self._matchers.pop(index, None)
-        self._tabled.append(group)
+        self._in_table.append(group)
 
     def _beats_indexes(self, index: int, cost: float) -> bool:
         return cost <= PATH_COST_MIN or all(cost <= other for _, other in self._matcher(index).costs())
@@ -154,7 +161,7 @@ class BatchMatcher:
         """Return the conjuncts that a group's programs leave to check, or None if it has no programs."""
         return self._undecided.get(index)
 
-    def _is_large(self, group: Group) -> bool:
+    def _is_large(self, group: ShapeGroup) -> bool:
         n, plan = group.constants.n, group.plan
         return n >= LARGE_GROUP or (
             n >= COMPOSITE_GROUP // (2 if kernels.active() == "numpy" else 1)
@@ -168,7 +175,7 @@ class BatchMatcher:
         chosen[list(indices)] = True
         return chosen[self._group_of]
 
-    def mask_of(self, groups: Iterable[Group]) -> Mask:
+    def mask_of(self, groups: Iterable[ShapeGroup]) -> Mask:
         """Return exactly the operations of some groups."""
         chosen = np.zeros(self._n_operations, np.bool_)
         for group in groups:
@@ -176,30 +183,32 @@ class BatchMatcher:
         return chosen
 
     @property
-    def n_looks(self) -> float:
+    def probe_cost(self) -> float:
         """The estimated cost per stored row, in index probes."""
-        n_looks = sum(each.n_looks for each in self._scanning.values()) + self._sets.cost
-        return n_looks + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
+        probe_cost = sum(each.probe_cost for each in self._scanning.values()) + self._sets.cost
+        return probe_cost + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
 
-    def block_rows(self, *, with_whole: bool) -> int:
+    def block_rows(self, *, with_unfiltered: bool) -> int:
         """Return the block size; `with_unfiltered` if the `unfiltered` groups may have to form pairs."""
-        sizes = [m.block_rows for i, m in self._scanning.items() if with_whole or i not in self.whole]
+        sizes = [
+            m.block_rows for i, m in self._scanning.items() if with_unfiltered or i not in self.unfiltered
+        ]
         if self._undecided:
             sizes.append(self._sets.block_rows)
-        if masks := [each for each in (self._in_sets, self.is_condensed) if each is not None]:
+        if masks := [each for each in (self._in_sets, self.uses_bitmaps) if each is not None]:
             n_bitmaps = min(int(np.count_nonzero(np.logical_or.reduce(masks))), OPERATIONS_MAX)
             sizes.append(min(BITMAP_BITS // n_bitmaps, POINT_BLOCK_ROWS))
-        ranges = [group for group in self._tabled if not group.plan.comparisons[0].is_point]
+        ranges = [group for group in self._in_table if not group.plan.comparisons[0].is_point]
         if ranges and (
-            self.is_condensed is None or not all(self.is_condensed[x.order].all() for x in ranges)
+            self.uses_bitmaps is None or not all(self.uses_bitmaps[x.order].all() for x in ranges)
         ):
             sizes.append(WIDE_BLOCK_ROWS)
         return min(sizes, default=POINT_BLOCK_ROWS)
 
-    def get_ready(self) -> None:
+    def build_indexes(self) -> None:
         """Build the indexes that threads will share."""
         for matcher in self._scanning.values():
-            matcher.get_ready()
+            matcher.build_indexes()
 
     def scan(self, block: Block, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         """Yield the matches of the wanted operations on the live rows of a block."""
@@ -218,7 +227,7 @@ class BatchMatcher:
         else:
             yield from self._match(block, scanned, live)
 
-    def _match(self, source: Source, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
+    def _match(self, source: RowSource, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         yield from self._compare(source, wanted, live)
         for bitmaps in self._select_sets(source, wanted, live):
             if isinstance(bitmaps, Matched):
@@ -227,9 +236,9 @@ class BatchMatcher:
             for found in bitmaps.pairs():
                 if self._is_undecided is not None:
                     undecided = self._is_undecided[found.operations]
-                    for index, some in self.by_group(found.pick(undecided)):
+                    for index, subset in self.by_group(found.pick(undecided)):
                         yield from self._filter(
-                            index, source, some.rows, some.operations, self._undecided[index]
+                            index, source, subset.rows, subset.operations, self._undecided[index]
                         )
                     found = found.pick(~undecided)
                 if len(found.rows):
@@ -240,17 +249,17 @@ class BatchMatcher:
                 for found in matcher.match(
                     source, None, skipped if skipped is None or skipped.any() else None, live
                 ):
-                    yield self._placed(index, found)
+                    yield self._to_batch_indices(index, found)
 
     def select(self, block: Block, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps | Matched]:
         """Like `scan` for operations in `uses_bitmaps`, but yield bitmaps wherever no row can fail."""
-        tabled = wanted if self._in_sets is None else wanted & ~self._in_sets
-        if self._comparisons is not None and tabled.any():
-            yield from self._comparisons.select(block, tabled, visible)
+        in_table = wanted if self._in_sets is None else wanted & ~self._in_sets
+        if self._comparisons is not None and in_table.any():
+            yield from self._comparisons.select(block, in_table, visible)
         yield from self._select_sets(block, wanted, visible)
 
     def _select_sets(
-        self, source: Source, wanted: Mask | None, live: Mask | None
+        self, source: RowSource, wanted: Mask | None, live: Mask | None
     ) -> Iterator[Bitmaps | Matched]:
         for found in self._sets.match(source, wanted, live) if self._undecided else ():
             if isinstance(found, Bitmaps):
@@ -259,13 +268,15 @@ class BatchMatcher:
             for index in np.unique(self._group_of[found.operations]).tolist():
                 skipped = ~np.isin(self._groups[index].order, found.operations)
                 for matched in self._matcher(index).match(source, found.rows, skipped):
-                    yield self._placed(index, matched)
+                    yield self._to_batch_indices(index, matched)
 
-    def rematch(self, source: Source, indices: Sequence[int], start: int, stop: int) -> Iterator[Matched]:
+    def rematch(self, source: RowSource, indices: Sequence[int], start: int, stop: int) -> Iterator[Matched]:
         """Yield the matches on row images of some groups' operations at batch indices ``start:stop``."""
         if self._comparisons is not None:
             if self._comparisons.is_stale:
-                self._comparisons = Comparisons(self._table, self._tabled, self._n_operations, self._sample)
+                self._comparisons = ComparisonTable(
+                    self._table, self._in_table, self._n_operations, self._sample
+                )
             wanted = self.mask(indices)
             wanted[:start] = wanted[stop:] = False
             yield from self._compare(source, wanted, None)
@@ -274,35 +285,35 @@ class BatchMatcher:
                 low, high = self._groups[index].order.searchsorted((start, stop)).tolist()
                 if high > low:
                     for found in self._matcher(index).window(low, high).match(source, None):
-                        yield self._placed(index, found)
+                        yield self._to_batch_indices(index, found)
 
     def by_group(self, found: Matched) -> Iterator[tuple[int, Matched]]:
         """Split matches by group, and number the operations within each."""
         return found.split(self._group_of, len(self._groups), self._local_of)
 
-    def _placed(self, index: int, found: Matched) -> Matched:
+    def _to_batch_indices(self, index: int, found: Matched) -> Matched:
         order = self._groups[index].order
         if len(order) == self._n_operations:
             return found
         return Matched(found.rows, order[found.operations], found.errors)
 
-    def _compare(self, source: Source, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
+    def _compare(self, source: RowSource, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         for rows, operations in self._comparisons.match(source, wanted) if self._comparisons else ():
             found = Matched(rows, operations, None)
             if live is not None:
                 found = found.pick(live[rows])
             if self._has_residual is not None:
                 undecided = self._has_residual[found.operations]
-                for index, some in self.by_group(found.pick(undecided)):
+                for index, subset in self.by_group(found.pick(undecided)):
                     residual = self._groups[index].plan.residual
-                    yield from self._filter(index, source, some.rows, some.operations, residual)
+                    yield from self._filter(index, source, subset.rows, subset.operations, residual)
                 found = found.pick(~undecided)
             if len(found.rows):
                 yield found
 
     def _filter(
-        self, index: int, source: Source, rows: I64, operations: I64, terms: tuple[Term, ...]
+        self, index: int, source: RowSource, rows: I64, operations: I64, terms: tuple[Term, ...]
     ) -> Iterator[Matched]:
         constants = self._groups[index].constants
         for found in filter_pairs(source, rows, operations, terms, constants, self._evaluator):
-            yield self._placed(index, found)
+            yield self._to_batch_indices(index, found)

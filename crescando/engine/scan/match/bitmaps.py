@@ -17,7 +17,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.query_sets import list_rows
-from crescando.engine.scan.match.index import cut
+from crescando.engine.scan.match.index import chunk_bounds
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.storage.segment import Block
 
@@ -36,10 +36,10 @@ class Bitmaps:
     def pick(self, chosen: I64) -> Bitmaps:
         """Return the bitmaps at some ascending indices."""
         first, n = int(chosen[0]) if len(chosen) else 0, len(chosen)
-        some = slice(first, first + n) if n and chosen[-1] == first + n - 1 else chosen
-        return Bitmaps(self.operations[some], self.words[some], self.counts[some])
+        subset = slice(first, first + n) if n and chosen[-1] == first + n - 1 else chosen
+        return Bitmaps(self.operations[subset], self.words[subset], self.counts[subset])
 
-    def pieces(self, block: Block, n_rows: int) -> Iterator[tuple[Block, Bitmaps]]:
+    def split(self, block: Block, n_rows: int) -> Iterator[tuple[Block, Bitmaps]]:
         """Split a block and its bitmaps into sub-blocks of about `n_rows` rows."""
         step = max(n_rows // 64, 1)
         if step >= self.words.shape[1]:
@@ -47,8 +47,13 @@ class Bitmaps:
             return
         for first in range(0, self.words.shape[1], step):
             words, start = self.words[:, first : first + step].copy(), block.start + 64 * first
-            piece = Block(block.segment, start, min(start + 64 * step, block.stop), block.types, block.pools)
-            yield piece, Bitmaps(self.operations, words, np.bitwise_count(words).sum(axis=1, dtype=np.int64))
+            sub_block = Block(
+                block.segment, start, min(start + 64 * step, block.stop), block.types, block.dictionaries
+            )
+            yield (
+                sub_block,
+                Bitmaps(self.operations, words, np.bitwise_count(words).sum(axis=1, dtype=np.int64)),
+            )
 
     def mask(self, index: int, n_rows: int) -> Mask:
         """Return one bitmap with a byte per row."""
@@ -56,14 +61,14 @@ class Bitmaps:
 
     def padded(self, numbers: NDArray[Any], dtype: type[np.signedinteger[Any]]) -> NDArray[Any]:
         """Return a number for each row as `reduce_lanes` needs them, aligned to cache lines."""
-        room = np.empty(64 * self.words.shape[1] + 16, dtype)
-        aligned = room[-room.ctypes.data % 64 // room.itemsize :][: len(room) - 16]
+        buffer = np.empty(64 * self.words.shape[1] + 16, dtype)
+        aligned = buffer[-buffer.ctypes.data % 64 // buffer.itemsize :][: len(buffer) - 16]
         aligned[: len(numbers)] = numbers
         return aligned
 
     def pairs(self) -> Iterator[Matched]:
         """Yield the matches as (row, operation) pairs, in chunks of bounded size."""
-        for start, stop in cut(self.counts) if self.counts.any() else ():
+        for start, stop in chunk_bounds(self.counts) if self.counts.any() else ():
             counts = self.counts[start:stop]
             rows = kernels.selected(list_rows)(self.words[start:stop], counts)
             yield Matched(rows, self.operations[start:stop].repeat(counts), None)

@@ -15,23 +15,23 @@ from typing import Any
 import numpy as np
 
 from crescando.engine import kernels
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.columns.string_heap import Texts
+from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import Source, taken
+from crescando.engine.expressions.frame import RowSource, gather
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.comparing import Encoded, select, sweep, verify
-from crescando.engine.plan import Access
+from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.index import PIECE_PAIRS, Pairs
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.match.index import CHUNK_PAIRS, Pairs
 from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
 from crescando.engine.scan.match.keys import compare_physically
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 SWEEPS_PER_PROBE = 48
@@ -52,7 +52,7 @@ _BASE_MAX = 1 << 62
 """Offsets from a larger base may wrap around, which breaks their order."""
 
 
-class Comparisons:
+class ComparisonTable:
     """The `Plan.comparisons` of some groups, with operations identified by their batch index.
 
     Each entry is (slot, low, high, opcode): a closed interval of keys for the column in that slot. An
@@ -60,15 +60,17 @@ class Comparisons:
     are dropped.
     """
 
-    def __init__(self, table: Table, groups: Sequence[Group], n_operations: int, sample: Sample) -> None:
+    def __init__(
+        self, table: ScanTable, groups: Sequence[ShapeGroup], n_operations: int, sample: TableSample
+    ) -> None:
         self._table = table
-        alike: dict[object, list[tuple[Access, Group]]] = {}
+        by_form: dict[object, list[tuple[ColumnPath, ShapeGroup]]] = {}
         for group in groups:
             for access in group.plan.comparisons:
-                alike.setdefault(access.form, []).append((access, group))
-        self._accesses = [uses[0][0] for uses in alike.values()]
+                by_form.setdefault(access.signature, []).append((access, group))
+        self._accesses = [uses[0][0] for uses in by_form.values()]
         slots, lows, highs, sampled, owners = fields = [list[int]() for _ in range(5)]
-        for slot, uses in enumerate(alike.values()):
+        for slot, uses in enumerate(by_form.values()):
             low, high = intervals(table, [(access, group.constants) for access, group in uses])
             slots += [slot] * len(low)
             lows += low
@@ -104,8 +106,8 @@ class Comparisons:
         return self._n_strings is not None and self._n_strings != self._count_strings()
 
     def _count_strings(self) -> int:
-        pools = self._table.pools
-        return sum(len(pools.get(access.column, ())) for access in self._accesses)
+        dictionaries = self._table.dictionaries
+        return sum(len(dictionaries.get(access.column, ())) for access in self._accesses)
 
     def cost(self, wanted: Mask | None) -> float:
         """Estimate the cost per row, in index probes; a candidate counts as one."""
@@ -126,17 +128,17 @@ class Comparisons:
         frequent: I64 = self._operations[is_frequent & ~self._is_selective]
         return frequent
 
-    def select(self, source: Source, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps]:
+    def select(self, source: RowSource, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps]:
         """Yield the visible rows for which the comparisons of the wanted operations hold."""
         columns: list[Encoded | None] = [None] * len(self._accesses)
         for slot in np.bincount(self._entries[:, 0][wanted[self._owners]]).nonzero()[0].tolist():
             column_id = self._accesses[slot].column
             columns[slot] = encoded(source, column_id) or decoded(source, column_id)
         kernel, among = kernels.selected(select), None if visible is None else packed(visible)
-        for some in slices(self._operations[wanted[self._operations]]):
-            yield Bitmaps(some, *kernel(columns, source.n_rows, self._starts, self._entries, some, among))
+        for subset in slices(self._operations[wanted[self._operations]]):
+            yield Bitmaps(subset, *kernel(columns, source.n_rows, self._starts, self._entries, subset, among))
 
-    def match(self, source: Source, wanted: Mask | None) -> Iterator[Pairs]:
+    def match(self, source: RowSource, wanted: Mask | None) -> Iterator[Pairs]:
         """Yield the pairs of rows, including tombstones, and wanted operations whose comparisons hold."""
         operations, leading, selective = self._operations, self._leading, self._is_selective
         if wanted is not None:
@@ -161,18 +163,18 @@ class Comparisons:
             columns[slot] = decoded(source, self._accesses[slot].column)
             skipped.remove(slot)
         table = self._starts, self._entries
-        for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, PIECE_PAIRS):
+        for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, CHUNK_PAIRS):
             yield self._test_skipped(source, skipped, *pairs)
 
-    def _is_worth_probing(self, source: Source, slot: int, n_operations: int) -> bool:
+    def _is_worth_probing(self, source: RowSource, slot: int, n_operations: int) -> bool:
         # Sequential codes are searched without reading each row.
-        if isinstance(source, Block) and source.counts_up(self._accesses[slot].column):
+        if isinstance(source, Block) and source.has_sequential_codes(self._accesses[slot].column):
             return True
         return (n_operations - SWEEPS_PER_PROBE) * source.n_rows >= INDEX_TESTS_MIN
 
     def _probe(
         self,
-        source: Source,
+        source: RowSource,
         columns: list[Encoded | None],
         skipped: list[int],
         slot: int,
@@ -191,7 +193,7 @@ class Comparisons:
             kept = slice(None) if wanted is None else wanted[operations]
             yield rows[kept], operations[kept]
 
-    def _test_skipped(self, source: Source, slots: list[int], rows: I64, operations: I64) -> Pairs:
+    def _test_skipped(self, source: RowSource, slots: list[int], rows: I64, operations: I64) -> Pairs:
         """Test the columns that the kernel cannot read, decoding only the surviving rows."""
         for slot in slots if len(rows) else ():
             entries = (self._entries[:, 0] == slot).nonzero()[0]
@@ -200,33 +202,37 @@ class Comparisons:
             at = entry_of[operations]
             kept = at < 0
             tested = (~kept).nonzero()[0]
-            value = taken(source, self._accesses[slot].column, rows[tested])
+            value = gather(source, self._accesses[slot].column, rows[tested])
             keys, at = value_keys(value), at[tested]
             kept[tested] = (keys >= self._entries[at, 1]) & (keys <= self._entries[at, 2]) & value.known()
             rows, operations = rows[kept], operations[kept]
         return rows, operations
 
 
-def intervals(table: Table, uses: list[tuple[Access, Constants]]) -> tuple[list[int], list[int]]:
+def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tuple[list[int], list[int]]:
     """Convert the constants of comparisons with the same `Access.form` to closed intervals of keys."""
     access = uses[0][0]
-    kind, pool = table.types[access.column], table.pools.get(access.column)
+    kind, dictionary = table.types[access.column], table.dictionaries.get(access.column)
     lists: list[list[Any]] = [[] for _ in access.comparisons]
     for each, constants in uses:
         for values, (_, parameter) in zip(lists, each.comparisons, strict=True):
             values += constants.items(parameter.index)
-    _, comparisons = access.form
-    if pool is not None and len(lists) == 1:
+    _, comparisons = access.signature
+    if dictionary is not None and len(lists) == 1:
         strings = [each for each in dict.fromkeys(lists[0]) if each is not None]
         is_few = len(strings) <= _FEW_STRINGS
-        found = map(pool.find, strings) if is_few else pool.find_texts(Texts.of(strings)).tolist()
+        found = (
+            map(dictionary.find, strings)
+            if is_few
+            else dictionary.find_array(StringArray.of(strings)).tolist()
+        )
         known = {None: -1, **dict(zip(strings, found, strict=True))}
         codes = [known[each] for each in lists[0]]
         # The code of a missing string, -1, makes the interval empty.
         return [max(code, 0) for code in codes] if -1 in codes else codes, codes
     if _are_keys(kind, comparisons) and None not in lists[0] and None not in lists[-1]:
         return lists[0], lists[-1]
-    low, high, _ = bounds_of(comparisons, kind, pool, Constants([list(zip(*lists, strict=True))]))
+    low, high, _ = bounds_of(comparisons, kind, dictionary, Constants([list(zip(*lists, strict=True))]))
     return low.tolist(), high.tolist()
 
 
@@ -234,10 +240,10 @@ def intervals(table: Table, uses: list[tuple[Access, Constants]]) -> tuple[list[
 def _are_keys(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
     """Whether the constants are the bounds of the interval, without conversion."""
     is_closed = [op for op, _ in comparisons] in (["="], [">=", "<="])
-    return is_closed and all(compare_physically(kind, given.type) for _, given in comparisons)
+    return is_closed and all(compare_physically(kind, parameter.type) for _, parameter in comparisons)
 
 
-def encoded(source: Source, column_id: int) -> Encoded | None:
+def encoded(source: RowSource, column_id: int) -> Encoded | None:
     """Return a column in the kernel's format, or None if stored rows would have to be decoded."""
     if not isinstance(source, Block):
         return decoded(source, column_id)
@@ -247,12 +253,12 @@ def encoded(source: Source, column_id: int) -> Encoded | None:
         return (
             None if lane.dtype == np.float32 else (lane, 0, int(lane.dtype.kind != "f"), valid, source.start)
         )
-    if isinstance(lane, Narrowed) and abs(lane.base) < _BASE_MAX:
+    if isinstance(lane, FrameOfReference) and abs(lane.base) < _BASE_MAX:
         return lane.numbers, lane.base, lane.scale, valid, source.start
     return None
 
 
-def decoded(source: Source, column_id: int) -> Encoded:
+def decoded(source: RowSource, column_id: int) -> Encoded:
     """Return the values of a column in the kernel's format."""
     return encoded_value(source.column(column_id))
 

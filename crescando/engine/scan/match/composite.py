@@ -18,8 +18,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, expand
-from crescando.engine.kernels.probing import append_digit, fold, within
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, expand_ranges
+from crescando.engine.kernels.probing import append_digit, mix_column, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
@@ -50,7 +50,7 @@ class CompositeIndex:
             self._shifts[-1] = shift = _bucket_shift(low, high)
             first, last = low >> np.int64(shift), high >> np.int64(shift)
             counts = last - first + 1
-            digits = [np.repeat(digit, counts) for digit in digits[:-1]] + [expand(first, counts)]
+            digits = [np.repeat(digit, counts) for digit in digits[:-1]] + [expand_ranges(first, counts)]
             owners = np.repeat(owners, counts)
         self._bases = [int(digit.min(initial=KEY_MAX)) for digit in digits]
         self._sizes = [
@@ -58,46 +58,46 @@ class CompositeIndex:
             for digit, base in zip(digits, self._bases, strict=True)
         ]
         self._is_exact = prod(self._sizes) <= KEY_MAX
-        numbers = self._numbers(digits, [0] * len(digits)).astype(np.int64, copy=False)
+        combined = self._combine(digits, [0] * len(digits)).astype(np.int64, copy=False)
         self._index: PointIndex | RangedPointIndex
         if has_range:
-            self._index = RangedPointIndex(numbers, owners, *(side[owners] for side in bounds[-1]))
+            self._index = RangedPointIndex(combined, owners, *(side[owners] for side in bounds[-1]))
         else:
-            self._index = PointIndex(numbers, owners)
+            self._index = PointIndex(combined, owners)
 
-    def _numbers(self, keys: Sequence[NDArray[Any]], shifts: Sequence[int]) -> NDArray[Any]:
+    def _combine(self, keys: Sequence[NDArray[Any]], shifts: Sequence[int]) -> NDArray[Any]:
         """Return the combined key of each row."""
         n = len(keys[0])
         if not self._is_exact:
             mixed = np.zeros(n, np.uint64)
-            for some, shift in zip(keys, shifts, strict=True):
-                kernels.selected(fold)(mixed, some, shift)
+            for column, shift in zip(keys, shifts, strict=True):
+                kernels.selected(mix_column)(mixed, column, shift)
             return mixed.view(np.int64)
-        into = np.zeros(n, np.int32 if prod(self._sizes) <= _NARROW_MAX else np.int64)
+        combined = np.zeros(n, np.int32 if prod(self._sizes) <= _NARROW_MAX else np.int64)
         for digit in zip(keys, self._bases, shifts, self._sizes, strict=True):
-            kernels.selected(append_digit)(into, *digit)
-        return into
+            kernels.selected(append_digit)(combined, *digit)
+        return combined
 
     def probe(self, keys: Sequence[NDArray[Any]]) -> Iterator[Pairs]:
         """Yield the matching (row, operation) pairs in chunks, given one key array per column."""
-        numbers = self._numbers(keys, self._shifts)
+        combined = self._combine(keys, self._shifts)
         if isinstance(self._index, RangedPointIndex):
-            pairs = self._index.probe_both(numbers, keys[-1])
-            unproven = range(len(keys) - 1)
+            pairs = self._index.probe_both(combined, keys[-1])
+            unverified = range(len(keys) - 1)
         else:
-            pairs = self._index.probe(numbers)
-            unproven = range(len(keys))
+            pairs = self._index.probe(combined)
+            unverified = range(len(keys))
         if self._is_exact:
             return pairs
-        return self._proven(pairs, keys, unproven)
+        return self._verified(pairs, keys, unverified)
 
-    def _proven(
-        self, pairs: Iterator[Pairs], keys: Sequence[NDArray[Any]], unproven: Sequence[int]
+    def _verified(
+        self, pairs: Iterator[Pairs], keys: Sequence[NDArray[Any]], unverified: Sequence[int]
     ) -> Iterator[Pairs]:
         """Remove the pairs that are hash collisions."""
         for rows, operations in pairs:
             inside: Mask = np.ones(len(rows), np.bool_)
-            for part in unproven:
+            for part in unverified:
                 inside &= kernels.selected(within)(keys[part], rows, operations, *self._bounds[part])
             kept = inside.nonzero()[0]
             yield rows[kept], operations[kept]

@@ -17,11 +17,11 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame, Source
+from crescando.engine.expressions.frame import Frame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import as_integers
-from crescando.engine.plan import Computed
-from crescando.engine.scan.match.index import PIECE_PAIRS, Index, IntervalIndex, Pairs, PointIndex
+from crescando.engine.plan import ComputedPath
+from crescando.engine.scan.match.index import CHUNK_PAIRS, Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.scan.match.join import bounds_of, value_keys
 from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
@@ -44,38 +44,40 @@ class ComputedJoin:
     `constants` covers the whole group; `operations` selects the members to index.
     """
 
-    def __init__(self, access: Computed, constants: Constants, operations: I64, evaluator: Evaluator) -> None:
+    def __init__(
+        self, access: ComputedPath, constants: Constants, operations: I64, evaluator: Evaluator
+    ) -> None:
         self._access = access
         self._constants = constants
         self._evaluator = evaluator
         low, high, owners = bounds_of(access.comparisons, access.term.type, None, constants)
-        filled = low <= high
+        non_empty = low <= high
         self._variants = []
-        for some in variants(access.term, constants, operations):
+        for subset in variants(access.term, constants, operations):
             wanted = np.zeros(constants.n, np.bool_)
-            wanted[some] = True
-            kept = (wanted[owners] & filled).nonzero()[0]
+            wanted[subset] = True
+            kept = (wanted[owners] & non_empty).nonzero()[0]
             parts = low[kept], high[kept], owners[kept]
             index: Index = PointIndex(parts[0], parts[2]) if access.is_point else IntervalIndex(*parts)
-            self._variants.append(_Variant(some, index))
+            self._variants.append(_Variant(subset, index))
 
-    def probe(self, source: Source, rows: I64 | None) -> Iterator[Pairs]:
+    def probe(self, source: RowSource, rows: I64 | None) -> Iterator[Pairs]:
         """Like `candidates`, but yield only the pairs."""
         return ((at, operations) for at, operations, _ in self.candidates(source, rows))
 
-    def candidates(self, source: Source, rows: I64 | None) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
+    def candidates(self, source: RowSource, rows: I64 | None) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
         """Yield chunks of (rows, operations, conjuncts left to check) for `rows`, or all rows if None."""
         for variant in self._variants:
-            stand_in = int(variant.operations[0])
-            frame = Frame(source, self._constants, rows, stand_in, self._evaluator)
-            value = evaluate(self._access.term, frame).spread(frame.n_rows)
+            representative = int(variant.operations[0])
+            frame = Frame(source, self._constants, rows, representative, self._evaluator)
+            value = evaluate(self._access.term, frame).broadcast(frame.n_rows)
             if value.error is not None:
-                erring = value.error.nonzero()[0]
-                step = max(PIECE_PAIRS // max(len(erring), 1), 1)
-                for start in range(0, len(variant.operations) if len(erring) else 0, step):
-                    some = variant.operations[start : start + step]
-                    at = np.tile(erring if rows is None else rows[erring], len(some))
-                    yield at, np.repeat(some, len(erring)), self._access.whole
+                failing = value.error.nonzero()[0]
+                step = max(CHUNK_PAIRS // max(len(failing), 1), 1)
+                for start in range(0, len(variant.operations) if len(failing) else 0, step):
+                    subset = variant.operations[start : start + step]
+                    at = np.tile(failing if rows is None else rows[failing], len(subset))
+                    yield at, np.repeat(subset, len(failing)), self._access.conjuncts
             known = value.known() if value.valid is not None or value.error is not None else None
             for found, operations in variant.index.probe(value_keys(value)):
                 if known is not None:
@@ -96,8 +98,8 @@ def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
         if value.valid is not None:
             keys = np.where(value.valid, keys, 0)
             number = 2 * number + value.valid
-        distinct, place = np.unique(keys, return_inverse=True)
-        _, number = np.unique(number * len(distinct) + place, return_inverse=True)
+        distinct, inverse = np.unique(keys, return_inverse=True)
+        _, number = np.unique(number * len(distinct) + inverse, return_inverse=True)
     order = np.argsort(number, kind="stable")
     starts = np.flatnonzero(np.diff(number[order], prepend=-1))
     return np.split(operations[order], starts[1:])

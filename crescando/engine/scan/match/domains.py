@@ -12,9 +12,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.expressions.values import Value
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 VALUES_MAX = 1 << 17
 """The largest domain. Evaluating a test on it cannot be cancelled."""
@@ -26,25 +26,25 @@ ROWS_PER_VALUE = 4
 class Domain:
     """A source of one column, in which a stored value or code has the index ``value - low``."""
 
-    def __init__(self, table: Table, column_id: int, values: NDArray[Any], low: int = 0) -> None:
+    def __init__(self, table: ScanTable, column_id: int, values: NDArray[Any], low: int = 0) -> None:
         self.column_id, self.low, self.n_rows = column_id, low, len(values) + 1
         valid = np.arange(self.n_rows) < len(values)
         data = np.concatenate((values, values[:1]))
-        self._value = Value(table.types[column_id], data, valid, None, table.pools.get(column_id))
+        self._value = Value(table.types[column_id], data, valid, None, table.dictionaries.get(column_id))
 
     def column(self, column_id: int) -> Value:
         """Return the values."""
         return self._value
 
 
-def listed_domain(table: Table, column_id: int) -> Domain | None:
+def small_domain(table: ScanTable, column_id: int) -> Domain | None:
     """Return the dictionary, or the integers between the extremes; None if these are many."""
-    kind, pool = table.types[column_id], table.pools.get(column_id)
+    kind, dictionary = table.types[column_id], table.dictionaries.get(column_id)
     n_max = min(VALUES_MAX, table.n_stored // ROWS_PER_VALUE)
-    if pool is not None:
-        if not 0 < len(pool) <= n_max:
+    if dictionary is not None:
+        if not 0 < len(dictionary) <= n_max:
             return None
-        return Domain(table, column_id, np.arange(len(pool), dtype=np.int32))
+        return Domain(table, column_id, np.arange(len(dictionary), dtype=np.int32))
     if kind.is_float:
         return None
     ends: list[int] = []
@@ -53,7 +53,7 @@ def listed_domain(table: Table, column_id: int) -> Domain | None:
         if n_rows == 0:
             continue
         # The values of NULL rows only widen the range. Offsets from a large base may wrap around.
-        if isinstance(lane, Narrowed) and lane.numbers.ndim == 1:
+        if isinstance(lane, FrameOfReference) and lane.numbers.ndim == 1:
             numbers = lane.numbers[:n_rows]
             ends += (lane.base + lane.scale * int(each) for each in (numbers.min(), numbers.max()))
         else:

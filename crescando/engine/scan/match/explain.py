@@ -13,15 +13,15 @@ from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
-from crescando.engine.plan import Access, Computed, Plan, n_nodes
+from crescando.engine.plan import ColumnPath, ComputedPath, ShapePlan, n_nodes
 from crescando.engine.scan.match.batch import BatchMatcher
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.operations import by_shape
 from crescando.engine.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.types import FULL_RING, ProcessId
 
 NODE_COST = 5.0
@@ -29,18 +29,22 @@ NODE_COST = 5.0
 
 
 def explain(
-    table: Table, plan: Plan, parameters: tuple[object, ...], evaluator: Evaluator, block_rows: int | None
+    table: ScanTable,
+    plan: ShapePlan,
+    parameters: tuple[object, ...],
+    evaluator: Evaluator,
+    block_rows: int | None,
 ) -> Explained:
     """Return the plan of one operation, following the routing of `BatchMatcher`."""
     names = {column.id: column.name for column in table.schema.columns}
     head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active()
-    if plan.gives_rows:
+    if plan.is_insert:
         return Explained(*head, 0, (AccessPath("key lookup for each input row", "key", 1.0),), kernel_set)
-    constants, sample = Constants([[parameters]]), Sample(table)
+    constants, sample = Constants([[parameters]]), TableSample(table)
     matcher = Matcher(plan, constants, np.zeros(1, np.int64), table, evaluator, sample)
 
     ((_, members),) = by_shape([Operation(0, ProcessId("", ""), 0, plan.shape, parameters, (FULL_RING,))])
-    routed = BatchMatcher(table, [Group(plan, members, constants)], 1, evaluator, sample)
+    routed = BatchMatcher(table, [ShapeGroup(plan, members, constants)], 1, evaluator, sample)
 
     def without(rest: tuple[Term, ...]) -> tuple[Term, ...]:
         left = set(map(id, rest))
@@ -54,15 +58,15 @@ def explain(
     paths = {path: AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()}
     path, size = matcher.path, matcher.block_rows
     tester: str = kernel_set
-    only_comparisons = not plan.computed and len(plan.accesses) == len(plan.comparisons)
+    only_comparisons = not plan.computed and len(plan.column_paths) == len(plan.comparisons)
     if plan.fixes_key and (key := split_key(table, plan)):
         text = " and ".join(f"{names[column]} = ?" for column in table.key_ids)
         chosen = AccessPath(text, "point" if len(table.key_ids) == 1 else "composite", 0.0)
         step, rest, passing, tester = f"look up the primary key: {text}", key[1], 0.0, ""
     elif (undecided := routed.undecided(0)) is not None:
-        chosen = AccessPath(_conjunction(without(undecided), names), "scan", routed.n_looks)
+        chosen = AccessPath(_conjunction(without(undecided), names), "scan", routed.probe_cost)
         step, rest = f"match query sets with {kernel_set}: {chosen.text}", undecided
-        passing, size = share(without(rest)), routed.block_rows(with_whole=False)
+        passing, size = share(without(rest)), routed.block_rows(with_unfiltered=False)
     elif plan.comparisons and (only_comparisons or path in plan.comparisons):
         ordered = [paths[each] for each in sorted(plan.comparisons, key=lambda a: share(without(a.others)))]
         chosen, rest, passing = ordered[0], plan.residual, share(without(plan.residual))
@@ -70,7 +74,7 @@ def explain(
         size = POINT_BLOCK_ROWS if plan.comparisons[0].is_point else WIDE_BLOCK_ROWS
     elif path is not None:
         chosen, rest = paths[path], path.rest
-        passing = share(without(path.others if isinstance(path, Access) else rest))
+        passing = share(without(path.others if isinstance(path, ColumnPath) else rest))
         step = f"probe an index of the constants with {kernel_set}: {chosen.text}"
     else:
         step, rest, passing, tester = "scan every row", plan.conjuncts, 1.0, ""
@@ -100,16 +104,16 @@ def _output_steps(shape: Shape, names: dict[int, str]) -> Iterator[str]:
 
 
 def _kind(path: Path) -> str:
-    if isinstance(path, Computed):
+    if isinstance(path, ComputedPath):
         return "computed"
-    if not isinstance(path, Access):
+    if not isinstance(path, ColumnPath):
         return "composite"
     operator = path.comparisons[0][0]
     return {"=": "point", "in": "list", "like": "prefix"}.get(operator, "range")
 
 
 def _text(path: Path, names: dict[int, str]) -> str:
-    if isinstance(path, Computed):
+    if isinstance(path, ComputedPath):
         left = _render(path.term, names)
         return " and ".join(f"{left} {operator} ?" for operator, _ in path.comparisons)
     return " and ".join(

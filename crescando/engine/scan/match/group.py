@@ -15,9 +15,9 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.plan import Plan
-from crescando.engine.statement.arcs import NONE, PART, WHOLE, cover_arc
-from crescando.engine.statement.operations import Members
+from crescando.engine.plan import ShapePlan
+from crescando.engine.statement.arcs import NONE, PART, WHOLE, coverage
+from crescando.engine.statement.operations import OperationArrays
 from crescando.engine.storage.segment import Block
 from crescando.types import FULL_RING, KeyRange, Scope
 
@@ -40,59 +40,59 @@ class Coverage:
 
     scope: I64
     scopes: tuple[Scope, ...]
-    arcs: NDArray[np.uint8]
-    _is_seen: list[bool] = field(init=False)
-    is_cut: list[bool] = field(init=False)
-    _blind: dict[int, Mask] = field(init=False, default_factory=dict)
+    overlap: NDArray[np.uint8]
+    _is_in_all_scopes: list[bool] = field(init=False)
+    is_partial: list[bool] = field(init=False)
+    _skipped: dict[int, Mask] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         # Precomputed, since every block needs them.
-        self._is_seen = (self.arcs != NONE).all(axis=0).tolist()
-        self.is_cut = (self.arcs == PART).any(axis=0).tolist()
+        self._is_in_all_scopes = (self.overlap != NONE).all(axis=0).tolist()
+        self.is_partial = (self.overlap == PART).any(axis=0).tolist()
 
-    def skipped(self, arc: int) -> Mask | None:
+    def skipped(self, range_index: int) -> Mask | None:
         """Return which operations have none of a key range in scope, or None if there are none."""
-        if self._is_seen[arc]:
+        if self._is_in_all_scopes[range_index]:
             return None
-        blind = self._blind.get(arc)
-        if blind is None:
-            blind = self._blind[arc] = self.arcs[self.scope, arc] == NONE
-        return blind
+        skipped = self._skipped.get(range_index)
+        if skipped is None:
+            skipped = self._skipped[range_index] = self.overlap[self.scope, range_index] == NONE
+        return skipped
 
-    def inside(self, operations: I64, arc: int, block: Block, rows: I64) -> Mask | None:
+    def inside(self, operations: I64, range_index: int, block: Block, rows: I64) -> Mask | None:
         """Like `visible` for rows of one block; no operation may be `skipped` for its key range."""
-        if not self.is_cut[arc]:
+        if not self.is_partial[range_index]:
             return None
-        return self.visible(operations, arc, block.positions(rows))
+        return self.visible(operations, range_index, block.positions(rows))
 
-    def visible(self, operations: I64, arcs: I64 | int, positions: U64) -> Mask | None:
+    def visible(self, operations: I64, range_indexes: I64 | int, positions: U64) -> Mask | None:
         """Return which pairs of an operation and a row's ring position are in scope, or None if all are."""
-        if (self.arcs[:, arcs] == WHOLE).all():
+        if (self.overlap[:, range_indexes] == WHOLE).all():
             return None
-        cover = self.arcs[self.scope[operations], arcs]
-        if (cover == WHOLE).all():
+        coverage_of = self.overlap[self.scope[operations], range_indexes]
+        if (coverage_of == WHOLE).all():
             return None
-        seen: Mask = cover == WHOLE
-        cut = (cover == PART).nonzero()[0]
-        numbers = self.scope[operations[cut]]
+        in_scope: Mask = coverage_of == WHOLE
+        partial = (coverage_of == PART).nonzero()[0]
+        numbers = self.scope[operations[partial]]
         for number in np.unique(numbers).tolist():
-            pairs = cut[numbers == number]
+            pairs = partial[numbers == number]
             at = positions[pairs]
             for low, high in self.scopes[number]:
-                seen[pairs] |= (at >= np.uint64(low)) & (at <= np.uint64(high))
-        return seen
+                in_scope[pairs] |= (at >= np.uint64(low)) & (at <= np.uint64(high))
+        return in_scope
 
 
 @dataclass(slots=True)
-class Group:
+class ShapeGroup:
     """The operations of a batch that have one shape, with their plan and parameter values.
 
     `read.families` also merges reads of several shapes with the same output into one group. That group has
     the first shape's plan and no constants, and is used only to collect results.
     """
 
-    plan: Plan
-    members: Members
+    plan: ShapePlan
+    members: OperationArrays
     constants: Constants
     every: I64 = field(init=False)
 
@@ -105,7 +105,7 @@ class Group:
         return self.members.order
 
 
-def number_places(groups: Sequence[Group], n_operations: int) -> tuple[I64, I64]:
+def index_groups(groups: Sequence[ShapeGroup], n_operations: int) -> tuple[I64, I64]:
     """Return the group and the local index for each batch index; both are 0 for an operation in no group."""
     group_of = np.zeros(n_operations, np.int64)
     if groups and len(groups[0].every) == n_operations:
@@ -117,20 +117,24 @@ def number_places(groups: Sequence[Group], n_operations: int) -> tuple[I64, I64]
     return group_of, local_of
 
 
-def cover(groups: Sequence[Group], n_operations: int, arcs: tuple[KeyRange, ...]) -> Coverage | None:
+def coverage_of(
+    groups: Sequence[ShapeGroup], n_operations: int, ranges: tuple[KeyRange, ...]
+) -> Coverage | None:
     """Return the coverage of a batch, or None if every operation sees every row, as writes always do."""
     reads = [group.members for group in groups if group.plan.is_read]
     numbers: dict[Scope, int] = {(FULL_RING,): 0}
-    named = [[numbers.setdefault(scope, len(numbers)) for scope in members.scopes] for members in reads]
-    table = b"".join([_cover_arcs(scope, arcs) for scope in numbers])
+    scope_numbers = [
+        [numbers.setdefault(scope, len(numbers)) for scope in members.scopes] for members in reads
+    ]
+    table = b"".join([_overlaps(scope, ranges) for scope in numbers])
     if table.count(WHOLE) == len(table):
         return None
     scope = np.zeros(n_operations, np.int64)
-    for members, own in zip(reads, named, strict=True):
+    for members, own in zip(reads, scope_numbers, strict=True):
         scope[members.order] = own[0] if len(own) == 1 else np.array(own)[members.scope]
     return Coverage(scope, tuple(numbers), np.frombuffer(table, np.uint8).reshape(len(numbers), -1))
 
 
 @lru_cache(maxsize=256)
-def _cover_arcs(scope: Scope, arcs: tuple[KeyRange, ...]) -> bytes:
-    return bytes(cover_arc(scope, arc) for arc in arcs)
+def _overlaps(scope: Scope, ranges: tuple[KeyRange, ...]) -> bytes:
+    return bytes(coverage(scope, key_range) for key_range in ranges)

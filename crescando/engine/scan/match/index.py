@@ -15,21 +15,21 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, expand
-from crescando.engine.kernels.posting import post_direct
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, expand_ranges
+from crescando.engine.kernels.posting import build_postings
 from crescando.engine.kernels.probing import (
     FEW,
+    expand_pairs,
+    expand_within,
     find_between,
     find_direct,
     find_few,
     find_hashed,
     find_intervals,
     hash_keys,
-    pair_up,
-    pair_within,
 )
 
-PIECE_PAIRS = 1 << 18
+CHUNK_PAIRS = 1 << 18
 """The pairs per chunk, which limits temporary arrays to a few MB."""
 
 _BITS_PER_CONSTANT = 64
@@ -74,30 +74,30 @@ class Index(Protocol):
         ...
 
 
-def cut(counts: I64) -> Iterator[tuple[int, int]]:
+def chunk_bounds(counts: I64) -> Iterator[tuple[int, int]]:
     """Split a list of pair counts into slices (start, stop) of about `CHUNK_PAIRS` pairs each."""
     total = int(counts.sum())
-    if total <= PIECE_PAIRS:
+    if total <= CHUNK_PAIRS:
         yield 0, len(counts)
         return
     ends = np.cumsum(counts)
     start = 0
     while start < len(counts):
         before = int(ends[start - 1]) if start else 0
-        if total - before <= PIECE_PAIRS:
+        if total - before <= CHUNK_PAIRS:
             stop = len(counts)
         else:
-            stop = max(int(np.searchsorted(ends, before + PIECE_PAIRS, side="right")), start + 1)
+            stop = max(int(np.searchsorted(ends, before + CHUNK_PAIRS, side="right")), start + 1)
         yield start, stop
         start = stop
 
 
-def _pairs(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> Iterator[Pairs]:
+def _pairs(rows: I64, slots: I64, starts: I64, counts: I64, operations: I64) -> Iterator[Pairs]:
     """Pair each row with all operations of the entry that it hit, in chunks."""
     if len(rows) == 0:
         return
-    for start, stop in cut(counts[places]):
-        yield kernels.selected(pair_up)(rows[start:stop], places[start:stop], starts, counts, operations)
+    for start, stop in chunk_bounds(counts[slots]):
+        yield kernels.selected(expand_pairs)(rows[start:stop], slots[start:stop], starts, counts, operations)
 
 
 def _sorted(keys: I64) -> tuple[I64, I64]:
@@ -108,9 +108,9 @@ def _sorted(keys: I64) -> tuple[I64, I64]:
         order = np.argsort(keys, kind="stable")
         return order, keys[order]
     # Sorting packed (key, index) integers is several times faster than argsort.
-    both = np.sort((keys - low) * n + np.arange(n))
-    ordered = both // max(n, 1)
-    return both - ordered * n, ordered + low
+    packed = np.sort((keys - low) * n + np.arange(n))
+    ordered = packed // max(n, 1)
+    return packed - ordered * n, ordered + low
 
 
 def _set_bits(ascending: U64, n_words: int) -> U64:
@@ -135,11 +135,11 @@ class PointIndex:
         self._is_direct = n > FEW and spread <= min(max(_SPREAD_PER_CONSTANT * n, 1 << 16), _SPREAD_MAX)
         self._heads: NDArray[Any]
         if self._is_direct:
-            posted = kernels.selected(post_direct)(keys, operations, self._base, spread)
+            posted = kernels.selected(build_postings)(keys, operations, self._base, spread)
             self._bits, self._heads, self._starts, self._counts, self._operations = posted
         else:
             self._sort(keys, operations)
-        self._most = int(self._counts.max(initial=0))
+        self._count_max = int(self._counts.max(initial=0))
 
     def _sort(self, keys: I64, operations: I64) -> None:
         """Build the slots by sorting, for constants that are few or sparse."""
@@ -164,10 +164,10 @@ class PointIndex:
         self._shift = 32 - width
         hashed = hash_keys(self._keys, self._shift)
         # Sorting packed (hash, index) integers is several times faster than argsort.
-        both = np.sort((hashed << np.uint64(32)) | np.arange(n, dtype=np.uint64))
-        order = (both & np.uint64(0xFFFF_FFFF)).view(np.int64)
+        packed = np.sort((hashed << np.uint64(32)) | np.arange(n, dtype=np.uint64))
+        order = (packed & np.uint64(0xFFFF_FFFF)).view(np.int64)
         self._keys, self._starts, self._counts = self._keys[order], self._starts[order], self._counts[order]
-        hashed = both >> np.uint64(32)
+        hashed = packed >> np.uint64(32)
         self._bits = _set_bits(hashed, 1 << (width - 6))
         words = (hashed >> np.uint64(6)).view(np.int64)
         self._heads = np.zeros(len(self._bits) + 1, np.int64)
@@ -183,20 +183,20 @@ class PointIndex:
         if self._is_direct:
             offsets = np.unpackbits(self._bits.view(np.uint8), bitorder="little").nonzero()[0]
             return offsets + self._base, np.arange(len(offsets))
-        places = np.argsort(self._keys)
-        return self._keys[places], places
+        slots = np.argsort(self._keys)
+        return self._keys[slots], slots
 
     def probe(self, keys: NDArray[Any]) -> Iterator[Pairs]:
         """Yield the pairs whose key equals a constant."""
         return self.pairs(*self._find(keys))
 
-    def pairs(self, rows: I64, places: I64) -> Iterator[Pairs]:
+    def pairs(self, rows: I64, slots: I64) -> Iterator[Pairs]:
         """Pair each row with all operations of its slot."""
-        if 0 < len(rows) * self._most <= PIECE_PAIRS:
+        if 0 < len(rows) * self._count_max <= CHUNK_PAIRS:
             return iter(
-                (kernels.selected(pair_up)(rows, places, self._starts, self._counts, self._operations),)
+                (kernels.selected(expand_pairs)(rows, slots, self._starts, self._counts, self._operations),)
             )
-        return _pairs(rows, places, self._starts, self._counts, self._operations)
+        return _pairs(rows, slots, self._starts, self._counts, self._operations)
 
     def _find(self, keys: NDArray[Any]) -> tuple[I64, I64]:
         """Return the rows whose key equals a constant, and that constant's slot."""
@@ -219,13 +219,13 @@ class RangedPointIndex(PointIndex):
 
     def probe_both(self, keys: NDArray[Any], second: NDArray[Any]) -> Iterator[Pairs]:
         """Yield the pairs whose key equals a constant and whose second key is within its interval."""
-        rows, places = self._find(keys)
+        rows, slots = self._find(keys)
         if len(rows) == 0:
             return
         constants = self._starts, self._counts, self._operations
-        for start, stop in cut(self._counts[places]):
-            some = rows[start:stop], places[start:stop]
-            yield kernels.selected(pair_within)(*some, *constants, second, self._low, self._high)
+        for start, stop in chunk_bounds(self._counts[slots]):
+            subset = rows[start:stop], slots[start:stop]
+            yield kernels.selected(expand_within)(*subset, *constants, second, self._low, self._high)
 
 
 class IntervalIndex:
@@ -243,38 +243,38 @@ class IntervalIndex:
         self._are_few = len(low) <= _FEW_INTERVALS[kernels.active()]
         if self._are_few:
             return
-        self._borders = np.unique(np.concatenate((low, high[high < KEY_MAX] + 1)))
-        begin = np.searchsorted(self._borders, low)
-        end = np.searchsorted(self._borders, np.minimum(high, KEY_MAX - 1) + 1)
-        end[high == KEY_MAX] = len(self._borders)
+        self._endpoints = np.unique(np.concatenate((low, high[high < KEY_MAX] + 1)))
+        begin = np.searchsorted(self._endpoints, low)
+        end = np.searchsorted(self._endpoints, np.minimum(high, KEY_MAX - 1) + 1)
+        end[high == KEY_MAX] = len(self._endpoints)
         covered = end - begin
-        self._is_cut = int(covered.sum()) <= max(_COVER_MAX * len(low), _COVER_MIN)
-        depth = np.zeros(len(self._borders) + 1, np.int64)
+        self._has_lists = int(covered.sum()) <= max(_COVER_MAX * len(low), _COVER_MIN)
+        depth = np.zeros(len(self._endpoints) + 1, np.int64)
         np.add.at(depth, begin, 1)
         np.subtract.at(depth, end, 1)
         self._counts = np.cumsum(depth[:-1])
-        if self._is_cut:
-            place = expand(begin, covered)
-            order = np.argsort(place, kind="stable")
+        if self._has_lists:
+            slots = expand_ranges(begin, covered)
+            order = np.argsort(slots, kind="stable")
             self._cover = np.repeat(operations, covered)[order]
             self._starts = np.cumsum(self._counts) - self._counts
         self._make_buckets()
 
     def _make_buckets(self) -> None:
         """Divide the keys into equal buckets, and build a bitmap of those that overlap an interval."""
-        n = len(self._borders)
-        self._base = int(self._borders[0])
+        n = len(self._endpoints)
+        self._base = int(self._endpoints[0])
         width = min((_BITS_PER_CONSTANT * n - 1).bit_length(), _BITS_MAX.bit_length() - 1)
         n_buckets = 1 << width
-        spread = int(self._borders[-1]) - self._base
+        spread = int(self._endpoints[-1]) - self._base
         self._shift = max(spread.bit_length() - width, 0)
-        offsets = self._borders.view(np.uint64) - self._borders[:1].view(np.uint64)
+        offsets = self._endpoints.view(np.uint64) - self._endpoints[:1].view(np.uint64)
         shift = np.uint64(self._shift)
         first = (offsets >> shift).view(np.int64)
         last = np.append((offsets[1:] - np.uint64(1)) >> shift, np.uint64(n_buckets - 1)).view(np.int64)
         is_covered = (self._counts > 0).nonzero()[0]
         marked = np.zeros(n_buckets, np.bool_)
-        marked[expand(first[is_covered], (last - first + 1)[is_covered])] = True
+        marked[expand_ranges(first[is_covered], (last - first + 1)[is_covered])] = True
         self._bits = np.packbits(marked, bitorder="little").view(np.uint64)
         starts = np.arange(len(self._bits), dtype=np.uint64) << np.uint64(self._shift + 6)
         self._heads = np.append(np.searchsorted(offsets, starts, side="right") - 1, n - 1)
@@ -283,22 +283,22 @@ class IntervalIndex:
         """Yield the pairs whose key is within an interval."""
         if self._are_few:
             return self._compare(keys)
-        rows, places = kernels.selected(find_intervals)(
-            keys, self._base, self._shift, self._bits, self._heads, self._borders, self._counts
+        rows, slots = kernels.selected(find_intervals)(
+            keys, self._base, self._shift, self._bits, self._heads, self._endpoints, self._counts
         )
-        if self._is_cut:
-            return _pairs(rows, places, self._starts, self._counts, self._cover)
-        return self._sort(keys, rows)
+        if self._has_lists:
+            return _pairs(rows, slots, self._starts, self._counts, self._cover)
+        return self._probe_sorted(keys, rows)
 
     def _compare(self, keys: NDArray[Any]) -> Iterator[Pairs]:
         """Test the intervals one by one."""
         for low, high, operation in zip(self._low, self._high, self._operations, strict=True):
             rows = kernels.selected(find_between)(keys, int(low), int(high))
-            for start in range(0, len(rows), PIECE_PAIRS):
-                some = rows[start : start + PIECE_PAIRS]
-                yield some, np.full(len(some), operation)
+            for start in range(0, len(rows), CHUNK_PAIRS):
+                subset = rows[start : start + CHUNK_PAIRS]
+                yield subset, np.full(len(subset), operation)
 
-    def _sort(self, keys: NDArray[Any], rows: I64) -> Iterator[Pairs]:
+    def _probe_sorted(self, keys: NDArray[Any], rows: I64) -> Iterator[Pairs]:
         """Sort the keys of the candidate rows, so that each interval matches a slice of them."""
         if len(rows) == 0:
             return
@@ -309,6 +309,9 @@ class IntervalIndex:
         counts = np.searchsorted(ordered, self._high, side="right") - starts
         hit = (counts > 0).nonzero()[0]
         starts, counts, operations = starts[hit], counts[hit], self._operations[hit]
-        for start, stop in cut(counts):
-            piece = counts[start:stop]
-            yield rows[expand(starts[start:stop], piece)], np.repeat(operations[start:stop], piece)
+        for start, stop in chunk_bounds(counts):
+            chunk_counts = counts[start:stop]
+            yield (
+                rows[expand_ranges(starts[start:stop], chunk_counts)],
+                np.repeat(operations[start:stop], chunk_counts),
+            )

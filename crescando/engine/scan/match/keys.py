@@ -9,13 +9,13 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, key_intervals
 from crescando.engine.expressions.values import both_valid
-from crescando.engine.plan import Plan
-from crescando.engine.scan.match.group import Group
+from crescando.engine.plan import ShapePlan
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.locator import hash_key, hash_keys
 from crescando.engine.storage.segment import Block, Segment
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.schema import DataType
 
 FEW_KEYS = 12
@@ -42,7 +42,7 @@ class Located(NamedTuple):
         return rows[first:last] - block.start, keys[first:last]
 
 
-def split_key(table: Table, plan: Plan) -> tuple[list[Parameter], tuple[Term, ...]] | None:
+def split_key(table: ScanTable, plan: ShapePlan) -> tuple[list[Parameter], tuple[Term, ...]] | None:
     """Return the parameter that each key column must equal and the other conjuncts, or None."""
     if not plan.tested.issuperset(table.key_ids):
         return None
@@ -51,9 +51,10 @@ def split_key(table: Table, plan: Plan) -> tuple[list[Parameter], tuple[Term, ..
     for term in plan.conjuncts:
         match term:
             case Apply(
-                "=", (ColumnRef(column), Parameter() as given) | (Parameter() as given, ColumnRef(column))
+                "=",
+                (ColumnRef(column), Parameter() as parameter) | (Parameter() as parameter, ColumnRef(column)),
             ) if column in table.key_ids and column not in equal:
-                equal[column] = given
+                equal[column] = parameter
             case _:
                 rest.append(term)
     if len(equal) < len(table.key_ids):
@@ -66,12 +67,12 @@ def compare_physically(left: DataType, right: DataType) -> bool:
     return not (left.is_float or right.is_float) and left.scale == right.scale
 
 
-def is_worth_locating(table: Table, n_keys: int) -> bool:
+def is_worth_locating(table: ScanTable, n_keys: int) -> bool:
     """Whether looking up so many keys is cheaper than a scan."""
     return n_keys <= FEW_KEYS or n_keys * ROWS_PER_KEY * sum(map(len, table.segments)) <= table.n_stored
 
 
-def locate(table: Table, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]:
+def locate(table: ScanTable, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]:
     """Look up keys, given as order keys or dictionary codes per column; see `Located`."""
     key_ids, pairs = table.key_ids, {}
     # A partitioner plug-in can store one key at several positions.
@@ -95,7 +96,7 @@ def locate(table: Table, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]
     return pairs
 
 
-def locate_group(table: Table, group: Group) -> Located | None:
+def locate_group(table: ScanTable, group: ShapeGroup) -> Located | None:
     """Return the rows whose keys a group's operations name, or None if the group should be scanned."""
     split = split_key(table, group.plan)
     if split is None or not is_worth_locating(table, len(group.members)):
@@ -104,8 +105,8 @@ def locate_group(table: Table, group: Group) -> Located | None:
     for column, parameter in zip(table.key_ids, split[0], strict=True):
         kind, value = table.types[column], group.constants.scalar(parameter)
         possible = both_valid(possible, value.valid)
-        if value.pool is not None:
-            words.append(value.pool.codes_in(table.pools[column])[value.data])
+        if value.dictionary is not None:
+            words.append(value.dictionary.codes_in(table.dictionaries[column])[value.data])
         elif compare_physically(kind, value.type):
             words.append(value.data.astype(np.int64))
         else:

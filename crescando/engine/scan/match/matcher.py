@@ -20,18 +20,18 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame, Selection, Source
+from crescando.engine.expressions.frame import Frame, RowSource, Selection
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.strings import literal_heads
+from crescando.engine.expressions.strings import literal_prefixes
 from crescando.engine.expressions.values import Errors
 from crescando.engine.kernels.grouping import group_order
-from crescando.engine.plan import Access, Composite, Computed, Plan, n_nodes
+from crescando.engine.plan import ColumnPath, CompositePath, ComputedPath, ShapePlan, n_nodes
 from crescando.engine.scan.match.computed import ComputedJoin, is_shared
-from crescando.engine.scan.match.index import PIECE_PAIRS
-from crescando.engine.scan.match.join import Bounds, Join
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.index import CHUNK_PAIRS
+from crescando.engine.scan.match.join import Bounds, ColumnJoin
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.shape import Term
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 BLOCK_ROWS = 1 << 16
 """The default block size, at which a few columns stay in the L2 cache (measured)."""
@@ -61,12 +61,12 @@ The unit is a point probe, about a nanosecond (measured); the other two are gues
 _NODE_COST = 5.0
 """The cost per row of one expression node: a guess between an addition and a checked multiplication."""
 
-_WORTH_A_LOOK = 1.25
+_MARGIN = 1.25
 """A path is not estimated if the best so far costs at most this multiple of its probes alone, since it could
 save at most a fifth.
 """
 
-Path = Access | Composite | Computed
+Path = ColumnPath | CompositePath | ComputedPath
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ class Matched:
 
 
 def filter_pairs(
-    source: Source,
+    source: RowSource,
     rows: I64,
     operations: I64,
     terms: tuple[Term, ...],
@@ -148,12 +148,12 @@ def filter_pairs(
             bounds = [0, *(changes.nonzero()[0] + 1).tolist(), len(rows)]
             runs = [(slice(start, stop), int(operations[start])) for start, stop in pairwise(bounds)]
     for run, chosen in runs:
-        some = Matched(rows[run], operations[run], None)
-        frame = Frame(source, constants, some.rows, chosen, evaluator)
-        mask, some.errors = satisfied(terms, frame)
-        kept = (mask if some.errors is None else mask | (some.errors != 0)).nonzero()[0]
+        subset = Matched(rows[run], operations[run], None)
+        frame = Frame(source, constants, subset.rows, chosen, evaluator)
+        mask, subset.errors = satisfied(terms, frame)
+        kept = (mask if subset.errors is None else mask | (subset.errors != 0)).nonzero()[0]
         if len(kept):
-            yield some.pick(kept)
+            yield subset.pick(kept)
 
 
 class Matcher:
@@ -165,56 +165,56 @@ class Matcher:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: ShapePlan,
         constants: Constants,
         operations: I64,
-        table: Table,
+        table: ScanTable,
         evaluator: Evaluator,
-        sample: Sample | None = None,
+        sample: TableSample | None = None,
     ) -> None:
         self._plan = plan
         self.constants = self._constants = constants
         self._operations = operations
         self._evaluator = evaluator
         self._table = table
-        self._sample = Sample(table) if sample is None else sample
+        self._sample = TableSample(table) if sample is None else sample
         self.bounds = Bounds(table, constants)
         self.path = self._choose()
-        self._settled = _settled(self.path, constants)
-        self._made: Join | ComputedJoin | None = None
+        self._prefix_only = _prefix_only(self.path, constants)
+        self._index: ColumnJoin | ComputedJoin | None = None
         self._window: tuple[int, int, Matcher] | None = None
 
     def window(self, start: int, stop: int) -> Matcher:
         """Return a matcher of operations ``start:stop``, and possibly earlier ones, by the same path."""
         if self._window is None or start < self._window[0] or stop != self._window[1]:
-            some = copy(self)
-            some._window = None
+            matcher = copy(self)
+            matcher._window = None
             if stop - start < len(self._operations):
-                some._operations, some._made = self._operations[start:stop], None
-            self._window = start, stop, some
+                matcher._operations, matcher._index = self._operations[start:stop], None
+            self._window = start, stop, matcher
         return self._window[2]
 
     @property
-    def n_looks(self) -> int:
+    def probe_cost(self) -> int:
         """The estimated cost per row, counting each pass over it as one index probe."""
         plan = self._plan
-        is_once = self.path is not None or (plan.conjuncts and not plan.tests_constants)
+        is_once = self.path is not None or (plan.conjuncts and not plan.has_where_parameters)
         return 1 if is_once else len(self._operations)
 
     @property
     def block_rows(self) -> int:
         """The block size that suits the access path."""
-        if not isinstance(self.path, Access | Composite):
+        if not isinstance(self.path, ColumnPath | CompositePath):
             return BLOCK_ROWS
         are_points = all(part.is_point for part in self.path.parts)
         return POINT_BLOCK_ROWS if are_points else WIDE_BLOCK_ROWS
 
-    def get_ready(self) -> None:
+    def build_indexes(self) -> None:
         """Build the index now, instead of on first use."""
-        self._join()
+        self._get_index()
 
     def match(
-        self, source: Source, rows: I64 | None, skipped: Mask | None = None, live: Mask | None = None
+        self, source: RowSource, rows: I64 | None, skipped: Mask | None = None, live: Mask | None = None
     ) -> Iterator[Matched]:
         """Yield the matching pairs in chunks.
 
@@ -227,14 +227,14 @@ class Matcher:
         live : ndarray of bool, shape (source.n_rows,), or None
             The rows that are not deleted; cheaper than `rows` if few are.
         """
-        join = self._join()
+        join = self._get_index()
         if join is None and live is not None and rows is None:
             rows = live.nonzero()[0]
         if source.n_rows == 0 or (rows is not None and len(rows) == 0):
             return
         if join is None:
-            some = source if rows is None else Selection(source, rows)
-            for matched in self._match_all(some, skipped):
+            subset = source if rows is None else Selection(source, rows)
+            for matched in self._match_all(subset, skipped):
                 yield matched if rows is None else replace(matched, rows=rows[matched.rows])
             return
         for at, operations, rest in self._candidates(join, source, rows):
@@ -242,7 +242,7 @@ class Matcher:
 
     def _check(
         self,
-        source: Source,
+        source: RowSource,
         rows: I64,
         operations: I64,
         rest: tuple[Term, ...],
@@ -256,14 +256,14 @@ class Matcher:
             rows, operations = rows[kept], operations[kept]
         yield from filter_pairs(source, rows, operations, rest, self._constants, self._evaluator)
 
-    def _join(self) -> Join | ComputedJoin | None:
+    def _get_index(self) -> ColumnJoin | ComputedJoin | None:
         """Return the predicate index, building it on first use."""
-        if self._made is None and self.path is not None:
-            self._made = self._make(self.path, self._operations)
-        return self._made
+        if self._index is None and self.path is not None:
+            self._index = self._build_index(self.path, self._operations)
+        return self._index
 
     def _candidates(
-        self, join: Join | ComputedJoin, source: Source, rows: I64 | None
+        self, join: ColumnJoin | ComputedJoin, source: RowSource, rows: I64 | None
     ) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
         if isinstance(join, ComputedJoin):
             yield from join.candidates(source, rows)
@@ -273,22 +273,22 @@ class Matcher:
 
     def _with_rest(self, rows: I64, operations: I64) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
         """Yield the candidates of `path` with the conjuncts that they must still pass."""
-        assert isinstance(self.path, Access | Composite)
-        if self._settled is None:
+        assert isinstance(self.path, ColumnPath | CompositePath)
+        if self._prefix_only is None:
             yield rows, operations, self.path.rest
             return
-        assert isinstance(self.path, Access)
-        settled = self._settled[operations]
-        for kept, rest in ((settled, self.path.others), (~settled, self.path.rest)):
+        assert isinstance(self.path, ColumnPath)
+        prefix_only = self._prefix_only[operations]
+        for kept, rest in ((prefix_only, self.path.others), (~prefix_only, self.path.rest)):
             if kept.all():
                 yield rows, operations, rest
             elif kept.any():
                 yield rows[kept], operations[kept], rest
 
-    def _make(self, path: Path, operations: I64) -> Join | ComputedJoin:
-        if isinstance(path, Computed):
+    def _build_index(self, path: Path, operations: I64) -> ColumnJoin | ComputedJoin:
+        if isinstance(path, ComputedPath):
             return ComputedJoin(path, self._constants, operations, self._evaluator)
-        return Join(path, self.bounds, operations)
+        return ColumnJoin(path, self.bounds, operations)
 
     def costs(self) -> list[tuple[Path, float]]:
         """Return every access path with its estimated cost per row, in index probes."""
@@ -296,7 +296,7 @@ class Matcher:
 
     def _paths(self) -> list[Path]:
         plan = self._plan
-        paths: list[Path] = [*plan.accesses, *plan.composites]
+        paths: list[Path] = [*plan.column_paths, *plan.composites]
         paths.extend(
             path for path in plan.computed if is_shared(path.term, self._constants, self._operations)
         )
@@ -310,7 +310,7 @@ class Matcher:
         best, least = None, np.inf
         for path in paths:
             # With many shapes, estimating takes much of a batch's time.
-            if least > _WORTH_A_LOOK * _probes(path):
+            if least > _MARGIN * _probe_cost(path):
                 cost = self._cost(path)
                 if cost < least:
                     best, least = path, cost
@@ -323,7 +323,7 @@ class Matcher:
         n_rows = self._sample.n_rows
         if n_rows == 0:
             n_pairs = 0
-        elif isinstance(path, Access) and (path.is_point or path.column not in self._table.pools):
+        elif isinstance(path, ColumnPath) and (path.is_point or path.column not in self._table.dictionaries):
             # Count without building an index. String ranges are excluded, since they need all ranks.
             low, high, owners = self.bounds.of(path)
             if step > 1:
@@ -331,34 +331,34 @@ class Matcher:
                 low, high = low[chosen], high[chosen]
             n_pairs = sum(self._sample.counts(path, low.tolist(), high.tolist()))
         else:
-            join = self._make(path, np.arange(0, n_operations, step))
+            join = self._build_index(path, np.arange(0, n_operations, step))
             n_pairs = sum(len(found) for found, _ in join.probe(self._sample, None))
         share = n_pairs / max(n_rows * -(-n_operations // step), 1)
-        return _probes(path) + _PAIR_COST * share * n_operations
+        return _probe_cost(path) + _PAIR_COST * share * n_operations
 
-    def _match_all(self, source: Source, skipped: Mask | None) -> Iterator[Matched]:
+    def _match_all(self, source: RowSource, skipped: Mask | None) -> Iterator[Matched]:
         """Match every row of a source without an index."""
         operations = self._operations
         if skipped is not None:
             operations = operations[~skipped[operations]]
         if len(operations) == 0:
             return
-        if self._plan.conjuncts and not self._plan.tests_constants:
-            yield from self._shared(source, operations)
+        if self._plan.conjuncts and not self._plan.has_where_parameters:
+            yield from self._match_shared(source, operations)
         elif self._plan.conjuncts and source.n_rows > _CROSS_ROWS_MAX:
             for operation in operations.tolist():
-                yield from self._wide(source, operation)
+                yield from self._match_one(source, operation)
         else:
             every = np.arange(source.n_rows)
-            step = max(PIECE_PAIRS // source.n_rows, 1)
+            step = max(CHUNK_PAIRS // source.n_rows, 1)
             for start in range(0, len(operations), step):
-                some = operations[start : start + step]
-                rows, items = np.tile(every, len(some)), np.repeat(some, source.n_rows)
+                subset = operations[start : start + step]
+                rows, items = np.tile(every, len(subset)), np.repeat(subset, source.n_rows)
                 yield from filter_pairs(
                     source, rows, items, self._plan.conjuncts, self._constants, self._evaluator
                 )
 
-    def _wide(self, source: Source, operation: int) -> Iterator[Matched]:
+    def _match_one(self, source: RowSource, operation: int) -> Iterator[Matched]:
         """Evaluate the whole predicate of one operation on every row."""
         frame = Frame(source, self._constants, None, operation, self._evaluator)
         mask, errors = satisfied(self._plan.conjuncts, frame)
@@ -369,28 +369,30 @@ class Matcher:
             found = np.full(len(kept), operation)
             yield Matched(kept, found, None if errors is None else errors[kept])
 
-    def _shared(self, source: Source, operations: I64) -> Iterator[Matched]:
+    def _match_shared(self, source: RowSource, operations: I64) -> Iterator[Matched]:
         """Evaluate a predicate without constants once for all operations."""
-        for found in self._wide(source, int(operations[0])):
-            step = max(PIECE_PAIRS // len(found.rows), 1)
+        for found in self._match_one(source, int(operations[0])):
+            step = max(CHUNK_PAIRS // len(found.rows), 1)
             for start in range(0, len(operations), step):
-                some = operations[start : start + step]
-                rows, items = np.tile(found.rows, len(some)), np.repeat(some, len(found.rows))
-                yield Matched(rows, items, None if found.errors is None else np.tile(found.errors, len(some)))
+                subset = operations[start : start + step]
+                rows, items = np.tile(found.rows, len(subset)), np.repeat(subset, len(found.rows))
+                yield Matched(
+                    rows, items, None if found.errors is None else np.tile(found.errors, len(subset))
+                )
 
 
-def _settled(path: Path | None, constants: Constants) -> Mask | None:
+def _prefix_only(path: Path | None, constants: Constants) -> Mask | None:
     """Return which operations' LIKE patterns test only a prefix, so that the index alone decides them."""
-    if not isinstance(path, Access) or path.comparisons[0][0] != "like":
+    if not isinstance(path, ColumnPath) or path.comparisons[0][0] != "like":
         return None
     patterns = constants.scalar(path.comparisons[0][1])
-    _, _, is_settled = literal_heads(patterns.strings())
-    settled: Mask = is_settled[patterns.data]
-    return settled
+    _, _, is_prefix = literal_prefixes(patterns.get_dictionary())
+    prefix_only: Mask = is_prefix[patterns.data]
+    return prefix_only
 
 
-def _probes(path: Path) -> float:
+def _probe_cost(path: Path) -> float:
     """Return a path's cost per row when it finds no candidates."""
-    if isinstance(path, Computed):
+    if isinstance(path, ComputedPath):
         return _NODE_COST * n_nodes(path.term) + (_POINT_COST if path.is_point else _INTERVAL_COST)
     return sum(_POINT_COST if part.is_point else _INTERVAL_COST for part in path.parts)

@@ -12,11 +12,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
-from crescando.engine.expressions.frame import Frame, Gathering, Source, taken
+from crescando.engine.expressions.frame import Frame, GatherSource, RowSource, gather
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.values import Value, both_valid
@@ -33,20 +33,20 @@ ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
 
 SETS_PER_TABLE = 32
 
-Loaded = tuple[Encoded, Mask | None]
+LoadedOperand = tuple[Encoded, Mask | None]
 """An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""
 
 
 class Operand(Protocol):
     """One column of the programs."""
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """Return the operand for every row of a source."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Bound:
+class BoundTerm:
     """An expression with the constants of one operation."""
 
     term: Term
@@ -54,16 +54,16 @@ class Bound:
     operation: int
     evaluator: Evaluator
 
-    def on(self, source: Source) -> Value:
+    def on(self, source: RowSource) -> Value:
         """Evaluate the expression on every row."""
         frame = Frame(source, self.constants, None, self.operation, self.evaluator)
-        return evaluate(self.term, frame).spread(source.n_rows)
+        return evaluate(self.term, frame).broadcast(source.n_rows)
 
 
-class Shared(Gathering):
+class SharedSource(GatherSource):
     """A source with an extra column, numbered -1, -2 and so on, for each expression that operations share."""
 
-    def __init__(self, source: Source, terms: list[Bound]) -> None:
+    def __init__(self, source: RowSource, terms: list[BoundTerm]) -> None:
         self.source, self.n_rows = source, source.n_rows
         self._terms = terms
         self._values: dict[int, Value] = {}
@@ -79,16 +79,16 @@ class Shared(Gathering):
 
     def take(self, column_id: int, rows: I64) -> Value:
         """Return some rows of a column."""
-        return taken(self.source, column_id, rows) if column_id >= 0 else self.column(column_id).take(rows)
+        return gather(self.source, column_id, rows) if column_id >= 0 else self.column(column_id).take(rows)
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StoredColumn:
     """A column in its stored encoding."""
 
     column: int
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         return encoded(source.source, self.column) or decoded(source.source, self.column), None
 
@@ -114,7 +114,7 @@ class Lookup:
         self.n_sets += 1
         return bit
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         column = encoded(source.source, self.domain.column_id)
         if column is None or column[2] != 1 or column[0].ndim > 1:
@@ -132,12 +132,12 @@ class Lookup:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Computed:
+class ComputedValue:
     """The value of an expression of any type but strings."""
 
-    bound: Bound
+    bound: BoundTerm
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         value = self.bound.on(source)
         return encoded_value(value), _failing(value)
@@ -147,10 +147,10 @@ class Computed:
 class Truth:
     """A predicate, or its negation, as a column that is NULL except where that is TRUE."""
 
-    bound: Bound
+    bound: BoundTerm
     is_negated: bool
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         value = self.bound.on(source)
         if self.is_negated:
@@ -163,15 +163,15 @@ class Truth:
 class Patterns:
     """One word of the final states of LIKE automata on a string expression; NULL where the string is."""
 
-    bound: Bound
+    bound: BoundTerm
     automata: Automata
     word: int
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         if self.automata not in source.finals:
             value = self.bound.on(source)
-            source.finals = {self.automata: (self.automata.run(value.strings(), value.data), value)}
+            source.finals = {self.automata: (self.automata.run(value.get_dictionary(), value.data), value)}
         finals, value = source.finals[self.automata]
         valid = None if value.valid is None else np.packbits(value.valid, bitorder="little")
         return (finals[self.word].view(np.int32), 0, 1, valid, 0), _failing(value)
@@ -184,10 +184,10 @@ class Sum:
     Rows on which an addend's magnitude reaches `bound` are doubtful; see `ADDENDS_MAX`.
     """
 
-    addends: tuple[tuple[int | Bound, bool], ...]
+    addends: tuple[tuple[int | BoundTerm, bool], ...]
     bound: int
 
-    def load(self, source: Shared) -> Loaded:
+    def load(self, source: SharedSource) -> LoadedOperand:
         """See `Operand.load`."""
         parts, base, magnitude = list[tuple[NDArray[Any], bool]](), 0, 0
         valid: Mask | None = None
@@ -221,10 +221,12 @@ class Sum:
         return (total, base, 1, bits, 0), doubtful
 
 
-def _narrow(source: Source, column_id: int, bound: int) -> tuple[NDArray[Any], int, Mask | None, int] | None:
+def _narrow(
+    source: RowSource, column_id: int, bound: int
+) -> tuple[NDArray[Any], int, Mask | None, int] | None:
     """Return a frame-of-reference column's offsets, base, validity and largest absolute offset, or None."""
     lane = source.segment.data[column_id] if isinstance(source, Block) else None
-    if not isinstance(source, Block) or not isinstance(lane, Narrowed):
+    if not isinstance(source, Block) or not isinstance(lane, FrameOfReference):
         return None
     if abs(lane.scale) != 1 or abs(lane.base) + (1 << 8 * lane.width) >= min(
         bound, 1 << 8 * lane.dtype.itemsize - 1

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask, key_intervals
 from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.constants import Constants
@@ -29,11 +29,18 @@ from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NUL
 from crescando.engine.plan import comparison_of, n_nodes
 from crescando.engine.scan.match import bitmaps, operands
 from crescando.engine.scan.match.computed import variants
-from crescando.engine.scan.match.domains import Domain, listed_domain
+from crescando.engine.scan.match.domains import Domain, small_domain
 from crescando.engine.scan.match.join import bounds_of
-from crescando.engine.scan.match.operands import Bound, Lookup, Operand, Patterns, Shared, Stored
+from crescando.engine.scan.match.operands import (
+    BoundTerm,
+    Lookup,
+    Operand,
+    Patterns,
+    SharedSource,
+    StoredColumn,
+)
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import columns_of, parameters_in
 from crescando.schema import DataType
 
@@ -64,7 +71,7 @@ Code = list[I64]
 """A program: each instruction is an array with a row (operand slot, low, high, opcode) per operation."""
 
 
-class Step(NamedTuple):
+class Strategy(NamedTuple):
     """One way to compile a predicate, with its cost. `emit` returns None if it proves impossible."""
 
     cost: float
@@ -80,13 +87,13 @@ class _Like(NamedTuple):
         return Automata(self.patterns[start:stop], ignore_case=self.ignore_case)
 
 
-class Registry:
+class OperandRegistry:
     """The operands, domains and shared expressions of all programs of one scan."""
 
-    def __init__(self, table: Table, evaluator: Evaluator) -> None:
+    def __init__(self, table: ScanTable, evaluator: Evaluator) -> None:
         self.table, self.evaluator = table, evaluator
         self.operands: list[Operand] = []
-        self.shared: list[Bound] = []
+        self.shared: list[BoundTerm] = []
         self.table_bytes = 0
         self._slots: dict[object, int] = {}
         self._domains: dict[int, Domain | None] = {}
@@ -102,7 +109,7 @@ class Registry:
     def domain(self, column_id: int) -> Domain | None:
         """Return a column's domain, if it is small."""
         if column_id not in self._domains:
-            self._domains[column_id] = listed_domain(self.table, column_id)
+            self._domains[column_id] = small_domain(self.table, column_id)
         return self._domains[column_id]
 
     def add_set(self, domain: Domain, passing: Mask | I64) -> tuple[int, int]:
@@ -120,33 +127,34 @@ class Registry:
         return -(-max(n_sets - n_free, 0) // operands.SETS_PER_TABLE) * LOOKUP_COST + 2 * TEST_COST * n_sets
 
 
-class Compiler:
+class ProgramCompiler:
     """Compiles predicates with the constants of all operations of one shape."""
 
-    def __init__(self, registry: Registry, constants: Constants) -> None:
+    def __init__(self, registry: OperandRegistry, constants: Constants) -> None:
         self._registry, self._constants, self._n = registry, constants, constants.n
         self._table = registry.table
 
-    def step(self, term: Term, is_negated: bool = False, depth: int = 0) -> Step | None:
+    def strategy(self, term: Term, is_negated: bool = False, depth: int = 0) -> Strategy | None:
         """Return the cheapest way to keep the rows where a predicate is TRUE, or FALSE if `is_negated`."""
         if isinstance(term, Apply) and term.op == "not":
-            return self.step(term.args[0], not is_negated, depth)
-        steps = sorted(self._steps(term, is_negated, depth), key=lambda each: each.cost)
-        if not steps:
+            return self.strategy(term.args[0], not is_negated, depth)
+        strategies = sorted(self._strategies(term, is_negated, depth), key=lambda each: each.cost)
+        if not strategies:
             return None
-        return Step(
-            steps[0].cost, lambda: next((x for each in steps if (x := each.emit()) is not None), None)
+        return Strategy(
+            strategies[0].cost,
+            lambda: next((x for each in strategies if (x := each.emit()) is not None), None),
         )
 
-    def _steps(self, term: Term, is_negated: bool, depth: int) -> Iterator[Step]:
+    def _strategies(self, term: Term, is_negated: bool, depth: int) -> Iterator[Strategy]:
         parts = None
         if isinstance(term, Apply) and term.op in ("and", "or") and depth < comparing.DEPTH_MAX - 1:
             is_union = (term.op == "or") != is_negated
-            parts = [x for each in term.args if (x := self.step(each, is_negated, depth + is_union))]
+            parts = [x for each in term.args if (x := self.strategy(each, is_negated, depth + is_union))]
             if len(parts) < len(term.args):
                 return
             cost = sum(each.cost for each in parts)
-            yield Step(cost, partial(self._junction, parts, is_union))
+            yield Strategy(cost, partial(self._junction, parts, is_union))
             if cost < LOOKUP_COST:
                 return
         elif (plain := self._plain(term, is_negated)) is not None:
@@ -164,23 +172,27 @@ class Compiler:
         ):
             cost = self._registry.lookup_cost(domain.column_id, self._n)
             if listed is not None and not is_negated:
-                yield Step(cost, partial(self._listed_sets, domain, listed))
+                yield Strategy(cost, partial(self._listed_sets, domain, listed))
             elif self._is_bounded(term):
                 cost += self._evaluation_cost(term, domain.n_rows) / self._table.n_stored
-                yield Step(cost, partial(self._evaluated_sets, domain, term, is_negated))
+                yield Strategy(cost, partial(self._evaluated_sets, domain, term, is_negated))
         if parts is None and self._is_bounded(term):
             yield from self._computed(term, is_negated)
             n_rows = self._table.n_stored
-            yield Step(self._evaluation_cost(term, n_rows) / n_rows, partial(self._truths, term, is_negated))
+            yield Strategy(
+                self._evaluation_cost(term, n_rows) / n_rows, partial(self._truths, term, is_negated)
+            )
 
     def _is_bounded(self, term: Term) -> bool:
         """Whether evaluating an expression on a block or a domain takes little time and memory."""
-        pools = self._table.pools
+        dictionaries = self._table.dictionaries
         return not string_cost.calls((term,), string_cost.GROWING) and all(
-            pools[each].longest <= STRING_BYTES_MAX for each in columns_of(term) if each in pools
+            dictionaries[each].longest <= STRING_BYTES_MAX
+            for each in columns_of(term)
+            if each in dictionaries
         )
 
-    def _junction(self, parts: list[Step], is_union: bool) -> Code | None:
+    def _junction(self, parts: list[Strategy], is_union: bool) -> Code | None:
         codes = [code for each in parts if (code := each.emit()) is not None]
         if len(codes) < len(parts):
             return None
@@ -189,8 +201,8 @@ class Compiler:
     def _union(self, codes: list[Code]) -> Code:
         if len(codes) == 1:
             return codes[0]
-        begin, further = self._instruction(0, comparing.OR_BEGIN), self._instruction(0, comparing.OR_NEXT)
-        body = [each for code in codes for each in (further, *code)]
+        begin, or_next = self._instruction(0, comparing.OR_BEGIN), self._instruction(0, comparing.OR_NEXT)
+        body = [each for code in codes for each in (or_next, *code)]
         return [begin, *body[1:], self._instruction(0, comparing.OR_END)]
 
     def _instruction(self, slot: Any, kind: Any, low: Any = 1, high: Any = 0) -> I64:
@@ -201,33 +213,37 @@ class Compiler:
 
     # Comparisons with constants.
 
-    def _plain(self, term: Term, is_negated: bool) -> Step | None:
+    def _plain(self, term: Term, is_negated: bool) -> Strategy | None:
         """Return a direct test of a stored column, if the predicate is no more than that."""
         if isinstance(term, Apply) and term.op == "is_null" and isinstance(term.args[0], ColumnRef):
-            operand, kind = Stored(term.args[0].column), NOT_NULL if is_negated else IS_NULL
-            return Step(TEST_COST * self._n, lambda: [self._instruction(self._registry.slot(operand), kind)])
+            operand, kind = StoredColumn(term.args[0].column), NOT_NULL if is_negated else IS_NULL
+            return Strategy(
+                TEST_COST * self._n, lambda: [self._instruction(self._registry.slot(operand), kind)]
+            )
         found = _compared(term)
         if found is None or not isinstance(column := found[0], ColumnRef):
             return None
         if column.type.is_textual and found[1] not in ("=", "<>", "in"):
             return None
-        return self._comparison(*found, is_negated, 0.0, lambda: self._registry.slot(Stored(column.column)))
+        return self._comparison(
+            *found, is_negated, 0.0, lambda: self._registry.slot(StoredColumn(column.column))
+        )
 
     def _comparison(
         self, left: Term, op: str, right: Parameter, is_negated: bool, cost: float, slots: Callable[[], Any]
-    ) -> Step | None:
+    ) -> Strategy | None:
         """Return the comparison of an operand, which `slots` registers at some cost, with a parameter."""
-        pool = self._table.pools.get(left.column) if isinstance(left, ColumnRef) else None
+        dictionary = self._table.dictionaries.get(left.column) if isinstance(left, ColumnRef) else None
         constants = self._constants
 
         def compare() -> Code:
-            low, high, _ = bounds_of((("=" if op == "<>" else op, right),), left.type, pool, constants)
+            low, high, _ = bounds_of((("=" if op == "<>" else op, right),), left.type, dictionary, constants)
             return self._interval(
                 slots(), low, high, is_negated != (op == "<>"), constants.scalar(right).valid
             )
 
         def search() -> Code:
-            keys, _, owners = bounds_of((("in", right),), left.type, pool, constants)
+            keys, _, owners = bounds_of((("in", right),), left.type, dictionary, constants)
             ranks, slot = np.arange(len(owners)) - owners.searchsorted(owners), slots()
             low, high = np.ones((width, self._n), np.int64), np.zeros((width, self._n), np.int64)
             low[ranks, owners] = high[ranks, owners] = keys
@@ -242,14 +258,14 @@ class Compiler:
             ]
 
         if op != "in":
-            return Step(cost + TEST_COST * self._n, compare)
-        lists = constants.many(right)
+            return Strategy(cost + TEST_COST * self._n, compare)
+        lists = constants.in_lists(right)
         lengths = np.diff(lists.offsets)
         width = max(int(lengths.max()), 1)
         # NULL NOT IN () is TRUE, unlike every other test of NULL.
         if width > LIST_MAX or (is_negated and not (lengths + lists.has_null).all()):
             return None
-        return Step(cost + TEST_COST * width * self._n, search)
+        return Strategy(cost + TEST_COST * width * self._n, search)
 
     def _interval(self, slot: Any, low: I64, high: I64, is_outside: bool, valid: Mask | None) -> Code:
         kind: Any = OUTSIDE if is_outside else INSIDE
@@ -260,30 +276,30 @@ class Compiler:
     # Tests of one column, evaluated on its domain.
 
     def _listed_sets(self, domain: Domain, parameter: Parameter) -> Code:
-        keys, owners = list_keys(domain.column(domain.column_id), self._constants.many(parameter))
+        keys, owners = list_keys(domain.column(domain.column_id), self._constants.in_lists(parameter))
         kept = (keys >= domain.low) & (keys <= domain.low + domain.n_rows - 2)
-        places = np.split(keys[kept] - domain.low, owners[kept].searchsorted(np.arange(1, self._n)))
-        slots, bits = zip(*(self._registry.add_set(domain, each) for each in places), strict=True)
-        stored = self._registry.slot(Stored(domain.column_id))
+        indices = np.split(keys[kept] - domain.low, owners[kept].searchsorted(np.arange(1, self._n)))
+        slots, bits = zip(*(self._registry.add_set(domain, each) for each in indices), strict=True)
+        stored = self._registry.slot(StoredColumn(domain.column_id))
         return [self._instruction(slots, HAS_BIT, bits), self._instruction(stored, NOT_NULL)]
 
     def _evaluated_sets(self, domain: Domain, term: Term, is_negated: bool) -> Code | None:
-        stored = self._registry.slot(Stored(domain.column_id))
+        stored = self._registry.slot(StoredColumn(domain.column_id))
         test, passes_null = self._instruction(stored, INSIDE), np.zeros(self._n, np.bool_)
-        for some, value in self._on_domain(domain, term):
+        for subset, value in self._on_domain(domain, term):
             if value.error is not None and value.error.any():
                 return None
             passing = matches(
                 Value(value.type, ~value.data, value.valid) if is_negated else value, domain.n_rows
             )[0]
-            passes_null[some], found = passing[-1], passing[:-1].nonzero()[0]
+            passes_null[subset], found = passing[-1], passing[:-1].nonzero()[0]
             if len(found) and found[-1] - found[0] >= len(found):
                 slot, bit = self._registry.add_set(
                     domain, found if 8 * len(found) < len(passing) else passing
                 )
-                test[some] = slot, bit, 0, HAS_BIT
+                test[subset] = slot, bit, 0, HAS_BIT
             elif len(found):
-                test[some] = stored, domain.low + int(found[0]), domain.low + int(found[-1]), INSIDE
+                test[subset] = stored, domain.low + int(found[0]), domain.low + int(found[-1]), INSIDE
         code = [test, self._instruction(stored, NOT_NULL)]
         if not passes_null.any():
             return code
@@ -291,17 +307,17 @@ class Compiler:
 
     def _on_domain(self, domain: Domain, term: Term) -> Iterator[tuple[I64, Value]]:
         """Yield the operations with equal constants in a predicate, and its value for them."""
-        shared: list[Bound] = []
-        hoisted, source = self._hoisted(term, shared), Shared(domain, shared)
+        shared: list[BoundTerm] = []
+        hoisted, source = self._hoisted(term, shared), SharedSource(domain, shared)
         like = self._like(term)
         if like is None:
-            for some in self._variants(term):
-                yield some, self._bound(hoisted, int(some[0])).on(source)
+            for subset in self._variants(term):
+                yield subset, self._bound(hoisted, int(subset[0])).on(source)
             return
         strings = self._bound(like.subject, 0).on(domain)
         for start in range(0, self._n, operands.SETS_PER_TABLE):
             automata = like.automata(start, start + operands.SETS_PER_TABLE)
-            finals = automata.run(strings.strings(), strings.data)
+            finals = automata.run(strings.get_dictionary(), strings.data)
             for index in range(len(automata.words)):
                 found = automata.matches(finals, index)
                 yield np.array([start + index]), Value(term.type, found, strings.valid, strings.error)
@@ -309,10 +325,10 @@ class Compiler:
     def _like(self, term: Term) -> _Like | None:
         """Recognize a LIKE of a string that all operations share, with patterns that automata can match."""
         match term:
-            case Apply("like" | "ilike" as op, (subject, Parameter() as given)) if (
+            case Apply("like" | "ilike" as op, (subject, Parameter() as parameter)) if (
                 len(self._variants(subject)) == 1
             ):
-                patterns, ignore_case = self._constants.items(given.index), op == "ilike"
+                patterns, ignore_case = self._constants.items(parameter.index), op == "ilike"
                 if all(each is not None and Automata.fit(each, ignore_case=ignore_case) for each in patterns):
                     return _Like(subject, patterns, ignore_case)
         return None
@@ -329,22 +345,22 @@ class Compiler:
             bits += automata.bits
         return [self._instruction(slots, HAS_BIT, bits, int(is_negated)), self._instruction(slots, NOT_NULL)]
 
-    def _computed(self, term: Term, is_negated: bool) -> Iterator[Step]:
+    def _computed(self, term: Term, is_negated: bool) -> Iterator[Strategy]:
         """Yield comparisons of constants with an expression that several operations may share."""
         if (linear := self._linear(term, is_negated)) is not None:
             yield linear
         if (like := self._like(term)) is not None:
             cost = self._row_cost(like.subject) + PATTERN_COST * (1 + self._n / 64)
-            yield Step(cost, partial(self._patterns, like, is_negated))
+            yield Strategy(cost, partial(self._patterns, like, is_negated))
         found = _compared(term)
         if found is None or found[0].type.is_textual or not isinstance(left := found[0], Apply):
             return
-        slots = partial(self._slots, left, lambda x: operands.Computed(self._bound(left, x)))
+        slots = partial(self._slots, left, lambda x: operands.ComputedValue(self._bound(left, x)))
         cost = len(self._variants(left)) * (self._row_cost(left) + _CALL_COST / self._table.n_stored)
-        if step := self._comparison(*found, is_negated, cost + 3 * TEST_COST * self._n, slots):
-            yield step
+        if strategy := self._comparison(*found, is_negated, cost + 3 * TEST_COST * self._n, slots):
+            yield strategy
 
-    def _linear(self, term: Term, is_negated: bool) -> Step | None:
+    def _linear(self, term: Term, is_negated: bool) -> Strategy | None:
         """Return a comparison of sums of whole numbers, with all parameters moved to one side."""
         if not isinstance(term, Apply) or term.op not in _LINEAR:
             return None
@@ -386,7 +402,7 @@ class Compiler:
             )
 
         each_cost = sum(0.3 if isinstance(x, ColumnRef) else self._row_cost(x) for x, _ in left)
-        return Step(len(self._variants(whole)) * each_cost + 2 * TEST_COST * self._n, emit)
+        return Strategy(len(self._variants(whole)) * each_cost + 2 * TEST_COST * self._n, emit)
 
     def _is_whole(self, term: Term) -> bool:
         """Whether an expression is a float column or parameter that holds only whole numbers."""
@@ -396,24 +412,26 @@ class Compiler:
             numbers = self._constants.scalar(term).data
             return bool((numbers == np.trunc(numbers)).all())
         lanes = (each.data[term.column] for each in self._table.all_segments() if each.n_rows)
-        return all(isinstance(lane, Narrowed) and lane.scale == -1 for lane in lanes)
+        return all(isinstance(lane, FrameOfReference) and lane.scale == -1 for lane in lanes)
 
     def _truths(self, term: Term, is_negated: bool) -> Code:
         hoisted = self._hoisted(term, self._registry.shared)
         slots = np.zeros(self._n, np.int64)
-        for some in self._variants(term):
-            slots[some] = self._registry.slot(operands.Truth(self._bound(hoisted, int(some[0])), is_negated))
+        for subset in self._variants(term):
+            slots[subset] = self._registry.slot(
+                operands.Truth(self._bound(hoisted, int(subset[0])), is_negated)
+            )
         return [self._instruction(slots, NOT_NULL)]
 
     def _slots(self, term: Term, make: Callable[[int], Operand]) -> I64:
         """Register an operand per variant of an expression; without parameters, other shapes share it."""
         slots, key = np.zeros(self._n, np.int64), None if parameters_in((term,)) else term
-        for some in self._variants(term):
-            slots[some] = self._registry.slot(make(int(some[0])), key)
+        for subset in self._variants(term):
+            slots[subset] = self._registry.slot(make(int(subset[0])), key)
         return slots
 
-    def _bound(self, term: Term, operation: int) -> Bound:
-        return Bound(term, self._constants, operation, self._registry.evaluator)
+    def _bound(self, term: Term, operation: int) -> BoundTerm:
+        return BoundTerm(term, self._constants, operation, self._registry.evaluator)
 
     def _variants(self, term: Term) -> list[I64]:
         every = np.arange(self._n)
@@ -421,7 +439,7 @@ class Compiler:
             return list(every[:, None])
         return variants(term, self._constants, every)
 
-    def _hoisted(self, term: Term, shared: list[Bound]) -> Term:
+    def _hoisted(self, term: Term, shared: list[BoundTerm]) -> Term:
         """Replace the subexpressions that are equal for all operations by columns of `SharedSource`."""
         if not isinstance(term, Apply) or self._n == 1:
             return term
@@ -435,7 +453,7 @@ class Compiler:
         if (like := self._like(term)) is not None and n_rows < self._table.n_stored:
             each = n_rows * (NODE_COST + PATTERN_COST / operands.SETS_PER_TABLE) + _CALL_COST
             return n_rows * (self._row_cost(like.subject, n_rows) + PATTERN_COST) + self._n * each
-        shared: list[Bound] = []
+        shared: list[BoundTerm] = []
         own = self._row_cost(self._hoisted(term, shared), n_rows)
         once = sum(self._row_cost(each.term, n_rows) for each in shared)
         return n_rows * once + len(self._variants(term)) * (n_rows * own + _CALL_COST)
@@ -444,14 +462,14 @@ class Compiler:
         return row_cost(term, self._table, n_rows)
 
 
-def row_cost(term: Term, table: Table, n_rows: int) -> float:
+def row_cost(term: Term, table: ScanTable, n_rows: int) -> float:
     """Estimate the nanoseconds per row to evaluate an expression on `n_rows` rows."""
     if not isinstance(term, Apply):
         return NODE_COST / 2 if isinstance(term, ColumnRef) else 0.0
     cost = NODE_COST + sum(row_cost(each, table, n_rows) for each in term.args)
     if term.op not in ("=", "<>", "in", "is_null") and any(each.type.is_textual for each in term.args):
         # A function of strings is computed once per distinct string.
-        n_strings = max((len(table.pools.get(each, ())) for each in columns_of(term)), default=0)
+        n_strings = max((len(table.dictionaries.get(each, ())) for each in columns_of(term)), default=0)
         cost += 3 * NODE_COST + STRING_COST * min(n_strings / max(n_rows, 1), 1.0)
     return cost + 10 * NODE_COST * (term.op == "in")
 

@@ -15,17 +15,17 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.evaluate import satisfied
-from crescando.engine.expressions.frame import Frame, Source
+from crescando.engine.expressions.frame import Frame, RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.kernels.comparing import OR_BEGIN, Encoded, select
-from crescando.engine.plan import Plan
+from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match import operands, programs
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.programs import Compiler, Registry, Step
-from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.match.group import ShapeGroup
+from crescando.engine.scan.match.programs import OperandRegistry, ProgramCompiler, Strategy
+from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.statement.shape import Term
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 ROWS_MIN = 1 << 15
 """On a smaller table, compiling the programs costs more than evaluating the predicates."""
@@ -39,12 +39,12 @@ _OPERAND_BYTES_MAX = 16 << 20
 """Blocks are made smaller if the derived operands of one kernel call would exceed this."""
 
 
-_EVALUATED = (operands.Computed, operands.Truth, operands.Patterns)
+_EVALUATED = (operands.ComputedValue, operands.Truth, operands.Patterns)
 _BYTES: dict[type, float] = {
     operands.Lookup: 4,
     operands.Patterns: 4,
     operands.Sum: 4,
-    operands.Computed: 8,
+    operands.ComputedValue: 8,
     operands.Truth: 1 / 8,
 }
 """The bytes per row of each kind of derived operand."""
@@ -54,7 +54,7 @@ _BYTES: dict[type, float] = {
 class Choice:
     """How a shape is matched: the conjuncts in its program, those left to check on pairs, and the cost."""
 
-    steps: list[tuple[Term, Step]]
+    strategies: list[tuple[Term, Strategy]]
     undecided: tuple[Term, ...]
     cost: float
 
@@ -70,47 +70,51 @@ class Doubtful:
 class QuerySets:
     """The programs of one scan, by batch index. They match only stored rows, never row images."""
 
-    def __init__(self, table: Table, n_operations: int, evaluator: Evaluator, sample: Sample) -> None:
+    def __init__(
+        self, table: ScanTable, n_operations: int, evaluator: Evaluator, sample: TableSample
+    ) -> None:
         self._table, self._evaluator, self._sample = table, evaluator, sample
-        self._registry = Registry(table, evaluator)
+        self._registry = OperandRegistry(table, evaluator)
         self._n_operations = n_operations
         self._parts: list[tuple[I64, I64]] = []
         self.cost = 0.0
         self.operations = self._starts = self._owners = self._code = np.zeros(0, np.int64)
 
-    def choose(self, group: Group) -> Choice:
+    def choose(self, group: ShapeGroup) -> Choice:
         """Put each conjunct into the program, unless checking it on the surviving pairs is cheaper."""
-        compiler, n = Compiler(self._registry, group.constants), group.constants.n
+        compiler, n = ProgramCompiler(self._registry, group.constants), group.constants.n
         conjuncts = group.plan.conjuncts
-        steps = {
-            i: x for i, term in enumerate(conjuncts) if programs.is_small(term) and (x := compiler.step(term))
+        strategies = {
+            i: x
+            for i, term in enumerate(conjuncts)
+            if programs.is_small(term) and (x := compiler.strategy(term))
         }
         n_pairs, cost, shares = float(n), 0.0, dict[int, float]()
-        for index, step in sorted(steps.items(), key=lambda each: each[1].cost):
-            if shares and step.cost > n_pairs * self._pair_cost(conjuncts[index], n_pairs):
+        for index, strategy in sorted(strategies.items(), key=lambda each: each[1].cost):
+            if shares and strategy.cost > n_pairs * self._pair_cost(conjuncts[index], n_pairs):
                 continue
             shares[index] = self._share(conjuncts[index], group) if len(conjuncts) > 1 else 1.0
-            n_pairs, cost = n_pairs * shares[index], cost + step.cost
+            n_pairs, cost = n_pairs * shares[index], cost + strategy.cost
         undecided = tuple(term for index, term in enumerate(conjuncts) if index not in shares)
         cost += n_pairs * sum(self._pair_cost(term, n_pairs) for term in undecided)
         return Choice(
-            [(conjuncts[i], steps[i]) for i in sorted(shares, key=shares.__getitem__)], undecided, cost
+            [(conjuncts[i], strategies[i]) for i in sorted(shares, key=shares.__getitem__)], undecided, cost
         )
 
     def _pair_cost(self, term: Term, n_pairs: float) -> float:
         return PAIR_COST + 2 * programs.row_cost(term, self._table, int(n_pairs * (1 << 17)))
 
-    def _share(self, term: Term, group: Group) -> float:
+    def _share(self, term: Term, group: ShapeGroup) -> float:
         """Estimate the share of rows that pass a conjunct, on average over the operations."""
         rows = np.arange(self._sample.n_rows)
         operations = rows % min(group.constants.n, 16) if group.constants.n > 1 else 0
         frame = Frame(self._sample, group.constants, rows, operations, self._evaluator)
         return (np.count_nonzero(satisfied((term,), frame)[0]) + 0.5) / (len(rows) + 1)
 
-    def add(self, group: Group, choice: Choice) -> bool:
+    def add(self, group: ShapeGroup, choice: Choice) -> bool:
         """Compile a group's programs; return False if that proves impossible."""
-        codes = [code for _, step in choice.steps if (code := step.emit()) is not None]
-        if not codes or len(codes) < len(choice.steps):
+        codes = [code for _, strategy in choice.strategies if (code := strategy.emit()) is not None]
+        if not codes or len(codes) < len(choice.strategies):
             return False
         self._parts.append((group.order, np.stack([each for code in codes for each in code], axis=1)))
         self.cost += choice.cost
@@ -119,14 +123,14 @@ class QuerySets:
     def finish(self) -> None:
         """Lay out the programs, after the last `add`."""
         lengths = np.zeros(self._n_operations + 1, np.int64)
-        for places, code in self._parts:
-            lengths[places + 1] = code.shape[1]
+        for order, code in self._parts:
+            lengths[order + 1] = code.shape[1]
         self._starts = lengths.cumsum()
         self._code = np.empty((int(self._starts[-1]), 4), np.int64)
-        for places, code in self._parts:
-            self._code[self._starts[places, None] + np.arange(code.shape[1])] = code
+        for order, code in self._parts:
+            self._code[self._starts[order, None] + np.arange(code.shape[1])] = code
         self._owners = np.arange(self._n_operations).repeat(lengths[1:])
-        self.operations = np.concatenate([places for places, _ in self._parts])
+        self.operations = np.concatenate([order for order, _ in self._parts])
 
     @property
     def block_rows(self) -> int:
@@ -139,41 +143,41 @@ class QuerySets:
         return int(max(min(_OPERAND_BYTES_MAX / n_bytes, limit), 4_096))
 
     def match(
-        self, source: Source, wanted: Mask | None, visible: Mask | None
+        self, source: RowSource, wanted: Mask | None, visible: Mask | None
     ) -> Iterator[Bitmaps | Doubtful]:
         """Yield the visible rows that the wanted operations match."""
         chosen = self.operations if wanted is None else self.operations[wanted[self.operations]]
         if len(chosen) == 0 or source.n_rows == 0:
             return
         shared, among = (
-            operands.Shared(source, self._registry.shared),
+            operands.SharedSource(source, self._registry.shared),
             None if visible is None else packed(visible),
         )
         is_test = self._code[:, 3] < OR_BEGIN
-        for some in slices(chosen):
+        for subset in slices(chosen):
             is_chosen = np.zeros(self._n_operations, np.bool_)
-            is_chosen[some] = True
+            is_chosen[subset] = True
             tests = (is_chosen[self._owners] & is_test).nonzero()[0]
             slots = self._code[tests, 0]
             columns: list[Encoded | None] = [None] * len(self._registry.operands)
-            doubts: dict[int, Mask] = {}
+            doubtful_by_slot: dict[int, Mask] = {}
             for slot in np.bincount(slots).nonzero()[0].tolist():
                 columns[slot], doubtful = self._registry.operands[slot].load(shared)
                 if doubtful is not None:
-                    doubts[slot] = doubtful
+                    doubtful_by_slot[slot] = doubtful
             run = partial(kernels.selected(select), columns, source.n_rows, self._starts, self._code)
-            if doubts:
-                affected = np.unique(self._owners[tests[np.isin(slots, list(doubts))]])
-                doubtful = np.logical_or.reduce(list(doubts.values()))
+            if doubtful_by_slot:
+                affected = np.unique(self._owners[tests[np.isin(slots, list(doubtful_by_slot))]])
+                doubtful = np.logical_or.reduce(list(doubtful_by_slot.values()))
                 yield Doubtful(affected, (doubtful if visible is None else doubtful & visible).nonzero()[0])
                 yield Bitmaps(
                     affected, *run(affected, packed(~doubtful if visible is None else visible & ~doubtful))
                 )
-                some = some[~np.isin(some, affected)]
-            if len(some):
-                yield Bitmaps(some, *run(some, among))
+                subset = subset[~np.isin(subset, affected)]
+            if len(subset):
+                yield Bitmaps(subset, *run(subset, among))
 
 
-def qualifies(plan: Plan, table: Table) -> bool:
+def qualifies(plan: ShapePlan, table: ScanTable) -> bool:
     """Whether a shape may be matched by query sets."""
     return 0 < len(plan.conjuncts) <= CONJUNCTS_MAX and not plan.fixes_key and table.n_stored >= ROWS_MIN

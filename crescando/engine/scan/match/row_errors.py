@@ -19,7 +19,7 @@ from crescando.engine.statement.shape import Scalar
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class RowFailure:
     """One failed row. `rank` sorts by key and then by cause."""
 
     rank: tuple[Any, ...]
@@ -27,14 +27,14 @@ class Failure:
     cause: Cause
 
 
-class Failures:
+class RowFailures:
     """The number of failed rows and the smallest failure, per caller-defined bucket such as an operation."""
 
     def __init__(self) -> None:
-        self.smallest: dict[int, Failure] = {}
+        self.smallest: dict[int, RowFailure] = {}
         self.counts: dict[int, int] = {}
 
-    def add(self, groups: I64, keys: Sequence[Value], causes: Errors) -> None:
+    def add(self, buckets: I64, keys: Sequence[Value], causes: Errors) -> None:
         """Add failed rows, given the bucket, key columns and cause of each."""
         columns: list[Any] = [causes]
         for value in reversed(keys):
@@ -42,28 +42,28 @@ class Failures:
             if value.valid is not None:
                 columns[-1] = np.where(value.valid, columns[-1], 0)
                 columns.append(value.valid)
-        order = np.lexsort((*columns, groups))
-        ordered = groups[order]
+        order = np.lexsort((*columns, buckets))
+        ordered = buckets[order]
         starts = np.append(True, ordered[1:] != ordered[:-1]).nonzero()[0]
         counts = np.diff(np.append(starts, len(ordered)))
         for start, count in zip(starts.tolist(), counts.tolist(), strict=True):
-            row, group = int(order[start]), int(ordered[start])
-            self.counts[group] = self.counts.get(group, 0) + count
-            self._note(group, failure_of(keys, row, Cause(int(causes[row]))))
+            row, bucket = int(order[start]), int(ordered[start])
+            self.counts[bucket] = self.counts.get(bucket, 0) + count
+            self._keep_smallest(bucket, failure_of(keys, row, Cause(int(causes[row]))))
 
-    def join(self, others: Failures) -> None:
+    def merge(self, other: RowFailures) -> None:
         """Merge another set of failures."""
-        for group, count in others.counts.items():
-            self.counts[group] = self.counts.get(group, 0) + count
-            self._note(group, others.smallest[group])
+        for bucket, count in other.counts.items():
+            self.counts[bucket] = self.counts.get(bucket, 0) + count
+            self._keep_smallest(bucket, other.smallest[bucket])
 
-    def _note(self, group: int, failure: Failure) -> None:
-        known = self.smallest.get(group)
+    def _keep_smallest(self, bucket: int, failure: RowFailure) -> None:
+        known = self.smallest.get(bucket)
         if known is None or failure.rank < known.rank:
-            self.smallest[group] = failure
+            self.smallest[bucket] = failure
 
 
-def failure_of(keys: Sequence[Value], row: int, cause: Cause) -> Failure:
+def failure_of(keys: Sequence[Value], row: int, cause: Cause) -> RowFailure:
     """Return the failure of one row."""
     key: list[Scalar] = []
     rank: list[Any] = []
@@ -75,11 +75,11 @@ def failure_of(keys: Sequence[Value], row: int, cause: Cause) -> Failure:
         item = value.data[row].item()
         if value.type.is_textual:
             # Decode only this string; the dictionary may hold millions.
-            (item,) = value.strings().decode(value.data[row : row + 1])
+            (item,) = value.get_dictionary().decode(value.data[row : row + 1])
             rank.append((1, item))
         elif value.type.is_float:
             rank.append((1, int(float_keys(value.data[row : row + 1])[0])))
         else:
             rank.append((1, item))
         key.append(item)
-    return Failure((*rank, int(cause)), tuple(key), cause)
+    return RowFailure((*rank, int(cause)), tuple(key), cause)

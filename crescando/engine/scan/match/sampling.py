@@ -12,9 +12,9 @@ from collections import Counter
 import numpy as np
 
 from crescando.engine.expressions.values import Value, concatenate, empty
-from crescando.engine.plan import Access
+from crescando.engine.plan import ColumnPath
 from crescando.engine.scan.match.join import access_keys
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 SAMPLE_ROWS = 1_024
 
@@ -22,14 +22,14 @@ STALE_SHARE = 1 / 16
 """The share of rows that may be added, changed or removed before the statistics are collected again."""
 
 
-class Sample:
+class TableSample:
     """Up to `SAMPLE_ROWS` evenly spaced rows of a table, usable as a source of columns."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: ScanTable) -> None:
         self._table = table
         self._n_changed = 0
         self._n_stored = table.n_stored
-        self._pools = list(map(id, table.pools.values()))
+        self._dictionary_ids = list(map(id, table.dictionaries.values()))
         self._columns: dict[int, Value] = {}
         self._ordered: dict[tuple[int, bool], list[int]] = {}
         self._frequencies: dict[int, Counter[int]] = {}
@@ -40,11 +40,11 @@ class Sample:
         """Record that `n_rows` rows may have been changed in place."""
         self._n_changed += n_rows
 
-    def is_good(self) -> bool:
+    def is_fresh(self) -> bool:
         """Whether few rows have changed, and no dictionary has been replaced, since the sample was taken."""
         n_changed = self._n_changed + abs(self._table.n_stored - self._n_stored)
-        pools = list(map(id, self._table.pools.values()))
-        return n_changed <= STALE_SHARE * self._n_stored and pools == self._pools
+        dictionary_ids = list(map(id, self._table.dictionaries.values()))
+        return n_changed <= STALE_SHARE * self._n_stored and dictionary_ids == self._dictionary_ids
 
     def column(self, column_id: int) -> Value:
         """Return a column of the sampled rows."""
@@ -53,7 +53,7 @@ class Sample:
             found = self._columns[column_id] = self._gather(column_id)
         return found
 
-    def counts(self, access: Access, low: list[int], high: list[int]) -> list[int]:
+    def counts(self, access: ColumnPath, low: list[int], high: list[int]) -> list[int]:
         """Count the sampled rows in each closed interval of keys; see `join.Bounds`."""
         keys = self.sorted_keys(access)
         if access.is_point:
@@ -63,19 +63,19 @@ class Sample:
             return [count(a, 0) if a == b else 0 for a, b in zip(low, high, strict=True)]
         return [max(bisect_right(keys, b) - bisect_left(keys, a), 0) for a, b in zip(low, high, strict=True)]
 
-    def share(self, access: Access) -> float:
+    def share(self, access: ColumnPath) -> float:
         """Estimate the share of rows that an equality selects, if constants are distributed like the rows."""
         keys = self.sorted_keys(access)[::16]
         return (sum(self.counts(access, keys, keys)) / len(keys) - 1) / self.n_rows if len(keys) else 0.0
 
-    def peak(self, access: Access) -> float:
+    def peak(self, access: ColumnPath) -> float:
         """Estimate the largest share of rows that an equality can select."""
         if access.column not in self._peaks:
             keys = self.sorted_keys(access)
             self._peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(self.n_rows, 1)
         return self._peaks[access.column]
 
-    def sorted_keys(self, access: Access) -> list[int]:
+    def sorted_keys(self, access: ColumnPath) -> list[int]:
         """Return the sampled keys of a column in ascending order, without NULLs."""
         key = access.column, access.is_point
         keys = self._ordered.get(key)

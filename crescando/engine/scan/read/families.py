@@ -13,20 +13,20 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.frame import Source
+from crescando.engine.expressions.frame import RowSource
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.match.bitmaps import Bitmaps
-from crescando.engine.scan.match.group import Group, number_places
+from crescando.engine.scan.match.group import ShapeGroup, index_groups
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
-from crescando.engine.scan.read.collector import Reader
+from crescando.engine.scan.read.collector import Collector
 from crescando.engine.statement.operations import join
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
-HELD_PAIRS_MAX = 1 << 18
+BUFFERED_PAIRS_MAX = 1 << 18
 """Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""
 
 
@@ -40,130 +40,136 @@ class Families:
     """
 
     def __init__(
-        self, groups: Sequence[Group], n_operations: int, key_ids: tuple[int, ...], evaluator: Evaluator
+        self, groups: Sequence[ShapeGroup], n_operations: int, key_ids: tuple[int, ...], evaluator: Evaluator
     ) -> None:
         self.groups = groups
         self._key_ids = key_ids
         self._evaluator = evaluator
-        alike: dict[object, list[Group]] = {}
+        by_output: dict[object, list[ShapeGroup]] = {}
         for index, group in enumerate(groups):
             if group.plan.is_read:
-                alike.setdefault(group.plan.output or index, []).append(group)
-        self._united = list(map(_unite, alike.values()))
-        self.family_of, self.number_of = number_places(self._united, n_operations)
+                by_output.setdefault(group.plan.output or index, []).append(group)
+        self._merged = list(map(_merge_groups, by_output.values()))
+        self.family_of, self.number_of = index_groups(self._merged, n_operations)
 
     def __len__(self) -> int:
-        return len(self._united)
+        return len(self._merged)
 
     @cached_property
-    def weights(self) -> NDArray[np.float64]:
+    def costs(self) -> NDArray[np.float64]:
         """By family, the relative cost of passing it bitmaps."""
-        return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._united])
+        return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._merged])
 
-    def reader(self, family: int) -> Reader:
+    def new_collector(self, family: int) -> Collector:
         """Return a new, empty collector."""
-        return Reader(self._united[family], self._key_ids, self._evaluator)
+        return Collector(self._merged[family], self._key_ids, self._evaluator)
 
 
-class Readers:
+class Collectors:
     """The collectors of one scan task: one per family, created on first use."""
 
     def __init__(self, families: Families) -> None:
         self._families = families
-        self._made: dict[int, Reader] = {}
-        self._held: list[tuple[Block, Matched]] = []
-        self._n_held = 0
+        self._by_family: dict[int, Collector] = {}
+        self._buffered: list[tuple[Block, Matched]] = []
+        self._n_buffered = 0
 
-    def _reader(self, family: int) -> Reader:
-        reader = self._made.get(family)
-        if reader is None:
-            reader = self._made[family] = self._families.reader(family)
-        return reader
+    def _collector(self, family: int) -> Collector:
+        collector = self._by_family.get(family)
+        if collector is None:
+            collector = self._by_family[family] = self._families.new_collector(family)
+        return collector
 
-    def add(self, index: int, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
+    def add(self, index: int, source: RowSource, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs of the group at `index`, with operations given by local index; see `Collector.add`."""
         self.add_matched(source, Matched(rows, self._families.groups[index].order[operations], errors))
 
-    def add_matched(self, source: Source, found: Matched) -> None:
+    def add_matched(self, source: RowSource, found: Matched) -> None:
         """Add pairs of any reads, identified by their batch index."""
         if (
             not isinstance(source, Block)
             or source.n_rows == source.segment.n_rows
             or len(self._families) == 1
         ):
-            self._deal(source, found)
+            self._dispatch(source, found)
             return
-        if self._held and (self._held[0][0].segment is not source.segment or self._n_held > HELD_PAIRS_MAX):
+        if self._buffered and (
+            self._buffered[0][0].segment is not source.segment or self._n_buffered > BUFFERED_PAIRS_MAX
+        ):
             self.flush()
-        self._held.append((source, found))
-        self._n_held += len(found.rows)
+        self._buffered.append((source, found))
+        self._n_buffered += len(found.rows)
 
     def flush(self) -> None:
         """Pass the buffered pairs to the collectors; required before any row changes."""
-        if self._held:
-            first = self._held[0][0]
+        if self._buffered:
+            first = self._buffered[0][0]
             whole = Block(
-                first.segment, 0, max(block.stop for block, _ in self._held), first.types, first.pools
+                first.segment,
+                0,
+                max(block.stop for block, _ in self._buffered),
+                first.types,
+                first.dictionaries,
             )
             found = Matched.join(
-                [Matched(x.rows + block.start, x.operations, x.errors) for block, x in self._held]
+                [Matched(x.rows + block.start, x.operations, x.errors) for block, x in self._buffered]
             )
-            self._held, self._n_held = [], 0
-            self._deal(whole, found)
+            self._buffered, self._n_buffered = [], 0
+            self._dispatch(whole, found)
 
-    def _deal(self, source: Source, found: Matched) -> None:
+    def _dispatch(self, source: RowSource, found: Matched) -> None:
         families = self._families
-        for family, some in found.split(families.family_of, len(families), families.number_of):
-            self._reader(family).add(source, some.rows, some.operations, some.errors)
+        for family, subset in found.split(families.family_of, len(families), families.number_of):
+            self._collector(family).add(source, subset.rows, subset.operations, subset.errors)
 
-    def add_block(self, block: Block, places: I64, visible: Mask | None) -> None:
+    def add_block(self, block: Block, indices: I64, visible: Mask | None) -> None:
         """Add a block to some reads of one group; see `Collector.add_block`."""
-        reader = self._reader(int(self._families.family_of[places[0]]))
-        reader.add_block(block, self._families.number_of[places], visible)
+        collector = self._collector(int(self._families.family_of[indices[0]]))
+        collector.add_block(block, self._families.number_of[indices], visible)
 
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
         """Add the matches of any grouped or limited reads; see `Collector.add_bitmaps`."""
         families = self._families.family_of[found.operations]
         # Few matches are not worth a call for each family.
         n_matches = np.bincount(families, found.counts, len(self._families))
-        is_worth = n_matches >= collector.PAIRS_MIN * self._families.weights
+        is_worth = n_matches >= collector.PAIRS_MIN * self._families.costs
         for family in is_worth.nonzero()[0].tolist():
-            some = found.pick((families == family).nonzero()[0])
-            some.operations = self._families.number_of[some.operations]
-            self._reader(family).add_bitmaps(block, some)
+            subset = found.pick((families == family).nonzero()[0])
+            subset.operations = self._families.number_of[subset.operations]
+            self._collector(family).add_bitmaps(block, subset)
         if not (is_left := ~is_worth[families]).any():
             return
         for pairs in found.pick(is_left.nonzero()[0]).pairs():
             self.add_matched(block, pairs)
 
-    def cancel(self, unwanted: Collection[tuple[ProcessId, int]]) -> Mask:
+    def cancel(self, names: Collection[tuple[ProcessId, int]]) -> Mask:
         """Cancel reads by sender and number; return which operations of the batch remain."""
         remaining = np.ones(len(self._families.family_of), np.bool_)
-        for reader in self.all():
-            reader.cancel(unwanted)
-            if reader.cancelled is not None:
-                remaining[reader.members.order[reader.cancelled]] = False
+        for each in self.all():
+            each.cancel(names)
+            if each.cancelled is not None:
+                remaining[each.members.order[each.cancelled]] = False
         return remaining
 
-    def join(self, other: Readers) -> None:
+    def merge(self, other: Collectors) -> None:
         """Merge the collectors of another scan task, consuming them."""
-        for family, reader in other._made.items():
-            if family in self._made:
-                self._made[family].join(reader)
+        for family, each in other._by_family.items():
+            if family in self._by_family:
+                self._by_family[family].merge(each)
             else:
-                self._made[family] = reader
+                self._by_family[family] = each
 
-    def all(self) -> Iterator[Reader]:
+    def all(self) -> Iterator[Collector]:
         """Return the collector of every family, including those without matches."""
-        return map(self._reader, range(len(self._families)))
+        return map(self._collector, range(len(self._families)))
 
 
-def _unite(groups: list[Group]) -> Group:
+def _merge_groups(groups: list[ShapeGroup]) -> ShapeGroup:
     """Merge the reads of a family in batch order; their output needs no constants."""
     if len(groups) == 1:
         return groups[0]
     whole = join([group.members for group in groups])
-    return Group(groups[0].plan, whole.pick(whole.order.argsort()), Constants([]))
+    return ShapeGroup(groups[0].plan, whole.reorder(whole.order.argsort()), Constants([]))
 
 
 def _only_counts(shape: Shape) -> bool:

@@ -78,9 +78,9 @@ def leading_rows(found: Bitmaps, keys: I64, limits: I64, stripes: int) -> Bitmap
         -(-64 * found.words.shape[1] // stripes),
     )
     minima = np.full((len(limits), max(stripes, 64)), KEY_MAX)
-    for place, start in enumerate(range(0, found.words.shape[1], step)):
+    for index, start in enumerate(range(0, found.words.shape[1], step)):
         words, numbers = found.words[:, start : start + step], narrow[64 * start : 64 * (start + step)]
-        minima[:, 64 * place : 64 * place + 64] = kernels.selected(reduce_lanes)(words, numbers, True)
+        minima[:, 64 * index : 64 * index + 64] = kernels.selected(reduce_lanes)(words, numbers, True)
     code, every = np.tile(np.array([0, KEY_MIN, 0, INSIDE]), (len(limits), 1)), np.arange(len(limits) + 1)
     code[:, 2] = _bounds(minima, limits)
     kept = kernels.selected(select)(

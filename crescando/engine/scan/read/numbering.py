@@ -11,7 +11,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, order_keys
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.base import I32
-from crescando.engine.kernels.query_sets import number_cells, number_keys
+from crescando.engine.kernels.query_sets import factorize_direct, factorize_hashed
 
 CELLS_MAX = 1 << 23
 """Combinations are looked up directly while this many cells, and `CELLS_PER_ROW`, cover their range."""
@@ -58,9 +58,9 @@ class Numbering:
             self._low, self._high, self._n_parents = low, high, n_parents
         elif n_parents > self._n_parents or low < self._low or high > self._high:
             # Leave room, so that few extensions are needed.
-            room = (self._high - self._low) // 4
-            self._low = self._low if low >= self._low else low - room
-            self._high = self._high if high <= self._high else high + room
+            slack = (self._high - self._low) // 4
+            self._low = self._low if low >= self._low else low - slack
+            self._high = self._high if high <= self._high else high + slack
             self._n_parents = self._n_parents if n_parents <= self._n_parents else n_parents + n_parents // 2
         elif self._table is None:
             return
@@ -78,7 +78,7 @@ class Numbering:
     def _look_up(self, parents: I64, keys: I64) -> tuple[I64, I64]:
         numbers, firsts = np.empty(len(keys), np.int64), np.empty(min(len(keys), len(self._cells)), np.int64)
         span, low = self._high - self._low + 2, self._low - 1
-        n_new = kernels.selected(number_cells)(
+        n_new = kernels.selected(factorize_direct)(
             self._cells, self.size, span, low, parents, keys, numbers, firsts
         )
         self.size += n_new
@@ -90,7 +90,7 @@ class Numbering:
             # Few collisions mean few mispredicted branches, which matters while the table fits the cache.
             size = len(self._table)
             firsts = np.empty(size // (8 if size < 1 << 15 else 2) - self.size, np.int64)
-            n_done, n_new = kernels.selected(number_keys)(
+            n_done, n_new = kernels.selected(factorize_hashed)(
                 self._table, self.size, parents[start:], keys[start:], numbers[start:], firsts
             )
             found.append(firsts[:n_new] + start)

@@ -19,15 +19,15 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 
-PIECE_BYTES = 8 << 20
+PAGE_BYTES = 8 << 20
 """The target size of a page: large enough to send efficiently, small enough not to delay other messages."""
 
-ANSWER_BYTES_MAX = 256 << 20
+RESULT_BYTES_MAX = 256 << 20
 """The largest result of one read on one storage process. A read that exceeds it fails."""
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class PageSpan:
     """One page: rows ``start:stop``, which belong to reads ``first:last``.
 
     Attributes
@@ -46,48 +46,48 @@ class Cut:
     has_more: bool
 
 
-def weights(values: Sequence[Value], n_rows: int) -> I64:
+def row_sizes(values: Sequence[Value], n_rows: int) -> I64:
     """Return the bytes of each row, including its strings; all zeros if the rows certainly fit one page."""
-    weight = np.zeros(n_rows, np.int64)
-    if are_light(values, n_rows):
-        return weight
+    sizes = np.zeros(n_rows, np.int64)
+    if fit_one_page(values, n_rows):
+        return sizes
     for value in values:
         # Use the type's width, since the stored width and the presence of a mask depend on the layout.
-        weight += PHYSICAL[value.type].itemsize + 1
-        if value.pool is not None:
+        sizes += PHYSICAL[value.type].itemsize + 1
+        if value.dictionary is not None:
             codes = np.ascontiguousarray(value.data, np.int32)
             if value.valid is not None:
                 codes = np.where(value.valid, codes, np.int32(-1))
-            value.pool.add_lengths(weight, codes)
-    return weight
+            value.dictionary.add_lengths(sizes, codes)
+    return sizes
 
 
-def are_light(values: Sequence[Value], n_rows: int) -> bool:
+def fit_one_page(values: Sequence[Value], n_rows: int) -> bool:
     """Whether all rows certainly fit one page."""
-    return sum(map(_weight_max, values)) * n_rows <= PIECE_BYTES
+    return sum(map(_row_bytes_max, values)) * n_rows <= PAGE_BYTES
 
 
-def _weight_max(value: Value) -> int:
+def _row_bytes_max(value: Value) -> int:
     """Return an upper bound on the bytes of a column in one row."""
-    return PHYSICAL[value.type].itemsize + 1 + (0 if value.pool is None else value.pool.longest)
+    return PHYSICAL[value.type].itemsize + 1 + (0 if value.dictionary is None else value.dictionary.longest)
 
 
-def sums(weight: I64, offsets: I64) -> I64:
+def result_sizes(sizes: I64, offsets: I64) -> I64:
     """Return the total bytes of each read, given the bytes of each row and the reads' row offsets."""
-    ends = np.append(0, np.cumsum(weight))
+    ends = np.append(0, np.cumsum(sizes))
     total: I64 = ends[offsets[1:]] - ends[offsets[:-1]]
     return total
 
 
-def cut(weight: I64, offsets: I64) -> Iterator[Cut]:
+def paginate(sizes: I64, offsets: I64) -> Iterator[PageSpan]:
     """Split rows into pages, given the bytes of each row and the reads' offsets, from 0 to the row count."""
-    n_rows, n_reads = len(weight), len(offsets) - 1
-    ends = np.cumsum(weight)
-    if n_rows == 0 or int(ends[-1]) <= PIECE_BYTES:
-        yield Cut(0, n_rows, 0, n_reads, 0, False)
+    n_rows, n_reads = len(sizes), len(offsets) - 1
+    ends = np.cumsum(sizes)
+    if n_rows == 0 or int(ends[-1]) <= PAGE_BYTES:
+        yield PageSpan(0, n_rows, 0, n_reads, 0, False)
         return
     # A page ends with the row that reaches the next multiple of the page size.
-    marks = np.arange(1, int(ends[-1]) // PIECE_BYTES + 1) * PIECE_BYTES
+    marks = np.arange(1, int(ends[-1]) // PAGE_BYTES + 1) * PAGE_BYTES
     inner = np.unique(np.searchsorted(ends, marks) + 1)
     bounds = [0, *(bound for bound in inner.tolist() if bound < n_rows), n_rows]
     begins, finishes = offsets[:-1], offsets[1:]
@@ -97,4 +97,4 @@ def cut(weight: I64, offsets: I64) -> Iterator[Cut]:
         last = n_reads if stop == n_rows else int(np.searchsorted(begins, stop))
         origin = int(begins[first])
         part = number - (int(np.searchsorted(bounds, origin, "right")) - 1) if origin < start else 0
-        yield Cut(start, stop, first, last, part, bool(finishes[last - 1] > stop))
+        yield PageSpan(start, stop, first, last, part, bool(finishes[last - 1] > stop))

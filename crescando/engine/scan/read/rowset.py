@@ -20,14 +20,14 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import Packed
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.encoded import EncodedColumn
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
 from crescando.engine.kernels import reducing
-from crescando.engine.kernels.grouping import group_places, scatter
-from crescando.engine.parallel import IN_TURN, Workers, worth
-from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX
+from crescando.engine.kernels.grouping import group_ranks, scatter
+from crescando.engine.parallel import SERIAL, Workers, workers_for
+from crescando.engine.scan.read.paging import RESULT_BYTES_MAX
 from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
@@ -38,7 +38,7 @@ _KERNEL_ROWS = 128
 
 
 @dataclass(slots=True)
-class _Piece:
+class _RowChunk:
     """Some result rows, as parallel arrays.
 
     Attributes
@@ -56,9 +56,9 @@ class _Piece:
     block: Block | None = None
     rows: I64 | None = None
 
-    def keep(self, kept: Mask) -> _Piece:
+    def keep(self, kept: Mask) -> _RowChunk:
         """Return a subset of the rows."""
-        return _Piece(
+        return _RowChunk(
             self.operations[kept],
             [None if value is None else value.take(kept) for value in self.values],
             self.block,
@@ -71,7 +71,7 @@ class AllRows:
 
     def __init__(self, terms: Sequence[Term]) -> None:
         self._terms = terms
-        self._pieces: list[_Piece] = []
+        self._chunks: list[_RowChunk] = []
         self._n_pending = 0
         self._n_checked = 0
 
@@ -88,7 +88,7 @@ class AllRows:
         """
         if block is not None and rows is not None and block.start:
             rows = rows + block.start
-        self._pieces.append(_Piece(operations, values, block, rows))
+        self._chunks.append(_RowChunk(operations, values, block, rows))
         self._n_pending += len(operations)
 
     @property
@@ -96,146 +96,144 @@ class AllRows:
         """The number of rows that are held."""
         return self._n_pending
 
-    def join(self, others: AllRows) -> None:
+    def merge(self, other: AllRows) -> None:
         """Append the rows of another scan task."""
-        self._pieces.extend(others._pieces)
-        self._n_pending += others._n_pending
+        self._chunks.extend(other._chunks)
+        self._n_pending += other._n_pending
 
-    def crowded(self) -> list[int]:
+    def oversized(self) -> list[int]:
         """Return the reads that already exceed `RESULT_BYTES_MAX`, not counting their strings.
 
         The reads are counted again only after the total number of rows has doubled.
         """
         n_rows = self._n_pending
-        if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= ANSWER_BYTES_MAX:
+        if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= RESULT_BYTES_MAX:
             return []
         row_bytes = sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
         # This never exceeds the final size, so which reads fail does not depend on the layout.
-        if n_rows * row_bytes <= ANSWER_BYTES_MAX:
+        if n_rows * row_bytes <= RESULT_BYTES_MAX:
             return []
         self._n_checked = n_rows
         counts = np.bincount(self._operations())
-        found = (counts * row_bytes > ANSWER_BYTES_MAX).nonzero()[0]
+        found = (counts * row_bytes > RESULT_BYTES_MAX).nonzero()[0]
         return [int(operation) for operation in found]
 
     def drop(self, operations: Sequence[int]) -> None:
         """Discard the rows of some reads."""
-        self._pieces = [piece.keep(~np.isin(piece.operations, operations)) for piece in self._pieces]
-        self._n_pending = sum(len(piece.operations) for piece in self._pieces)
+        self._chunks = [chunk.keep(~np.isin(chunk.operations, operations)) for chunk in self._chunks]
+        self._n_pending = sum(len(chunk.operations) for chunk in self._chunks)
 
-    def lay_out(self, place: I64, n_places: int, workers: Workers = IN_TURN) -> tuple[I64, list[Value]]:
+    def lay_out(self, positions: I64, n_reads: int, workers: Workers = SERIAL) -> tuple[I64, list[Value]]:
         """Return (offsets, columns) with the rows grouped by read; there are no columns if nothing was added.
 
         `positions` gives each read's position among the `n_reads` results, or -1 to omit its rows.
         """
-        if not self._pieces:
-            return np.zeros(n_places + 1, np.int64), []
-        if len(self._pieces) > 1:
-            self._unite()
-        at, offsets = kernels.selected(group_places)(place[self._operations()], n_places)
+        if not self._chunks:
+            return np.zeros(n_reads + 1, np.int64), []
+        if len(self._chunks) > 1:
+            self._merge_chunks()
+        at, offsets = kernels.selected(group_ranks)(positions[self._operations()], n_reads)
         return offsets, self._gather(range(len(self._terms)), at, int(offsets[-1]), workers)
 
-    def _gather(
-        self, outputs: Sequence[int], at: I64, n_rows: int, workers: Workers = IN_TURN
-    ) -> list[Value]:
+    def _gather(self, outputs: Sequence[int], at: I64, n_rows: int, workers: Workers = SERIAL) -> list[Value]:
         """Return some outputs with pending row i at ``at[i]``; rows placed at `n_rows` are omitted."""
-        rooms = [
-            (output, term.column, self._room(output, term, n_rows))
+        buffers = [
+            (output, term.column, self._allocate(output, term, n_rows))
             for output in outputs
             if isinstance(term := self._terms[output], ColumnRef)
         ]
-        workers = worth(workers, n_rows * len(outputs))
+        workers = workers_for(workers, n_rows * len(outputs))
         if workers.width == 1:
-            self._copy(rooms, at, 0, len(at))
-        elif rooms:
+            self._copy(buffers, at, 0, len(at))
+        elif buffers:
             # Divide the work by rows, since columns differ in cost.
             bounds = [len(at) * share // workers.width for share in range(workers.width + 1)]
-            workers.run([partial(self._copy, rooms, at, start, stop) for start, stop in pairwise(bounds)])
-        made = {output: room.slice(0, n_rows) for output, _, room in rooms}
-        if len(made) < len(outputs):
-            computed = [output for output in outputs if output not in made]
+            workers.run([partial(self._copy, buffers, at, start, stop) for start, stop in pairwise(bounds)])
+        columns = {output: buffer.slice(0, n_rows) for output, _, buffer in buffers}
+        if len(columns) < len(outputs):
+            computed = [output for output in outputs if output not in columns]
             order = np.empty(n_rows + 1, np.int64)
             order[at] = np.arange(len(at))
             values = workers.run([partial(self._computed, output, order[:n_rows]) for output in computed])
-            made.update(zip(computed, values, strict=True))
-        return [made[output] for output in outputs]
+            columns.update(zip(computed, values, strict=True))
+        return [columns[output] for output in outputs]
 
     def _operations(self) -> I64:
-        operations = [piece.operations for piece in self._pieces]
+        operations = [chunk.operations for chunk in self._chunks]
         return operations[0] if len(operations) == 1 else np.concatenate(operations)
 
-    def _unite(self) -> None:
+    def _merge_chunks(self) -> None:
         """Merge consecutive chunks that hold only row numbers of the same segment."""
-        united: list[_Piece] = []
-        for _, some in groupby(self._pieces, _segment_id):
-            pieces = list(some)
-            first = pieces[0]
-            if len(pieces) > 1 and first.rows is not None and not any(map(_is_given, first.values)):
-                operations = np.concatenate([piece.operations for piece in pieces])
-                rows = np.concatenate([piece.rows for piece in pieces if piece.rows is not None])
-                pieces = [_Piece(operations, first.values, first.block, rows)]
-            united.extend(pieces)
-        self._pieces = united
+        merged: list[_RowChunk] = []
+        for _, subset in groupby(self._chunks, _segment_id):
+            chunks = list(subset)
+            first = chunks[0]
+            if len(chunks) > 1 and first.rows is not None and not any(map(_is_materialized, first.values)):
+                operations = np.concatenate([chunk.operations for chunk in chunks])
+                rows = np.concatenate([chunk.rows for chunk in chunks if chunk.rows is not None])
+                chunks = [_RowChunk(operations, first.values, first.block, rows)]
+            merged.extend(chunks)
+        self._chunks = merged
 
-    def _room(self, output: int, term: ColumnRef, n_rows: int) -> Value:
+    def _allocate(self, output: int, term: ColumnRef, n_rows: int) -> Value:
         """Allocate an output column, with one extra element that receives all omitted rows."""
-        has_mask, pool = False, None
-        for piece in self._pieces:
-            if piece.block is not None:
-                has_mask |= term.column in piece.block.segment.valid
-                pool = piece.block.pools.get(term.column)
-            elif (value := piece.values[output]) is not None:
+        has_mask, dictionary = False, None
+        for chunk in self._chunks:
+            if chunk.block is not None:
+                has_mask |= term.column in chunk.block.segment.valid
+                dictionary = chunk.block.dictionaries.get(term.column)
+            elif (value := chunk.values[output]) is not None:
                 has_mask |= value.valid is not None
-                pool = value.pool
+                dictionary = value.dictionary
         valid = np.empty(n_rows + 1, np.bool_) if has_mask else None
         if valid is not None:
             valid.fill(True)
-        return Value(term.type, np.empty(n_rows + 1, PHYSICAL[term.type]), valid, None, pool)
+        return Value(term.type, np.empty(n_rows + 1, PHYSICAL[term.type]), valid, None, dictionary)
 
-    def _copy(self, rooms: Sequence[tuple[int, int, Value]], at: I64, start: int, stop: int) -> None:
+    def _copy(self, buffers: Sequence[tuple[int, int, Value]], at: I64, start: int, stop: int) -> None:
         """Copy the plain columns of pending rows ``start:stop`` to their positions in the output."""
         copy_widened, copy_bits = (
             kernels.selected(reducing.copy_widened),
             kernels.selected(reducing.copy_bits),
         )
         end = 0
-        for piece in self._pieces:
-            begin, end = end, end + len(piece.operations)
-            some = slice(max(start - begin, 0), max(min(stop, end) - begin, 0))
-            if some.start >= some.stop:
+        for chunk in self._chunks:
+            begin, end = end, end + len(chunk.operations)
+            subset = slice(max(start - begin, 0), max(min(stop, end) - begin, 0))
+            if subset.start >= subset.stop:
                 continue
-            places = at[begin:end][some]
-            if piece.block is None or piece.rows is None:
-                for output, _, room in rooms:
-                    value = piece.values[output]
+            targets = at[begin:end][subset]
+            if chunk.block is None or chunk.rows is None:
+                for output, _, buffer in buffers:
+                    value = chunk.values[output]
                     assert value is not None
-                    room.data[places] = value.data[some]
-                    if room.valid is not None and value.valid is not None:
-                        room.valid[places] = value.valid[some]
+                    buffer.data[targets] = value.data[subset]
+                    if buffer.valid is not None and value.valid is not None:
+                        buffer.valid[targets] = value.valid[subset]
                 continue
-            rows, segment = np.ascontiguousarray(piece.rows[some], np.int64), piece.block.segment
-            for _, column, room in rooms:
+            rows, segment = np.ascontiguousarray(chunk.rows[subset], np.int64), chunk.block.segment
+            for _, column, buffer in buffers:
                 lane = segment.data[column]
-                if type(lane) is Narrowed and lane.scale > 0:
-                    copy_widened(room.data, places, lane.numbers, rows, lane.base, lane.scale)
-                elif len(rows) < _KERNEL_ROWS or isinstance(lane, Packed):
-                    room.data[places] = lane[rows]
+                if type(lane) is FrameOfReference and lane.scale > 0:
+                    copy_widened(buffer.data, targets, lane.numbers, rows, lane.base, lane.scale)
+                elif len(rows) < _KERNEL_ROWS or isinstance(lane, EncodedColumn):
+                    buffer.data[targets] = lane[rows]
                 else:
-                    kernels.selected(scatter)(as_integers(room.data), places, as_integers(lane), rows)
-                if room.valid is not None and column in segment.valid:
-                    copy_bits(room.valid, places, segment.valid[column].packed, rows)
+                    kernels.selected(scatter)(as_integers(buffer.data), targets, as_integers(lane), rows)
+                if buffer.valid is not None and column in segment.valid:
+                    copy_bits(buffer.valid, targets, segment.valid[column].packed, rows)
 
     def _computed(self, output: int, order: I64) -> Value:
         """Return a computed output, with its rows in the given order."""
-        values = [value for piece in self._pieces if (value := piece.values[output]) is not None]
-        return concatenate(values, [len(piece.operations) for piece in self._pieces]).take(order)
+        values = [value for chunk in self._chunks if (value := chunk.values[output]) is not None]
+        return concatenate(values, [len(chunk.operations) for chunk in self._chunks]).take(order)
 
 
-def _segment_id(piece: _Piece) -> int:
-    return 0 if piece.block is None else id(piece.block.segment)
+def _segment_id(chunk: _RowChunk) -> int:
+    return 0 if chunk.block is None else id(chunk.block.segment)
 
 
-def _is_given(value: Value | None) -> bool:
+def _is_materialized(value: Value | None) -> bool:
     return value is not None
 
 
@@ -258,7 +256,7 @@ class TopRows(AllRows):
         self.sort_columns = columns if len(columns) == len(terms) else []
         """The total order as (column id, is descending); empty if any output is computed."""
         self._limits = limits
-        self._n_cut = 0
+        self._n_trimmed = 0
 
     @property
     def order(self) -> Iterable[tuple[int, bool]]:
@@ -274,10 +272,10 @@ class TopRows(AllRows):
         """Return the greatest limit of some reads."""
         return max(self._limits[operations].tolist(), default=0)
 
-    def crowded(self) -> list[int]:
+    def oversized(self) -> list[int]:
         """Return the reads whose first rows exceed the size limit; see `AllRows.oversized`."""
         # Check only right after a trim, since the number of excess rows depends on the layout.
-        return super().crowded() if self._n_pending == self._n_cut else []
+        return super().oversized() if self._n_pending == self._n_trimmed else []
 
     def add(
         self,
@@ -288,38 +286,38 @@ class TopRows(AllRows):
     ) -> None:
         """Add rows; see `AllRows.add`."""
         super().add(operations, values, block, rows)
-        self._cut_if_many()
+        self._trim_if_many()
 
-    def join(self, others: AllRows) -> None:
+    def merge(self, other: AllRows) -> None:
         """Append the rows of another scan task."""
-        super().join(others)
-        self._cut_if_many()
+        super().merge(other)
+        self._trim_if_many()
 
-    def _cut_if_many(self) -> None:
-        if self._n_pending > max(_PENDING_MIN, 2 * self._n_cut):
-            self._cut()
+    def _trim_if_many(self) -> None:
+        if self._n_pending > max(_PENDING_MIN, 2 * self._n_trimmed):
+            self._trim()
 
-    def lay_out(self, place: I64, n_places: int, workers: Workers = IN_TURN) -> tuple[I64, list[Value]]:
+    def lay_out(self, positions: I64, n_reads: int, workers: Workers = SERIAL) -> tuple[I64, list[Value]]:
         """Return the first rows of each read, in sort order; see `AllRows.lay_out`."""
-        if not self._pieces:
-            return super().lay_out(place, n_places, workers)
+        if not self._chunks:
+            return super().lay_out(positions, n_reads, workers)
         operations = self._operations()
         kept = self._first(operations)
-        places, offsets = kernels.selected(group_places)(place[operations[kept]], n_places)
-        return offsets, self._outputs(range(len(self._terms)), kept, places, int(offsets[-1]))
+        targets, offsets = kernels.selected(group_ranks)(positions[operations[kept]], n_reads)
+        return offsets, self._outputs(range(len(self._terms)), kept, targets, int(offsets[-1]))
 
-    def _outputs(self, outputs: Sequence[int], kept: I64, places: I64, n_rows: int) -> list[Value]:
+    def _outputs(self, outputs: Sequence[int], kept: I64, targets: I64, n_rows: int) -> list[Value]:
         at = np.full(self._n_pending, n_rows)
-        at[kept] = places
+        at[kept] = targets
         return self._gather(outputs, at, n_rows)
 
-    def _cut(self) -> None:
+    def _trim(self) -> None:
         """Keep only the first rows of each read, in sort order."""
         operations = self._operations()
         kept = self._first(operations)
         values = self._outputs(range(len(self._terms)), kept, np.arange(len(kept)), len(kept))
-        self._pieces = [_Piece(operations[kept], values)]
-        self._n_pending = self._n_cut = len(kept)
+        self._chunks = [_RowChunk(operations[kept], values)]
+        self._n_pending = self._n_trimmed = len(kept)
 
     def _first(self, operations: I64) -> I64:
         """Return the first pending rows of each read, in order; columns are read only while ties remain."""
@@ -328,7 +326,7 @@ class TopRows(AllRows):
         for output, is_descending in self._is_descending.items():
             (value,) = self._gather((output,), every, len(every))
             if kept is every:
-                kept = self._roughly(operations, value)
+                kept = self._prefilter(operations, value)
                 runs = operations[kept]
             keys = np.array([*reversed(sort_keys(value.take(kept), is_descending=is_descending)), runs])
             order = np.lexsort(keys)
@@ -341,7 +339,7 @@ class TopRows(AllRows):
         first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
         return first
 
-    def _roughly(self, operations: I64, key: Value) -> I64:
+    def _prefilter(self, operations: I64, key: Value) -> I64:
         """Return the rows that the first sort key does not rule out."""
         keys = self._first_keys(key)
         if len(self._limits) == 1 and 0 < (limit := int(self._limits[0])) <= len(keys):

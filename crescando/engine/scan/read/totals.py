@@ -19,7 +19,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
 from crescando.engine.expressions.grouping import Grouping
-from crescando.engine.expressions.values import Value, concatenate, one_zero
+from crescando.engine.expressions.values import Value, concatenate, normalise_zero
 from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
@@ -50,7 +50,7 @@ class Totals:
         self._reset()
 
     def _reset(self) -> None:
-        self._pools: list[object] | None = None
+        self._dictionaries: list[object] | None = None
         self._numberings: list[Numbering] = []
         self._groups: list[tuple[I64, list[Value]]] = []
         self._n_slots = 0
@@ -127,13 +127,13 @@ class Totals:
 
     def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
         # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
-        pools: list[object] = [each.pool for each in (*keys, *values) if each is not None]
+        dictionaries: list[object] = [each.dictionary for each in (*keys, *values) if each is not None]
         if (
-            pools != self._pools
+            dictionaries != self._dictionaries
             or self._n_slots + sum(x.size for x in self._distinct.values()) // 8 > SLOTS_MAX
         ):
             self.flush()
-            self._pools, self._numberings = pools, [Numbering() for _ in keys]
+            self._dictionaries, self._numberings = dictionaries, [Numbering() for _ in keys]
         if not keys:
             self._n_slots = self._n_operations
             return operations
@@ -142,7 +142,7 @@ class Totals:
             slots, firsts = numbering.number(slots, n_slots, key)
             n_slots = numbering.size
         if len(firsts):
-            self._groups.append((operations[firsts], [one_zero(key.take(firsts)) for key in keys]))
+            self._groups.append((operations[firsts], [normalise_zero(key.take(firsts)) for key in keys]))
             self._n_slots += len(firsts)
         return slots
 
@@ -262,16 +262,18 @@ def _magnitude(numbers: Numbers) -> int:
 def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, Numbers]) -> dict[Field, I64]:
     """Aggregate the fields and count the rows; each result has the shape (bitmaps, cells)."""
     # Carry the count in the low bits of a small sum, which saves a pass.
-    room = (1 << 62 - _COUNT_BITS) // len(cells) if len(cells) < 1 << _COUNT_BITS else 0
+    bound = (1 << 62 - _COUNT_BITS) // len(cells) if len(cells) < 1 << _COUNT_BITS else 0
     carrier = next(
-        (x for x, numbers in fields.items() if x[1] != _MINIMUM and _magnitude(numbers) < room), None
+        (x for x, numbers in fields.items() if x[1] != _MINIMUM and _magnitude(numbers) < bound), None
     )
     if carrier is None:
         fields = {**fields, (0, _ROWS): np.ones(len(cells), np.int64)}
     else:
         fields = {**fields, carrier: np.left_shift(fields[carrier], _COUNT_BITS, dtype=np.int64) + 1}
-    given = [(np.require(x, np.int64, ("C", "W")), field[1] == _MINIMUM) for field, x in fields.items()]
-    totals = dict(zip(fields, kernels.selected(reduce_rows)(found.words, cells, n_cells, given), strict=True))
+    inputs = [(np.require(x, np.int64, ("C", "W")), field[1] == _MINIMUM) for field, x in fields.items()]
+    totals = dict(
+        zip(fields, kernels.selected(reduce_rows)(found.words, cells, n_cells, inputs), strict=True)
+    )
     if carrier is not None:
         totals[0, _ROWS] = totals[carrier] & (1 << _COUNT_BITS) - 1
         totals[carrier] >>= _COUNT_BITS

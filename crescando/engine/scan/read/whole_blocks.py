@@ -14,9 +14,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask, float_keys
 from crescando.engine.expressions.aggregate import Accumulator, accumulator_of
 from crescando.engine.expressions.grouping import Grouping
@@ -63,13 +63,13 @@ def add_block(
 
 
 @dataclass(slots=True)
-class _Encoded:
+class _BlockColumn:
     """A column of a block as it is stored; `base` and `scale` are its frame-of-reference encoding."""
 
     type: DataType
     numbers: NDArray[Any]
     valid: Mask | None
-    pool: Pool | None = None
+    dictionary: Dictionary | None = None
     base: int = 0
     scale: int = 1
 
@@ -80,38 +80,38 @@ class _Encoded:
 
     def ordered(self) -> NDArray[Any]:
         """Return signed integers that sort as the values do."""
-        if self.pool is None:
+        if self.dictionary is None:
             return float_keys(self.numbers) if self.numbers.dtype.kind == "f" else self.numbers
-        return kernels.selected(reducing.look_up)(self.pool.ranks(), self.numbers, 0)
+        return kernels.selected(reducing.look_up)(self.dictionary.ranks(), self.numbers, 0)
 
     def decode(self, numbers: NDArray[Any], valid: Mask | None = None) -> Value:
         """Return the values of some numbers, for a narrow column."""
         data = numbers / -self.scale if self.scale < 0 else numbers * self.scale + self.base
-        return Value(self.type, data.astype(PHYSICAL[self.type], copy=False), valid, None, self.pool)
+        return Value(self.type, data.astype(PHYSICAL[self.type], copy=False), valid, None, self.dictionary)
 
 
-def _encoded(block: Block, column: int, subset: I64 | None = None) -> _Encoded:
+def _encoded(block: Block, column: int, subset: I64 | None = None) -> _BlockColumn:
     rows = slice(block.start, block.stop) if subset is None else subset + block.start
     kind = block.types[column]
     lane, bits = block.segment.data[column], block.segment.valid.get(column)
     valid = None if bits is None else bits[rows]
     # Offsets from a base near the end of the type's range may wrap around, and then lose their order.
-    if isinstance(lane, Narrowed) and (
+    if isinstance(lane, FrameOfReference) and (
         abs(lane.base) + (lane.scale << 8 * lane.width - 1) < 1 << 8 * lane.dtype.itemsize - 1
     ):
         numbers = lane.numbers[rows]
         if numbers.ndim == 2:
             numbers = kernels.selected(reducing.unpack_triples)(numbers.reshape(-1))
-        return _Encoded(kind, numbers, valid, None, lane.base, lane.scale)
+        return _BlockColumn(kind, numbers, valid, None, lane.base, lane.scale)
     data = lane[rows]
     data = data.view(np.int8) if data.dtype.kind == "b" else data
-    return _Encoded(kind, data, valid, block.pools.get(column))
+    return _BlockColumn(kind, data, valid, block.dictionaries.get(column))
 
 
 def narrow_values(block: Block, column: int) -> Value:
     """Return a column; integers that fit 32 bits keep that width, whatever their type."""
     lane, bits = block.segment.data[column], block.segment.valid.get(column)
-    if not isinstance(lane, Narrowed) or lane.scale != 1 or lane.width > 2:
+    if not isinstance(lane, FrameOfReference) or lane.scale != 1 or lane.width > 2:
         return block.column(column)
     if abs(lane.base) >= 1 << 30 or lane.dtype.itemsize <= 4:
         return block.column(column)
@@ -128,8 +128,8 @@ def _first_rows(block: Block, order: Sequence[tuple[int, bool]], limit: int, tie
     found: list[I64] = []
     subset: I64 | None = None
 
-    def rows_of(places: I64) -> I64:
-        return places if subset is None else subset[places]
+    def rows_of(indices: I64) -> I64:
+        return indices if subset is None else subset[indices]
 
     for column, is_descending in order:
         if tied is not None and 0 < 8 * np.count_nonzero(tied) < len(tied):
@@ -169,8 +169,8 @@ def _threshold(keys: NDArray[Any], limit: int) -> int:
     """Return a low key that at least `limit` keys, or all of them, do not exceed."""
     width = min(max(_STRIPES, 4 * limit), len(keys))
     minima = np.minimum.reduce(keys[: len(keys) // width * width].reshape(-1, width))
-    place = min(limit, width) - 1
-    return int(np.partition(minima.astype(np.int64), place)[place])
+    rank = min(limit, width) - 1
+    return int(np.partition(minima.astype(np.int64), rank)[rank])
 
 
 def _aggregate(grouping: Grouping, shape: Shape, block: Block, operations: I64, visible: Mask | None) -> bool:
@@ -184,7 +184,7 @@ def _aggregate(grouping: Grouping, shape: Shape, block: Block, operations: I64, 
         grouping.counts[operations] += block.n_rows if visible is None else np.count_nonzero(visible)
         return True
     cells, n_cells = np.zeros(block.n_rows, np.uint16), 1
-    digits: list[tuple[_Encoded, int, int]] = []
+    digits: list[tuple[_BlockColumn, int, int]] = []
     for key in (_encoded(block, term.column) for term in shape.group_by if isinstance(term, ColumnRef)):
         if not key.is_narrow:
             return False
@@ -266,12 +266,12 @@ class _Cells:
         elif is_sum and encoded.scale == -1:
             counts, sums = (each[slots] for each in self._reduce(column, reducing.totals))
             found.add_totals(counts, None)
-            found.add_whole_floats(sums)
+            found.add_integral_floats(sums)
         elif function in ("min", "max") and encoded.is_narrow:
             low, high = (each[slots] for each in self._reduce(column, reducing.extremes))
             groups = (low <= high).nonzero()[0]
             best: NDArray[Any] = (low if function == "min" else high)[groups]
-            best = best if encoded.pool is None else encoded.pool.order()[best]
+            best = best if encoded.dictionary is None else encoded.dictionary.order()[best]
             found.add(groups, n_groups, encoded.decode(best))
         elif (
             is_sum

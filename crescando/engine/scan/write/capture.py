@@ -7,39 +7,42 @@ import numpy as np
 from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, both_valid, concatenate, to_column
-from crescando.engine.scan.write.write_set import Images
-from crescando.engine.storage.table import Table
+from crescando.engine.scan.write.write_set import RowImages
+from crescando.engine.storage.table import ScanTable
 
 
-class Recorder:
+class ChangeRecorder:
     """Captures row changes. `RowWriter` calls `before` and then `after` around each application of writes.
 
     Beyond `CAPTURED_MAX` changes, only the last log position is reported, without events.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: ScanTable) -> None:
         self._table = table
         self._n_rows, self._position = 0, -1
         self._before: tuple[list[Value], I64] = [], np.zeros(0, np.int64)
         self._heads: list[tuple[I64, I64, I64]] = []
         self._images: list[list[Value]] = []
 
-    def before(self, images: Images, rows: I64, exists: Mask | bool) -> None:
+    def before(self, images: RowImages, rows: I64, exists: Mask | bool) -> None:
         """Record the rows as they are before their writes."""
         self._n_rows += len(rows)
         if len(rows) and self._n_rows <= CAPTURED_MAX:
-            there = np.broadcast_to(exists, len(rows))
-            self._before = self._look(images, rows, None if exists is True else there), there * HAS_BEFORE
+            existed = np.broadcast_to(exists, len(rows))
+            self._before = (
+                self._columns(images, rows, None if exists is True else existed),
+                existed * HAS_BEFORE,
+            )
 
-    def after(self, images: Images, rows: I64, exists: bool, positions: I64) -> None:
+    def after(self, images: RowImages, rows: I64, exists: bool, positions: I64) -> None:
         """Record the same rows after the writes at `positions`."""
         self._position = int(positions.max(initial=self._position))
         if len(rows) and self._n_rows <= CAPTURED_MAX:
             before, sides = self._before
-            self._heads.append((positions, sides + HAS_AFTER * exists, images.arc[rows]))
-            self._images.append(before + self._look(images, rows, None))
+            self._heads.append((positions, sides + HAS_AFTER * exists, images.range_index[rows]))
+            self._images.append(before + self._columns(images, rows, None))
 
-    def _look(self, images: Images, rows: I64, exists: Mask | None) -> list[Value]:
+    def _columns(self, images: RowImages, rows: I64, exists: Mask | None) -> list[Value]:
         values = []
         for column in self._table.schema.columns:
             values.append(value := images.column(column.id).take(rows))
@@ -53,9 +56,9 @@ class Recorder:
         if not self._n_rows:
             return []
         if self._n_rows <= CAPTURED_MAX:
-            positions, sides, arcs = map(np.concatenate, zip(*self._heads, strict=True))
+            positions, sides, range_indexes = map(np.concatenate, zip(*self._heads, strict=True))
             lengths = [len(head[0]) for head in self._heads]
             columns = [to_column(concatenate(each, lengths)) for each in zip(*self._images, strict=True)]
-            anchors = np.array([arc.low for arc in self._table.arcs], np.uint64)[arcs]
+            anchors = np.array([key_range.low for key_range in self._table.ranges], np.uint64)[range_indexes]
             events = Events.of(positions, sides, anchors, columns)
         return [Captured(schema.id, schema.version, self._position, events)]

@@ -16,29 +16,29 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask, expand, order_keys
+from crescando.engine.columns.sort_keys import I64, Mask, expand_ranges, order_keys
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.values import (
     Errors,
     Value,
     concatenate,
-    first_cause,
-    one_zero,
-    raised,
+    errors_where,
+    merge_errors,
+    normalise_zero,
 )
-from crescando.engine.kernels.coding import NO_MASK, spread_codes, used_texts
+from crescando.engine.kernels.coding import NO_MASK, remap_codes, used_codes
 from crescando.engine.kernels.texts import mix
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.index import PointIndex
 from crescando.engine.scan.match.keys import Located, is_worth_locating, locate
-from crescando.engine.statement.arcs import arc_of
+from crescando.engine.statement.arcs import range_index_of
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions
 from crescando.engine.statement.shape import Column, Kind, Row
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, Table
+from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, ScanTable
 from crescando.engine.transactions import STEP_ROWS
 from crescando.schema import DataType
 from crescando.types import KeyRange
@@ -48,12 +48,12 @@ U64 = NDArray[np.uint64]
 _FEW_STRINGS = 4
 """Up to this many strings are cheaper to look up one at a time."""
 
-_ROWS_ALONE = 512
+_SEPARATE_ROWS_MIN = 512
 """From this many rows per operation on average, strings are interned per operation, which avoids a copy."""
 
 
 @dataclass(slots=True)
-class Incoming:
+class InsertRows:
     """The rows of one group of inserts or upserts, as parallel arrays.
 
     Attributes
@@ -74,24 +74,24 @@ class Incoming:
         The rows that cannot be created because a sealed load reserves their key; None if there are none.
     """
 
-    group: Group
+    group: ShapeGroup
     operation: I64
     values: dict[int, Value]
     position: U64
-    arc: I64
+    range_index: I64
     error: Errors
     missing_not_null: bool
     slot: I64
     reserved: Mask | None = None
 
 
-def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
+def prepare_inserts(group: ShapeGroup, table: ScanTable, ranges: Sequence[KeyRange]) -> InsertRows:
     """Gather, encode and validate a group's rows, without consulting the stored rows."""
     shape, schema = group.plan.shape, table.schema
     rows: list[Any] = group.members.rows()
     lengths = [1 if type(columns) is Row else len(columns[0]) for columns in rows]
     operation = group.every.repeat(lengths)
-    ordinal = None if schema.primary_key else expand(np.zeros(len(rows), np.int64), np.array(lengths))
+    ordinal = None if schema.primary_key else expand_ranges(np.zeros(len(rows), np.int64), np.array(lengths))
     scalars: dict[int, Sequence[Any]] = {}
     if all(type(row) is Row for row in rows) and not carries_positions(schema):
         scalars = dict(zip(shape.columns, zip(*[row.values for row in rows], strict=True), strict=True))
@@ -104,19 +104,19 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
             for columns in ([Row.join(list(run))] if kind is Row else run)
         ]
         position = row_positions(schema, shape.columns, *rows)
-    arc = arc_of(position, arcs)
+    range_index = range_index_of(position, ranges)
     owned: I64 | slice = slice(None)
-    if len(arc) and int(arc.min()) < 0:
-        owned = (arc >= 0).nonzero()[0]
+    if len(range_index) and int(range_index.min()) < 0:
+        owned = (range_index >= 0).nonzero()[0]
     values = {
-        column: _from_scalars(scalars[column], owned, table.types[column], table.pools.get(column))
+        column: _from_scalars(scalars[column], owned, table.types[column], table.dictionaries.get(column))
         if scalars
-        else _gather([columns[place] for columns in rows], owned, table.pools.get(column))
-        for place, column in enumerate(shape.columns)
+        else _gather([columns[index] for columns in rows], owned, table.dictionaries.get(column))
+        for index, column in enumerate(shape.columns)
     }
     for key_id in table.key_ids if schema.primary_key else ():
         # 0.0 and -0.0 are the same key, so the stored key must not depend on which came first.
-        values[key_id] = one_zero(values[key_id])
+        values[key_id] = normalise_zero(values[key_id])
     operation = operation[owned]
     if ordinal is not None:
         values[HIDDEN_POSITION] = Value(DataType.INT64, group.members.position[operation])
@@ -124,72 +124,83 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
         values[HIDDEN_ORDINAL] = Value(DataType.INT64, ordinal[owned] + np.maximum(step, 0) * STEP_ROWS)
     missing = any(not c.nullable for c in schema.columns if c.id not in values)
     error = row_errors(table, values, len(operation), missing and shape.kind is Kind.INSERT)
-    return Incoming(
-        group, operation, values, position[owned], arc[owned], error, missing, np.full(len(operation), -1)
+    return InsertRows(
+        group,
+        operation,
+        values,
+        position[owned],
+        range_index[owned],
+        error,
+        missing,
+        np.full(len(operation), -1),
     )
 
 
-def _from_scalars(items: Sequence[Any], rows: I64 | slice, kind: DataType, pool: Pool | None) -> Value:
+def _from_scalars(
+    items: Sequence[Any], rows: I64 | slice, kind: DataType, dictionary: Dictionary | None
+) -> Value:
     """Return one column of the selected single-row operations."""
     if not isinstance(rows, slice):
         items = [items[row] for row in rows.tolist()]
     valid = np.array([item is not None for item in items]) if None in items else None
-    if pool is not None:
+    if dictionary is not None:
         strings = [item for item in dict.fromkeys(items) if item is not None]
         found = (
-            map(pool.intern_one, strings) if len(strings) <= _FEW_STRINGS else pool.intern(strings).tolist()
+            map(dictionary.intern_one, strings)
+            if len(strings) <= _FEW_STRINGS
+            else dictionary.intern(strings).tolist()
         )
         items = list(map(dict(zip(strings, found, strict=True)).get, items))
     if valid is not None:
         items = [0 if item is None else item for item in items]
-    return Value(kind, np.array(items, PHYSICAL[kind]), valid, None, pool)
+    return Value(kind, np.array(items, PHYSICAL[kind]), valid, None, dictionary)
 
 
-def _gather(columns: list[Column], rows: I64 | slice, pool: Pool | None) -> Value:
+def _gather(columns: list[Column], rows: I64 | slice, dictionary: Dictionary | None) -> Value:
     """Return one column of the selected rows of several operations."""
     lengths = list(map(len, columns))
-    if pool is None or isinstance(rows, np.ndarray) or sum(lengths) < _ROWS_ALONE * len(columns):
-        return own(Column.join(columns), rows, pool)
+    if dictionary is None or isinstance(rows, np.ndarray) or sum(lengths) < _SEPARATE_ROWS_MIN * len(columns):
+        return to_stored(Column.join(columns), rows, dictionary)
     first, *others = columns
-    before = len(pool)
-    values = [own(first, rows, pool)]
-    n_fresh, n_left = len(pool) - before, sum(lengths) - len(first)
-    if 4 * n_fresh > len(first):
+    before = len(dictionary)
+    values = [to_stored(first, rows, dictionary)]
+    n_new, n_left = len(dictionary) - before, sum(lengths) - len(first)
+    if 4 * n_new > len(first):
         # Many strings are new, so reserve space for the other operations at the same rate.
-        pool.expect(n_fresh * n_left // len(first))
-    values += [own(column, rows, pool) for column in others]
+        dictionary.reserve(n_new * n_left // len(first))
+    values += [to_stored(column, rows, dictionary) for column in others]
     return concatenate(values, lengths)
 
 
-def own(column: Column, rows: I64 | slice, pool: Pool | None) -> Value:
+def to_stored(column: Column, rows: I64 | slice, dictionary: Dictionary | None) -> Value:
     """Convert the selected rows of an input column, adding only their strings to the table's dictionary."""
     values = column.values[rows]
     valid = None if column.valid is None else column.valid[rows]
-    if pool is None:
+    if dictionary is None:
         return Value(column.type, values, valid)
-    texts = column.texts
-    if not len(texts):
-        return Value(column.type, np.zeros(len(values), np.int32), valid, None, pool)  # All are NULL.
-    if len(texts) > 16 * len(values) + 1024:
-        given = values if valid is None else values[valid]
-        places, index = np.unique(given, return_inverse=True)
-        few = np.zeros(len(values), np.int32)
-        few[slice(None) if valid is None else valid] = pool.intern_some(texts, places)[index]
-        return Value(column.type, few, valid, None, pool)
+    strings = column.strings
+    if not len(strings):
+        return Value(column.type, np.zeros(len(values), np.int32), valid, None, dictionary)  # All are NULL.
+    if len(strings) > 16 * len(values) + 1024:
+        present = values if valid is None else values[valid]
+        codes, index = np.unique(present, return_inverse=True)
+        recoded = np.zeros(len(values), np.int32)
+        recoded[slice(None) if valid is None else valid] = dictionary.intern_at(strings, codes)[index]
+        return Value(column.type, recoded, valid, None, dictionary)
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     values = np.ascontiguousarray(values, np.int32)
-    used, is_in_order = kernels.selected(used_texts)(values, mask, len(texts))
+    used, is_in_order = kernels.selected(used_codes)(values, mask, len(strings))
     if is_in_order:
-        return Value(column.type, pool.intern_texts(texts), valid, None, pool)
-    if len(used) == len(texts):
-        codes = pool.intern_texts(texts)
+        return Value(column.type, dictionary.intern_array(strings), valid, None, dictionary)
+    if len(used) == len(strings):
+        codes = dictionary.intern_array(strings)
     else:
-        codes = np.zeros(len(texts), np.int32)
-        codes[used] = pool.intern_some(texts, used)
-    return Value(column.type, kernels.selected(spread_codes)(codes, values, mask), valid, None, pool)
+        codes = np.zeros(len(strings), np.int32)
+        codes[used] = dictionary.intern_at(strings, used)
+    return Value(column.type, kernels.selected(remap_codes)(codes, values, mask), valid, None, dictionary)
 
 
-def row_errors(table: Table, values: dict[int, Value], n_rows: int, missing: bool = False) -> Errors:
+def row_errors(table: ScanTable, values: dict[int, Value], n_rows: int, missing: bool = False) -> Errors:
     """Return each row's constraint violation, or 0. `missing` means that a NOT NULL column is omitted."""
     error: Errors | None = None
     for column in table.schema.columns:
@@ -197,15 +208,15 @@ def row_errors(table: Table, values: dict[int, Value], n_rows: int, missing: boo
         if value is None:
             continue
         if not column.nullable and value.valid is not None:
-            error = first_cause(error, raised(~value.valid, Cause.NULL_VALUE))
+            error = merge_errors(error, errors_where(~value.valid, Cause.NULL_VALUE))
         outside = domain_errors(column.type, value.data)
         if outside is not None and value.valid is not None:
             outside = np.where(value.valid, outside, np.uint8(0))
-        error = first_cause(error, outside)
+        error = merge_errors(error, outside)
         if column.name == table.schema.partition_key and column.type.is_float:
-            error = first_cause(error, raised(np.isnan(value.data), Cause.NAN_KEY))
+            error = merge_errors(error, errors_where(np.isnan(value.data), Cause.NAN_KEY))
     if missing:
-        error = first_cause(error, np.full(n_rows, Cause.NULL_VALUE, np.uint8))
+        error = merge_errors(error, np.full(n_rows, Cause.NULL_VALUE, np.uint8))
     return np.zeros(n_rows, np.uint8) if error is None else error
 
 
@@ -216,30 +227,30 @@ class KeySlots:
     without a primary key, every row has its own.
     """
 
-    def __init__(self, table: Table, incoming: Sequence[Incoming]) -> None:
+    def __init__(self, table: ScanTable, inserts: Sequence[InsertRows]) -> None:
         self._key_ids = table.key_ids
         self._unique = bool(table.schema.primary_key)
         self._by_position = carries_positions(table.schema)
-        accepted = [(rows.error == 0).nonzero()[0] for rows in incoming]
+        accepted = [(rows.error == 0).nonzero()[0] for rows in inserts]
         lengths = [len(rows) for rows in accepted]
         self.keys = [
-            concatenate([i.values[key].take(r) for i, r in zip(incoming, accepted, strict=True)], lengths)
+            concatenate([i.values[key].take(r) for i, r in zip(inserts, accepted, strict=True)], lengths)
             for key in self._key_ids
         ]
-        self.arc = np.concatenate([i.arc[r] for i, r in zip(incoming, accepted, strict=True)])
-        self.position = np.concatenate([i.position[r] for i, r in zip(incoming, accepted, strict=True)])
+        self.range_index = np.concatenate([i.range_index[r] for i, r in zip(inserts, accepted, strict=True)])
+        self.position = np.concatenate([i.position[r] for i, r in zip(inserts, accepted, strict=True)])
         first, slots = self._number()
         self._n_rows = len(slots)
         self.keys = [key.take(first) for key in self.keys]
-        self.arc, self.position = self.arc[first], self.position[first]
+        self.range_index, self.position = self.range_index[first], self.position[first]
         self.n_slots = len(first)
         start = 0
-        for rows, kept in zip(incoming, accepted, strict=True):
+        for rows, kept in zip(inserts, accepted, strict=True):
             rows.slot[kept] = slots[start : start + len(kept)]
             start += len(kept)
         positions = self.position if self._by_position else None
         self._index: KeyIndex | Located = Located({})
-        self.n_looks = 0
+        self.probe_cost = 0
         """The index probes that `find` makes per stored row."""
         self.any_reserved = False
         if not self._unique:
@@ -252,35 +263,35 @@ class KeySlots:
                 pairs[segment] = stored[same], keys[same]
             self._index = Located(pairs)
             return
-        self._index, self.n_looks = KeyIndex(self._key_ids, self.keys, positions), 1
+        self._index, self.probe_cost = KeyIndex(self._key_ids, self.keys, positions), 1
         reserved = np.zeros(self.n_slots, np.bool_)
         for block in sealed:
             reserved[self.find(block)[1]] = True
         if reserved.any():
             self.any_reserved = True
-            for rows in incoming:
+            for rows in inserts:
                 rows.reserved = (rows.error == 0) & reserved[rows.slot]
 
     def _number(self) -> tuple[I64, I64]:
         """Return the first row of each distinct key, and each row's slot."""
-        n_rows = len(self.arc)
+        n_rows = len(self.range_index)
         if not self._unique or n_rows < 2:
             return np.arange(n_rows), np.arange(n_rows)
         words = [key_words(key) for key in self.keys]
         if self._by_position:
             words.append(self.position.view(np.int64))
-        if len(words) == 1 and _surely_differ(words[0]):
+        if len(words) == 1 and _are_dense_and_distinct(words[0]):
             return np.arange(n_rows), np.arange(n_rows)
         order = np.argsort(words[0], kind="stable") if len(words) == 1 else np.lexsort(words)
-        fresh = np.zeros(n_rows, np.bool_)
-        fresh[:1] = True
+        is_first = np.zeros(n_rows, np.bool_)
+        is_first[:1] = True
         for word in words:
             ordered = word[order]
-            fresh[1:] |= ordered[1:] != ordered[:-1]
+            is_first[1:] |= ordered[1:] != ordered[:-1]
         number = np.empty(n_rows, np.int64)
-        number[order] = np.cumsum(fresh) - 1
+        number[order] = np.cumsum(is_first) - 1
         # The sort is stable, so each run of equal keys starts with its earliest row.
-        return order[fresh], number
+        return order[is_first], number
 
     @property
     def n_rows(self) -> int:
@@ -334,7 +345,7 @@ _SPREAD = 8
 """Keys that span at most this multiple of their count are checked for duplicates without sorting."""
 
 
-def _surely_differ(words: I64) -> bool:
+def _are_dense_and_distinct(words: I64) -> bool:
     """Whether integers are dense and distinct. Sparse ones are not checked, and give False."""
     if len(words) == 0:
         return True

@@ -16,15 +16,15 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Errors
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
 
-Part = tuple[I64, I64, int, I64, Errors | None]
+EventPart = tuple[I64, I64, int, I64, Errors | None]
 """The unsorted events of one group: images, times, the group's index, items and error causes."""
 
 
 @dataclass(frozen=True, slots=True)
-class Events:
+class RowEvents:
     """Matches of operations with row images, as parallel arrays sorted by image and time.
 
     Attributes
@@ -45,26 +45,26 @@ class Events:
     error: Errors
     code: I64
 
-    def pick(self, places: I64 | slice) -> Events:
+    def pick(self, indices: I64 | slice) -> RowEvents:
         """Return a subset of the events."""
-        return Events(
-            self.image[places],
-            self.time[places],
-            self.group[places],
-            self.item[places],
-            self.error[places],
-            self.code[places],
+        return RowEvents(
+            self.image[indices],
+            self.time[indices],
+            self.group[indices],
+            self.item[indices],
+            self.error[indices],
+            self.code[indices],
         )
 
 
 _NONE: I64 = np.zeros(0, np.int64)
-NOTHING = Events(_NONE, _NONE, _NONE, _NONE, np.zeros(0, np.uint8), _NONE)
+NO_EVENTS = RowEvents(_NONE, _NONE, _NONE, _NONE, np.zeros(0, np.uint8), _NONE)
 
 
-def join_events(parts: Sequence[Part], span: int) -> Events:
+def join_events(parts: Sequence[EventPart], span: int) -> RowEvents:
     """Combine the events of several groups and sort them; `span` exceeds every time."""
     if not parts:
-        return NOTHING
+        return NO_EVENTS
     images, times, groups, items, causes = zip(*parts, strict=True)
     image, time, item = np.concatenate(images), np.concatenate(times), np.concatenate(items)
     group = np.array(groups).repeat(list(map(len, images)))
@@ -73,13 +73,13 @@ def join_events(parts: Sequence[Part], span: int) -> Events:
     else:
         error = np.concatenate([np.zeros(len(p[0]), np.uint8) if p[4] is None else p[4] for p in parts])
     code = image * span + time
-    events = Events(image, time, group, item, error, code)
+    events = RowEvents(image, time, group, item, error, code)
     if not np.count_nonzero(code[1:] < code[:-1]):
         return events  # Already sorted, as the rows of one operation are.
     return events.pick(code.argsort(kind="stable"))
 
 
-def merge(left: Events, right: Events) -> Events:
+def merge(left: RowEvents, right: RowEvents) -> RowEvents:
     """Merge two sorted lists of events."""
     if len(left.code) == 0 or len(right.code) == 0:
         return right if len(left.code) == 0 else left
@@ -87,9 +87,9 @@ def merge(left: Events, right: Events) -> Events:
     return both.pick(both.code.argsort(kind="stable"))
 
 
-def chain(left: Events, right: Events) -> Events:
+def chain(left: RowEvents, right: RowEvents) -> RowEvents:
     """Concatenate two lists of events without sorting."""
-    return Events(
+    return RowEvents(
         np.concatenate((left.image, right.image)),
         np.concatenate((left.time, right.time)),
         np.concatenate((left.group, right.group)),
@@ -110,33 +110,33 @@ PAIRS_KEPT = 1 << 20
 """The most pairs that one scan task keeps, about 20 MB. The replay finds the rest again, window by window."""
 
 
-class Found:
+class DirtyMatches:
     """One scan task's matches on dirty rows, at their stored values.
 
     Per block, call `add_write`, then `set_rows`, then `add_read`. The `uncertain` groups test columns that
     the batch may update, so their matches are only counted.
     """
 
-    def __init__(self, groups: Sequence[Group], n_operations: int, uncertain: Iterable[int]) -> None:
+    def __init__(self, groups: Sequence[ShapeGroup], n_operations: int, uncertain: Iterable[int]) -> None:
         self._groups = groups
         self._counts: I64 = np.zeros(n_operations, np.int64)
         self._pending: list[tuple[int, Matched]] = []
         self._rows: I64 = np.zeros(0, np.int64)
         self._first = 0
-        self._pieces: dict[int, list[tuple[I64, I64, Errors | None]]] = {}
+        self._chunks: dict[int, list[tuple[I64, I64, Errors | None]]] = {}
         self._n_left = PAIRS_KEPT
-        self._lost = set(uncertain)
+        self._incomplete = set(uncertain)
 
-    def fresh(self) -> Found:
+    def empty_copy(self) -> DirtyMatches:
         """Return an empty instance for another scan task."""
-        return Found(self._groups, len(self._counts), self._lost)
+        return DirtyMatches(self._groups, len(self._counts), self._incomplete)
 
-    def add(self, index: int, found: Matched) -> None:
+    def add_write(self, index: int, found: Matched) -> None:
         """Add a group of writes' matches in the current block, whose rows have no image numbers yet."""
-        if self._keeps(index, found.operations):
+        if self._reserve(index, found.operations):
             self._pending.append((index, found))
 
-    def place(self, rows: I64, first: int) -> None:
+    def set_rows(self, rows: I64, first: int) -> None:
         """Set the current block's dirty rows, in ascending order, and the image number of the first."""
         self._rows, self._first = rows, first
         for index, found in self._pending:
@@ -145,48 +145,48 @@ class Found:
 
     def add_read(self, index: int, found: Matched) -> None:
         """Add a group of reads' matches on the current block's dirty rows."""
-        if len(found.rows) and self._keeps(index, found.operations):
+        if len(found.rows) and self._reserve(index, found.operations):
             self._put(index, found)
 
-    def _keeps(self, index: int, operations: I64) -> bool:
+    def _reserve(self, index: int, operations: I64) -> bool:
         """Reserve room for a group's matches; if there is none, only count them and return False."""
-        if index not in self._lost and len(operations) <= self._n_left:
+        if index not in self._incomplete and len(operations) <= self._n_left:
             self._n_left -= len(operations)
             return True
-        self._lost.add(index)
+        self._incomplete.add(index)
         self._count(index, operations)
         return False
 
     def _put(self, index: int, found: Matched) -> None:
         images = self._first + self._rows.searchsorted(found.rows)
-        self._pieces.setdefault(index, []).append((images, found.operations, found.errors))
+        self._chunks.setdefault(index, []).append((images, found.operations, found.errors))
 
-    def join(self, others: Found, first: int) -> None:
+    def merge(self, other: DirtyMatches, first: int) -> None:
         """Merge the matches of another scan task, whose images are numbered from `first` here."""
-        self._counts += others._counts
-        self._lost |= others._lost
-        for index, pieces in others._pieces.items():
-            moved = [(images + first, operations, errors) for images, operations, errors in pieces]
-            self._pieces.setdefault(index, []).extend(moved)
+        self._counts += other._counts
+        self._incomplete |= other._incomplete
+        for index, chunks in other._chunks.items():
+            moved = [(images + first, operations, errors) for images, operations, errors in chunks]
+            self._chunks.setdefault(index, []).extend(moved)
 
     def counts(self) -> I64:
         """Return the number of matches by batch index. Call once, after the scan."""
-        for index, pieces in self._pieces.items():
-            self._count(index, np.concatenate([operations for _, operations, _ in pieces]))
+        for index, chunks in self._chunks.items():
+            self._count(index, np.concatenate([operations for _, operations, _ in chunks]))
         return self._counts
 
     def _count(self, index: int, operations: I64) -> None:
         order = self._groups[index].order
         self._counts[order] += np.bincount(operations, minlength=len(order))
 
-    def has(self, index: int) -> bool:
+    def is_complete(self, index: int) -> bool:
         """Whether all matches of a group were kept."""
-        return index not in self._lost
+        return index not in self._incomplete
 
-    def parts(self, index: int, width: int) -> list[Part]:
+    def parts(self, index: int, width: int) -> list[EventPart]:
         """Return a group's matches as events; `width` is the number of time steps per operation."""
         order = self._groups[index].order
         return [
             (images, order[operations] * width, index, operations, errors)
-            for images, operations, errors in self._pieces.get(index, ())
+            for images, operations, errors in self._chunks.get(index, ())
         ]

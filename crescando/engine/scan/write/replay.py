@@ -22,28 +22,28 @@ from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64, expand
+from crescando.engine.columns.sort_keys import I64, expand_ranges
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.read.families import Readers
-from crescando.engine.scan.write.coalescing import Streak, Streaks, is_worth_coalescing
-from crescando.engine.scan.write.inserts import Incoming
+from crescando.engine.scan.read.families import Collectors
+from crescando.engine.scan.write.coalescing import Coalescer, WriteRuns, is_worth_coalescing
+from crescando.engine.scan.write.inserts import InsertRows
 from crescando.engine.scan.write.matches import (
-    NOTHING,
-    Events,
-    Found,
-    Part,
+    NO_EVENTS,
+    DirtyMatches,
+    EventPart,
+    RowEvents,
     by_group,
     chain,
     join_events,
     merge,
 )
-from crescando.engine.scan.write.write_set import Images, Snapshots
-from crescando.engine.scan.write.writer import Writer
+from crescando.engine.scan.write.write_set import RowImages, RowVersions
+from crescando.engine.scan.write.writer import RowWriter
 from crescando.engine.statement.shape import Kind
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 WINDOW_PAIRS = 1 << 18
 """The target number of matches per window, which bounds the memory of unselective writes."""
@@ -56,15 +56,15 @@ later operations of the window, so the cost is quadratic.
 PAIRS_MAX = 1 << 22
 """A window with more matches than this is replayed in halves."""
 
-Rematch = Callable[[Images, I64, list[int], int, int], Iterable[tuple[int, Matched]]]
+Rematch = Callable[[RowImages, I64, list[int], int, int], Iterable[tuple[int, Matched]]]
 """(images, rows, groups, start, stop): yields matches by group, at least for batch indices ``start:stop``."""
 
 _NEVER = np.iinfo(np.int64).max
 
 
-def updated_columns(groups: Sequence[Group]) -> frozenset[int]:
+def updated_columns(groups: Sequence[ShapeGroup]) -> frozenset[int]:
     """Return the columns that a batch's updates assign."""
-    return frozenset[int]().union(*(group.plan.assigned for group in groups if not group.plan.gives_rows))
+    return frozenset[int]().union(*(group.plan.assigned for group in groups if not group.plan.is_insert))
 
 
 class TooManyPairs(Exception):  # noqa: N818  # A signal to halve a window, not a fault.
@@ -79,7 +79,7 @@ class _Window(NamedTuple):
     groups: list[int]
 
 
-class Replay:
+class WriteReplay:
     """Executes one batch on its row images.
 
     Parameters
@@ -94,69 +94,69 @@ class Replay:
 
     def __init__(
         self,
-        table: Table,
-        images: Images,
-        groups: Sequence[Group],
-        incoming: dict[int, Incoming],
+        table: ScanTable,
+        images: RowImages,
+        groups: Sequence[ShapeGroup],
+        inserts: dict[int, InsertRows],
         slot_images: I64,
         rematch: Rematch,
-        found: Found,
-        readers: Readers,
-        writer: Writer,
+        matches: DirtyMatches,
+        collectors: Collectors,
+        writer: RowWriter,
         evaluator: Evaluator,
     ) -> None:
         self._table = table
         self._images = images
         self._groups = groups
-        self._incoming = incoming
+        self._inserts = inserts
         self._rematch = rematch
-        self._matching = [index for index in range(len(groups)) if index not in incoming]
-        self._found = found
-        self._readers = readers
+        self._matching = [index for index in range(len(groups)) if index not in inserts]
+        self._matches = matches
+        self._collectors = collectors
         self._writer = writer
         self._evaluator = evaluator
-        self._arrivals = self._arrange(slot_images)
+        self._insert_events = self._order_inserts(slot_images)
         updated = updated_columns(groups)
         self._is_dynamic = [bool(group.plan.tested & updated) for group in groups]
         # Upserts change columns too, but only in the rows that they name, which are always rematched.
-        brought = frozenset[int]().union(
+        upserted = frozenset[int]().union(
             *(group.plan.assigned for group in groups if group.plan.shape.kind is Kind.UPSERT)
         )
-        moving = updated | (brought - set(table.key_ids))
-        self._is_moving = [bool(group.plan.tested & moving) for group in groups]
+        changing = updated | (upserted - set(table.key_ids))
+        self._tests_changing = [bool(group.plan.tested & changing) for group in groups]
         read_columns = frozenset[int]().union(*(g.plan.used for g in groups if g.plan.is_read))
         self._read_columns = read_columns | set(table.key_ids)
-        self._snapshots = Snapshots(images, self._read_columns)
-        self._n_seen = 0
-        self._seen: dict[int, list[tuple[I64, I64, Errors]]] = {}
-        self._standing = self._stand()
+        self._versions = RowVersions(images, self._read_columns)
+        self._n_reads = 0
+        self._reads: dict[int, list[tuple[I64, I64, Errors]]] = {}
+        self._static = self._static_events()
 
-    def _stand(self) -> tuple[Events, Events]:
+    def _static_events(self) -> tuple[RowEvents, RowEvents]:
         """Return the static matches that the scan kept, as (writes, reads)."""
-        kinds: tuple[list[Part], list[Part]] = [], []
+        kinds: tuple[list[EventPart], list[EventPart]] = [], []
         for index in self._matching:
-            if not self._is_dynamic[index] and self._found.has(index):
-                kinds[self._groups[index].plan.is_read].extend(self._found.parts(index, self._width))
+            if not self._is_dynamic[index] and self._matches.is_complete(index):
+                kinds[self._groups[index].plan.is_read].extend(self._matches.parts(index, self._width))
         events = tuple(join_events(parts, self._span) for parts in kinds)
-        if self._incoming:
-            named = self._images.is_key_group
-            events = tuple(some.pick((~named[some.image]).nonzero()[0]) for some in events)
+        if self._inserts:
+            is_target = self._images.is_insert_target
+            events = tuple(subset.pick((~is_target[subset.image]).nonzero()[0]) for subset in events)
         return events[0], events[1]
 
-    def _arrange(self, slot_images: I64) -> Events:
+    def _order_inserts(self, slot_images: I64) -> RowEvents:
         """Return the valid inserted and upserted rows as events, and set the time scale.
 
         `_width` is the number of time steps per operation, and `_span` that of the whole batch.
         """
-        parts: list[Part] = []
-        occurrences = {index: _occurrences(rows) for index, rows in self._incoming.items()}
+        parts: list[EventPart] = []
+        occurrences = {index: _occurrences(rows) for index, rows in self._inserts.items()}
         self._width = 1 + max((int(o.max()) for o in occurrences.values() if len(o)), default=0)
         last = max((int(group.order[-1]) for group in self._groups), default=0)
         self._span = (last + 1) * self._width
-        for index, rows in self._incoming.items():
-            places = (rows.error == 0).nonzero()[0]
-            time = rows.group.order[rows.operation[places]] * self._width + occurrences[index]
-            parts.append((slot_images[rows.slot[places]], time, index, places, None))
+        for index, rows in self._inserts.items():
+            indices = (rows.error == 0).nonzero()[0]
+            time = rows.group.order[rows.operation[indices]] * self._width + occurrences[index]
+            parts.append((slot_images[rows.slot[indices]], time, index, indices, None))
         return join_events(parts, self._span)
 
     def run(self, pairs_per_operation: I64) -> None:
@@ -164,11 +164,11 @@ class Replay:
         for start, stop in self._windows(pairs_per_operation):
             active = np.arange(self._images.n_rows)
             self._advance(start, stop, active, np.full(len(active), start * self._width - 1))
-        self._answer()
+        self._flush_reads()
 
     def _windows(self, pairs_per_operation: I64) -> Iterator[tuple[int, int]]:
         longest = len(pairs_per_operation)
-        if any(self._is_dynamic) or self._incoming:
+        if any(self._is_dynamic) or self._inserts:
             longest = WINDOW_OPERATIONS
         ends = np.cumsum(pairs_per_operation)
         start = 0
@@ -183,59 +183,61 @@ class Replay:
         """Replay the operations at batch indices ``start:stop`` on the `active` images, from their clocks."""
         window = self._window(start, stop)
         try:
-            static, dynamic = self._look_up_all(window, active, clock)
+            static, dynamic = self._match_window(window, active, clock)
         except TooManyPairs:
             self._halve(start, stop, active, clock)
             return
-        within = (self._arrivals.time >= start * self._width) & (self._arrivals.time < stop * self._width)
-        static_writes = merge(static[0], self._arrivals.pick(within.nonzero()[0]))
+        within = (self._insert_events.time >= start * self._width) & (
+            self._insert_events.time < stop * self._width
+        )
+        static_writes = merge(static[0], self._insert_events.pick(within.nonzero()[0]))
         static_reads = static[1]
         # If no write assigns a tested column, matches stay valid until a row is inserted or deleted.
-        is_steady = not any(self._is_moving[index] for index in window.groups)
-        streaks, reads = None, static_reads
+        is_stable = not any(self._tests_changing[index] for index in window.groups)
+        coalescer, reads = None, static_reads
         writes = merge(static_writes, dynamic[0])
         is_static = not any(self._is_dynamic[index] for index in window.groups)
         if is_static and self._writer.recorder is None and is_worth_coalescing(writes):
-            streaks = Streaks(
-                self._table, self._images, self._groups, self._incoming, self._writer, self._evaluator
+            coalescer = Coalescer(
+                self._table, self._images, self._groups, self._inserts, self._writer, self._evaluator
             )
-            streaks.begin(writes, with_key_groups=is_steady)
+            coalescer.begin(writes, with_targets=is_stable)
             reads = merge(static_reads, dynamic[1])
         is_new = len(active) == self._images.n_rows and bool((clock < start * self._width).all())
         # One round per iteration. `static` and `dynamic` are pairs (writes, reads).
         while len(active):
-            if streaks is not None:
-                clock = self._run_ahead(streaks, active, clock, reads, is_new=is_new)
+            if coalescer is not None:
+                clock = self._coalesce(coalescer, active, clock, reads, is_new=is_new)
                 is_new = False
-                if streaks.n_left == 0:
-                    static_writes, dynamic = NOTHING, (NOTHING, dynamic[1])
+                if coalescer.n_left == 0:
+                    static_writes, dynamic = NO_EVENTS, (NO_EVENTS, dynamic[1])
             write, due = self._next_writes(active, clock, static_writes, dynamic[0])
-            self._show(active, clock, due, static_reads, dynamic[1])
-            movers = (due != _NEVER).nonzero()[0]
-            if len(movers) == 0:
+            self._read_current(active, clock, due, static_reads, dynamic[1])
+            written = (due != _NEVER).nonzero()[0]
+            if len(written) == 0:
                 break
-            lived = self._images.alive[active]
-            self._apply(write.pick(movers) if len(movers) < len(active) else write)
-            active, clock, lived = active[movers], due[movers], lived[movers]
-            is_same = is_steady and bool((self._images.alive[active] == lived).all())
+            was_alive = self._images.alive[active]
+            self._apply(write.pick(written) if len(written) < len(active) else write)
+            active, clock, was_alive = active[written], due[written], was_alive[written]
+            is_same = is_stable and bool((self._images.alive[active] == was_alive).all())
             # A deleted row needs no further rounds, unless an insert or upsert may recreate it.
-            lasting = self._images.alive[active] | self._images.is_key_group[active]
-            active, clock = active[lasting], clock[lasting]
+            remaining = self._images.alive[active] | self._images.is_insert_target[active]
+            active, clock = active[remaining], clock[remaining]
             start = int(clock.min(initial=_NEVER - 1) + 1) // self._width
             if start >= stop:
                 break  # No image remains, or no operation remains for them.
             if is_same:
                 continue
             try:
-                dynamic = self._look_up_again(window._replace(start=start), active, clock)
+                dynamic = self._match_dynamic(window._replace(start=start), active, clock)
             except TooManyPairs:
                 self._halve(start, stop, active, clock)
                 return
-            if streaks is not None and is_steady and self._incoming:
-                streaks.begin(merge(static_writes, dynamic[0]), with_key_groups=True)
+            if coalescer is not None and is_stable and self._inserts:
+                coalescer.begin(merge(static_writes, dynamic[0]), with_targets=True)
                 reads = merge(static_reads, dynamic[1])
-        if self._n_seen > WINDOW_PAIRS:
-            self._answer()
+        if self._n_reads > WINDOW_PAIRS:
+            self._flush_reads()
 
     def _halve(self, start: int, stop: int, active: I64, clock: I64) -> None:
         """Replay a window that has too many matches as two consecutive halves."""
@@ -252,20 +254,20 @@ class Replay:
     def _is_whole(self, start: int, stop: int) -> bool:
         return start == 0 and stop * self._width >= self._span
 
-    def _look_up_all(
+    def _match_window(
         self, window: _Window, active: I64, clock: I64
-    ) -> tuple[tuple[Events, Events], tuple[Events, Events]]:
+    ) -> tuple[tuple[RowEvents, RowEvents], tuple[RowEvents, RowEvents]]:
         """Return a window's static and dynamic matches on live images, each as (writes, reads)."""
         alive = self._images.alive
-        standing = [self._within(events, window.start, window.stop) for events in self._standing]
-        unknown = [i for i in window.groups if not self._is_dynamic[i] and not self._found.has(i)]
+        static = [self._within(events, window.start, window.stop) for events in self._static]
+        unknown = [i for i in window.groups if not self._is_dynamic[i] and not self._matches.is_complete(i)]
         if unknown:
-            plain = active[alive[active] & ~self._images.is_key_group[active]]
+            plain = active[alive[active] & ~self._images.is_insert_target[active]]
             more = self._find(window, [(unknown, plain)])
-            standing = [merge(*both) for both in zip(standing, more, strict=True)]
-        return (standing[0], standing[1]), self._look_up_again(window, active, clock)
+            static = [merge(*both) for both in zip(static, more, strict=True)]
+        return (static[0], static[1]), self._match_dynamic(window, active, clock)
 
-    def _within(self, events: Events, start: int, stop: int) -> Events:
+    def _within(self, events: RowEvents, start: int, stop: int) -> RowEvents:
         """Return the events of a window whose images are live."""
         alive = self._images.alive[: self._images.n_stored]
         if self._is_whole(start, stop) and alive.all():
@@ -273,22 +275,22 @@ class Replay:
         inside = (events.time >= start * self._width) & (events.time < stop * self._width)
         return events.pick((inside & self._images.alive[events.image]).nonzero()[0])
 
-    def _look_up_again(self, window: _Window, active: I64, clock: I64) -> tuple[Events, Events]:
+    def _match_dynamic(self, window: _Window, active: I64, clock: I64) -> tuple[RowEvents, RowEvents]:
         """Return the dynamic (writes, reads) that match the active images now, after their clocks."""
-        passing = [index for index in window.groups if self._is_dynamic[index]]
-        if not (passing or self._incoming):
-            return NOTHING, NOTHING
+        dynamic_groups = [index for index in window.groups if self._is_dynamic[index]]
+        if not (dynamic_groups or self._inserts):
+            return NO_EVENTS, NO_EVENTS
         living = active[self._images.alive[active]]
-        named = self._images.is_key_group[living]
-        found = self._find(window, [(window.groups, living[named]), (passing, living[~named])])
-        if found[0] is found[1] is NOTHING:
+        is_target = self._images.is_insert_target[living]
+        found = self._find(window, [(window.groups, living[is_target]), (dynamic_groups, living[~is_target])])
+        if found[0] is found[1] is NO_EVENTS:
             return found
         times = np.full(self._images.n_rows, -1)
         times[active] = clock
         writes, reads = (events.pick((events.time > times[events.image]).nonzero()[0]) for events in found)
         return writes, reads
 
-    def _find(self, window: _Window, wanted: Iterable[tuple[list[int], I64]]) -> tuple[Events, Events]:
+    def _find(self, window: _Window, wanted: Iterable[tuple[list[int], I64]]) -> tuple[RowEvents, RowEvents]:
         """Match each (group indices, images) request within a window; return (writes, reads).
 
         Raises
@@ -297,8 +299,8 @@ class Replay:
             If a window of several operations has more than `PAIRS_MAX` matches.
         """
         n_pairs = 0
-        writes: list[Part] = []
-        reads: list[Part] = []
+        writes: list[EventPart] = []
+        reads: list[EventPart] = []
         start, stop, _ = window
         for indices, images in wanted:
             if not (indices and len(images)):
@@ -315,34 +317,36 @@ class Replay:
                     raise TooManyPairs
         return join_events(writes, self._span), join_events(reads, self._span)
 
-    def _next_writes(self, active: I64, clock: I64, static: Events, dynamic: Events) -> tuple[Events, I64]:
+    def _next_writes(
+        self, active: I64, clock: I64, static: RowEvents, dynamic: RowEvents
+    ) -> tuple[RowEvents, I64]:
         """Return the next write of each active image, and its time (`_NEVER` if there is none)."""
-        at_static, due_static = self._following(active, clock, static)
+        at_static, due_static = self._next_events(active, clock, static)
         if len(dynamic.code) == 0:
             return static.pick(at_static) if len(static.code) else static, due_static
-        at_dynamic, due_dynamic = self._following(active, clock, dynamic)
+        at_dynamic, due_dynamic = self._next_events(active, clock, dynamic)
         if len(static.code) == 0:
             return dynamic.pick(at_dynamic), due_dynamic
         both = chain(static, dynamic)
         first = due_static <= due_dynamic
-        places = np.where(first, at_static, at_dynamic + len(static.code))
-        return both.pick(places), np.minimum(due_static, due_dynamic)
+        indices = np.where(first, at_static, at_dynamic + len(static.code))
+        return both.pick(indices), np.minimum(due_static, due_dynamic)
 
-    def _following(self, active: I64, clock: I64, events: Events) -> tuple[I64, I64]:
+    def _next_events(self, active: I64, clock: I64, events: RowEvents) -> tuple[I64, I64]:
         """Return the index and time of each active image's first event after its clock."""
         if len(events.code) == 0:
             return np.zeros(len(active), np.int64), np.full(len(active), _NEVER)
-        place = events.code.searchsorted(active * self._span + clock, side="right")
-        place = np.minimum(place, len(events.code) - 1)
-        time = events.time[place]
-        found = (events.image[place] == active) & (time > clock)
-        return place, np.where(found, time, _NEVER)
+        index = events.code.searchsorted(active * self._span + clock, side="right")
+        index = np.minimum(index, len(events.code) - 1)
+        time = events.time[index]
+        found = (events.image[index] == active) & (time > clock)
+        return index, np.where(found, time, _NEVER)
 
-    def _show(self, active: I64, clock: I64, due: I64, static: Events, dynamic: Events) -> None:
+    def _read_current(self, active: I64, clock: I64, due: I64, static: RowEvents, dynamic: RowEvents) -> None:
         """Execute the reads between each image's clock and its next write, on a copy of its values."""
         if len(static.code) == 0 and len(dynamic.code) == 0:
             return
-        shown = []
+        reads = []
         low = active * self._span + clock
         high = active * self._span + np.minimum(due, self._span)
         for events in (static, dynamic):
@@ -351,58 +355,60 @@ class Replay:
             starts = events.code.searchsorted(low, side="right")
             counts = events.code.searchsorted(high, side="left") - starts
             if counts.any():
-                shown.append(events.pick(expand(starts, np.maximum(counts, 0))))
-        shown = [events for events in shown if len(events.code)]
-        if not shown:
+                reads.append(events.pick(expand_ranges(starts, np.maximum(counts, 0))))
+        reads = [events for events in reads if len(events.code)]
+        if not reads:
             return
-        events = shown[0] if len(shown) == 1 else chain(shown[0], shown[1])
+        events = reads[0] if len(reads) == 1 else chain(reads[0], reads[1])
         images, copies = np.unique(events.image, return_inverse=True)
-        self._see(events, copies + self._snapshots.take(images))
+        self._buffer_reads(events, copies + self._versions.take(images))
 
-    def _run_ahead(self, streaks: Streaks, active: I64, clock: I64, reads: Events, *, is_new: bool) -> I64:
+    def _coalesce(
+        self, coalescer: Coalescer, active: I64, clock: I64, reads: RowEvents, *, is_new: bool
+    ) -> I64:
         """Apply the runs of writes that can be coalesced, and return the new clocks."""
         after = clock.copy()
-        for streak in streaks.find(active, clock, self._span, is_new=is_new):
-            at = streak.images
+        for runs in coalescer.find(active, clock, self._span, is_new=is_new):
+            at = runs.images
             if len(active) < self._images.n_rows:
-                at = active.searchsorted(streak.images)
-            after[at] = streak.writes.time[streak.last]
+                at = active.searchsorted(runs.images)
+            after[at] = runs.writes.time[runs.last]
             if len(reads.code):
-                self._see_versions(streak, clock[at], after[at], reads)
-            streaks.store(streak)
+                self._read_within_runs(runs, clock[at], after[at], reads)
+            coalescer.store(runs)
         return after
 
-    def _see_versions(self, streak: Streak, clock: I64, after: I64, reads: Events) -> None:
+    def _read_within_runs(self, runs: WriteRuns, clock: I64, after: I64, reads: RowEvents) -> None:
         """Execute the reads that fall within runs, each on the version left by the write before it."""
-        begin = streak.images * self._span
+        begin = runs.images * self._span
         starts = reads.code.searchsorted(begin + clock, side="right")
         counts = reads.code.searchsorted(begin + after, side="left") - starts
         if not counts.any():
             return
-        events = reads.pick(expand(starts, counts))
+        events = reads.pick(expand_ranges(starts, counts))
         owner = np.repeat(np.arange(len(begin)), counts)
-        version = streak.writes.code.searchsorted(events.code) - 1
-        version = np.where(version < streak.first[owner], -1 - owner, version)
+        version = runs.writes.code.searchsorted(events.code) - 1
+        version = np.where(version < runs.first[owner], -1 - owner, version)
         versions, copies = np.unique(version, return_inverse=True)
-        first = self._snapshots.add(
-            len(versions), lambda column_id: streak.seen(versions, self._images.column, column_id)
+        first = self._versions.add(
+            len(versions), lambda column_id: runs.column_at(versions, self._images.column, column_id)
         )
-        self._see(events, copies + first)
+        self._buffer_reads(events, copies + first)
 
-    def _see(self, events: Events, copies: I64) -> None:
+    def _buffer_reads(self, events: RowEvents, copies: I64) -> None:
         """Buffer read events, with the index in `_versions` of the row version that each sees."""
-        self._n_seen += len(copies)
-        for index, places in by_group(events.group):
-            piece = copies[places], events.item[places], events.error[places]
-            self._seen.setdefault(index, []).append(piece)
+        self._n_reads += len(copies)
+        for index, indices in by_group(events.group):
+            chunk = copies[indices], events.item[indices], events.error[indices]
+            self._reads.setdefault(index, []).append(chunk)
 
-    def _apply(self, writes: Events) -> None:
+    def _apply(self, writes: RowEvents) -> None:
         """Apply one write to each of some images."""
-        for index, places in by_group(writes.group):
+        for index, indices in by_group(writes.group):
             group = self._groups[index]
-            images, items, errors = writes.image[places], writes.item[places], writes.error[places]
-            if group.plan.gives_rows:
-                self._writer.bring(self._incoming[index], images, items)
+            images, items, errors = writes.image[indices], writes.item[indices], writes.error[indices]
+            if group.plan.is_insert:
+                self._writer.insert(self._inserts[index], images, items)
                 continue
             if np.count_nonzero(errors):
                 bad = errors.nonzero()[0]
@@ -412,27 +418,29 @@ class Replay:
             if len(images):
                 self._writer.apply(group, images, items)
 
-    def _answer(self) -> None:
+    def _flush_reads(self) -> None:
         """Pass the buffered reads to their collectors, and release the row versions."""
-        for index, pieces in self._seen.items():
-            copies, operations, errors = (np.concatenate(column) for column in zip(*pieces, strict=True))
-            self._readers.add(index, self._snapshots, copies, operations, errors)
-        self._seen.clear()
-        self._n_seen = 0
-        self._snapshots = Snapshots(self._images, self._read_columns)
+        for index, chunks in self._reads.items():
+            copies, operations, errors = (np.concatenate(column) for column in zip(*chunks, strict=True))
+            self._collectors.add(index, self._versions, copies, operations, errors)
+        self._reads.clear()
+        self._n_reads = 0
+        self._versions = RowVersions(self._images, self._read_columns)
 
 
-def _occurrences(rows: Incoming) -> I64:
+def _occurrences(rows: InsertRows) -> I64:
     """Number the valid rows that share an operation and a key, from 0 in input order."""
-    places = (rows.error == 0).nonzero()[0]
-    operation, slot = rows.operation[places], rows.slot[places]
+    indices = (rows.error == 0).nonzero()[0]
+    operation, slot = rows.operation[indices], rows.slot[indices]
     if not np.count_nonzero(operation[1:] == operation[:-1]):
-        return np.zeros(len(places), np.int64)
+        return np.zeros(len(indices), np.int64)
     order = np.lexsort((slot, operation))
-    fresh = np.ones(len(places), np.bool_)
+    is_first = np.ones(len(indices), np.bool_)
     ordered_operation, ordered_slot = operation[order], slot[order]
-    fresh[1:] = (ordered_operation[1:] != ordered_operation[:-1]) | (ordered_slot[1:] != ordered_slot[:-1])
-    starts = np.maximum.accumulate(np.where(fresh, np.arange(len(places)), 0)) if len(places) else places
-    numbers = np.empty(len(places), np.int64)
-    numbers[order] = np.arange(len(places)) - starts
+    is_first[1:] = (ordered_operation[1:] != ordered_operation[:-1]) | (ordered_slot[1:] != ordered_slot[:-1])
+    starts = (
+        np.maximum.accumulate(np.where(is_first, np.arange(len(indices)), 0)) if len(indices) else indices
+    )
+    numbers = np.empty(len(indices), np.int64)
+    numbers[order] = np.arange(len(indices)) - starts
     return numbers

@@ -19,45 +19,45 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
 from crescando.engine.storage.segment import Block, Segment
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.table import ScanTable
 
 U64 = NDArray[np.uint64]
 
 
-class Origins:
+class DirtyRows:
     """The locations of the dirty rows in scan order, which is the order of their images."""
 
     def __init__(self) -> None:
-        self.pieces: list[tuple[Segment, I64]] = []
+        self.chunks: list[tuple[Segment, I64]] = []
         self.n_rows = 0
 
     def add(self, block: Block, rows: I64) -> int:
         """Add rows of a block; return the image number of the first."""
         first = self.n_rows
         if len(rows):
-            self.pieces.append((block.segment, rows + block.start))
+            self.chunks.append((block.segment, rows + block.start))
             self.n_rows += len(rows)
         return first
 
-    def join(self, others: Origins) -> int:
+    def merge(self, other: DirtyRows) -> int:
         """Append the rows of another scan task; return the image number of the first."""
         first = self.n_rows
-        self.pieces.extend(others.pieces)
-        self.n_rows += others.n_rows
+        self.chunks.extend(other.chunks)
+        self.n_rows += other.n_rows
         return first
 
-    def merged(self) -> list[tuple[slice, Segment, I64]]:
+    def by_segment(self) -> list[tuple[slice, Segment, I64]]:
         """Return (image numbers, segment, rows) for each run of rows in one segment."""
         found: list[tuple[slice, Segment, I64]] = []
         start = 0
-        for segment, pieces in groupby(self.pieces, itemgetter(0)):
-            rows = np.concatenate([rows for _, rows in pieces])
+        for segment, chunks in groupby(self.chunks, itemgetter(0)):
+            rows = np.concatenate([rows for _, rows in chunks])
             found.append((slice(start, start + len(rows)), segment, rows))
             start += len(rows)
         return found
 
 
-class Images:
+class RowImages:
     """The row images of a batch, as a source of columns (see `engine.expressions.frame`).
 
     The images of the dirty stored rows come first, followed by `n_new` initially empty ones for new keys.
@@ -72,12 +72,12 @@ class Images:
         The index of its key range.
     """
 
-    def __init__(self, table: Table, origins: Origins, n_void: int) -> None:
+    def __init__(self, table: ScanTable, dirty_rows: DirtyRows, n_new: int) -> None:
         self._table = table
-        self._pieces = origins.merged()
-        n_stored = origins.n_rows
+        self._chunks = dirty_rows.by_segment()
+        n_stored = dirty_rows.n_rows
         self.n_stored = n_stored
-        self.n_rows = n_stored + n_void
+        self.n_rows = n_stored + n_new
         self._data: dict[int, NDArray[Any]] = {}
         self._valid: dict[int, Mask] = {}
         self._gathered: set[int] = set()
@@ -85,19 +85,19 @@ class Images:
         self._position: U64 | None = None
         self.alive: Mask = np.zeros(self.n_rows, np.bool_)
         self.alive[:n_stored] = True
-        self.is_key_group: Mask = np.zeros(self.n_rows, np.bool_)
-        self.is_key_group[n_stored:] = True
-        self.arc: I64 = np.zeros(self.n_rows, np.int64)
-        for here, segment, _ in self._pieces:
-            self.arc[here] = segment.arc
+        self.is_insert_target: Mask = np.zeros(self.n_rows, np.bool_)
+        self.is_insert_target[n_stored:] = True
+        self.range_index: I64 = np.zeros(self.n_rows, np.int64)
+        for span, segment, _ in self._chunks:
+            self.range_index[span] = segment.range_index
 
     @property
     def position(self) -> U64:
         """The ring position of each image, fetched on first use."""
         if self._position is None:
             self._position = np.zeros(self.n_rows, np.uint64)
-            for here, segment, rows in self._pieces:
-                self._position[here] = segment.position[rows]
+            for span, segment, rows in self._chunks:
+                self._position[span] = segment.position[rows]
         return self._position
 
     def _array(self, column_id: int, *, with_stored: bool) -> NDArray[Any]:
@@ -107,11 +107,11 @@ class Images:
             data = self._data[column_id] = np.zeros(self.n_rows, PHYSICAL[self._table.types[column_id]])
         if with_stored and column_id not in self._gathered:
             self._gathered.add(column_id)
-            for here, segment, rows in self._pieces:
-                data[here] = segment.data[column_id][rows]
+            for span, segment, rows in self._chunks:
+                data[span] = segment.data[column_id][rows]
                 mask = segment.valid.get(column_id)
                 if mask is not None:
-                    self._mask(column_id)[here] = mask[rows]
+                    self._mask(column_id)[span] = mask[rows]
         return data
 
     def _target(self, column_id: int, images: I64) -> NDArray[Any]:
@@ -133,8 +133,8 @@ class Images:
     def column(self, column_id: int, *, with_stored: bool = True) -> Value:
         """Return the current values of a column."""
         data = self._array(column_id, with_stored=with_stored)
-        pool = self._table.pools.get(column_id)
-        return Value(self._table.types[column_id], data, self._valid.get(column_id), None, pool)
+        dictionary = self._table.dictionaries.get(column_id)
+        return Value(self._table.types[column_id], data, self._valid.get(column_id), None, dictionary)
 
     def store(self, column_id: int, images: I64, value: Value) -> None:
         """Write values, already in the column's type and dictionary, into ascending images."""
@@ -151,33 +151,35 @@ class Images:
     def write_back(self) -> None:
         """Apply the final state of the images to the table: updates, then deletes, then inserts."""
         for column_id, written in sorted(self._written.items()):
-            data, valid, due = self._data[column_id], self._valid.get(column_id), written & self.alive
-            for here, segment, rows in self._pieces:
-                if count := np.count_nonzero(due[here]):
-                    kept = slice(None) if count == len(rows) else due[here]
-                    known = None if valid is None else valid[here][kept]
-                    segment.store(column_id, rows[kept], data[here][kept], known)
-        for here, segment, rows in self._pieces:
-            if np.count_nonzero(self.alive[here]) < len(rows):
-                segment.kill(rows[~self.alive[here]])
-        self._place_born()
+            data, valid, changed = self._data[column_id], self._valid.get(column_id), written & self.alive
+            for span, segment, rows in self._chunks:
+                if count := np.count_nonzero(changed[span]):
+                    kept = slice(None) if count == len(rows) else changed[span]
+                    known = None if valid is None else valid[span][kept]
+                    segment.store(column_id, rows[kept], data[span][kept], known)
+        for span, segment, rows in self._chunks:
+            if np.count_nonzero(self.alive[span]) < len(rows):
+                segment.mark_deleted(rows[~self.alive[span]])
+        self._append_inserted()
 
-    def _place_born(self) -> None:
-        born = self.n_stored + self.alive[self.n_stored :].nonzero()[0]
-        if len(born):
-            columns = {each: self.column(each, with_stored=False).take(born) for each in self._table.types}
-            self._table.take_in(self.arc[born], columns, self.position[born])
+    def _append_inserted(self) -> None:
+        inserted = self.n_stored + self.alive[self.n_stored :].nonzero()[0]
+        if len(inserted):
+            columns = {
+                each: self.column(each, with_stored=False).take(inserted) for each in self._table.types
+            }
+            self._table.add_rows(self.range_index[inserted], columns, self.position[inserted])
 
 
-class Snapshots:
+class RowVersions:
     """Copies of the row versions that reads saw during the replay, as a source of columns."""
 
-    def __init__(self, images: Images, column_ids: Iterable[int]) -> None:
+    def __init__(self, images: RowImages, column_ids: Iterable[int]) -> None:
         self._images = images
         self._column_ids = tuple(sorted(column_ids))
-        self._pieces: dict[int, list[Value]] = {column_id: [] for column_id in self._column_ids}
+        self._chunks: dict[int, list[Value]] = {column_id: [] for column_id in self._column_ids}
         self._lengths: list[int] = []
-        self._whole: dict[int, Value] = {}
+        self._joined: dict[int, Value] = {}
         self.n_rows = 0
 
     def take(self, images: I64) -> int:
@@ -187,25 +189,25 @@ class Snapshots:
     def add(self, n_rows: int, column: Callable[[int], Value]) -> int:
         """Add row versions, given a function from column id to values; return the index of the first."""
         first = self.n_rows
-        for column_id, pieces in self._pieces.items():
-            pieces.append(column(column_id))
+        for column_id, chunks in self._chunks.items():
+            chunks.append(column(column_id))
         self._lengths.append(n_rows)
         self.n_rows += n_rows
         return first
 
     def column(self, column_id: int) -> Value:
         """Return one column of all versions."""
-        found = self._whole.get(column_id)
+        found = self._joined.get(column_id)
         if found is None or len(found.data) != self.n_rows:
-            found = self._whole[column_id] = self._join(self._pieces[column_id])
+            found = self._joined[column_id] = self._join(self._chunks[column_id])
         return found
 
-    def _join(self, pieces: list[Value]) -> Value:
-        if len(pieces) == 1:
-            return pieces[0]
-        data = np.concatenate([piece.data for piece in pieces])
+    def _join(self, chunks: list[Value]) -> Value:
+        if len(chunks) == 1:
+            return chunks[0]
+        data = np.concatenate([chunk.data for chunk in chunks])
         valid = None
-        if any(piece.valid is not None for piece in pieces):
-            masks = [np.ones(len(p.data), np.bool_) if p.valid is None else p.valid for p in pieces]
+        if any(chunk.valid is not None for chunk in chunks):
+            masks = [np.ones(len(p.data), np.bool_) if p.valid is None else p.valid for p in chunks]
             valid = np.concatenate(masks)
-        return Value(pieces[0].type, data, valid, None, pieces[0].pool)
+        return Value(chunks[0].type, data, valid, None, chunks[0].dictionary)

@@ -23,11 +23,17 @@ import msgspec
 
 from crescando.engine.base import Partials, Rows
 from crescando.process import earliest
-from crescando.roles.client.reads.retry import Patience
+from crescando.roles.client.reads.retry import AdaptiveTimeout
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.in_flight_batches import Runs
-from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Behind, Completion, Executed, Stable, Waiting
+from crescando.roles.client.tracking.in_flight_batches import InFlightTable
+from crescando.roles.client.tracking.reassembly import ReadReply
+from crescando.roles.client.tracking.records import (
+    Completion,
+    ExecutedBatch,
+    StableBatch,
+    TokenRequest,
+    WriteBarrier,
+)
 from crescando.roles.limits import ClientLimits
 from crescando.types import ProcessId, Scope
 
@@ -51,8 +57,8 @@ def backoff_s(n_failures: int) -> float:
 class ReadGroup(msgspec.Struct, eq=False):
     """Reads that follow the same write of their session and have the same retry history."""
 
-    reads: deque[Waiting]
-    after_write: Behind
+    reads: deque[TokenRequest]
+    after_write: WriteBarrier
     n_failures: int = 0
     deadline_s: float | None = None
     """When retrying stops; None before the first attempt."""
@@ -63,12 +69,12 @@ class ReadGroup(msgspec.Struct, eq=False):
     refused_at_reply: int | None = None
     """Basic reads: the number of Config replies received when the cached Config first refused the reads."""
 
-    def with_reads(self, reads: Iterable[Waiting]) -> ReadGroup:
+    def with_reads(self, reads: Iterable[TokenRequest]) -> ReadGroup:
         """Return a group of other reads with the same history."""
         return msgspec.structs.replace(self, reads=deque(reads))
 
 
-class Attempt(msgspec.Struct, frozen=True):
+class ReadAttempt(msgspec.Struct, frozen=True):
     """Reads of one group that were sent to one process in one message."""
 
     group: ReadGroup
@@ -82,11 +88,11 @@ class Attempt(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class Turn:
+class FlushResult:
     """The result of a flush: messages to send, and reads that have failed for good."""
 
     send: list[tuple[ProcessId, Any]] = field(default_factory=list)
-    ended: list[Completion] = field(default_factory=list)
+    failed: list[Completion] = field(default_factory=list)
 
 
 class RetryingReader(ABC):
@@ -101,12 +107,12 @@ class RetryingReader(ABC):
         self.wake_at_s: float | None = None
         self._numbers = numbers
         self._n_reads = 0
-        self._timeout = Patience(TIMEOUT_S, TIMEOUT_S_MAX)
+        self._timeout = AdaptiveTimeout(TIMEOUT_S, TIMEOUT_S_MAX)
         self._waiting: deque[ReadGroup] = deque()
         self._delayed: list[tuple[float, ReadGroup]] = []
         """Groups that are backing off, each with the time of its next attempt."""
-        self._in_flight = Runs()
-        self._attempts: dict[ProcessId, list[Attempt]] = {}
+        self._in_flight = InFlightTable()
+        self._attempts: dict[ProcessId, list[ReadAttempt]] = {}
         """By recipient, in sending order. Answered attempts are removed lazily."""
         self._due_s: float | None = None
         """No attempt times out before this."""
@@ -119,7 +125,7 @@ class RetryingReader(ABC):
         """Return whether a result's number belongs to a read in flight."""
         return self._in_flight.is_open(-number)
 
-    def request(self, reads: Sequence[Waiting], after_write: Behind) -> None:
+    def request(self, reads: Sequence[TokenRequest], after_write: WriteBarrier) -> None:
         """Queue reads that must see the session's writes up to `after_write`."""
         self._n_reads += len(reads)
         last = self._waiting[-1] if self._waiting else None
@@ -140,12 +146,12 @@ class RetryingReader(ABC):
         del self._in_flight[-number]
         self._n_reads -= 1
 
-    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[StableBatch | ExecutedBatch], list[ReadReply]]:
         """Complete reads from single-page results; return their events and the results left to the caller."""
         events, others = self._in_flight.on_rows(msgspec.structs.replace(rows, number=-rows.number))
         self._n_reads -= len(rows.number) - len(others)
         return events, [
-            Answer(-other.number, other.position, other.content, other.part, has_more=other.has_more)
+            ReadReply(-other.number, other.position, other.content, other.part, has_more=other.has_more)
             for other in others
         ]
 
@@ -157,7 +163,7 @@ class RetryingReader(ABC):
                 group.reads = deque(read for read in group.reads if read[0] not in tokens)
                 unsent += cancelled
         self._n_reads -= len(unsent)
-        sent = self._in_flight.called(tokens)
+        sent = self._in_flight.with_tokens(tokens)
         for record in sent:
             record.number = -abs(record.number)
         return unsent, sent
@@ -167,7 +173,7 @@ class RetryingReader(ABC):
         tokens = [failed.token for failed in self._take_failed()]
         tokens += [token for token, _ in self._in_flight.tokens()]
         tokens += [token for group in self._queued() for token, _ in group.reads]
-        self._in_flight, self._n_reads = Runs(), 0
+        self._in_flight, self._n_reads = InFlightTable(), 0
         self._attempts.clear()
         self._waiting.clear()
         self._delayed.clear()
@@ -176,7 +182,7 @@ class RetryingReader(ABC):
     # For the routing strategies.
 
     @abstractmethod
-    def _on_timeout(self, process: ProcessId, attempt: Attempt, now_s: float) -> None:
+    def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
         """Retry the reads of an overdue attempt that `process` has not answered."""
 
     def _queued(self) -> list[ReadGroup]:
@@ -198,7 +204,7 @@ class RetryingReader(ABC):
         self._due_s = earliest(self._due_s, due_s)
         return due_s
 
-    def _take_back(self, attempt: Attempt, numbers: Sequence[int]) -> ReadGroup:
+    def _take_back(self, attempt: ReadAttempt, numbers: Sequence[int]) -> ReadGroup:
         """Abandon those of the numbered reads that are in flight; return them with one more failure."""
         group = attempt.group.with_reads(self._in_flight.take(numbers))
         group.n_failures += 1

@@ -26,25 +26,25 @@ from crescando.roles.client.reads.attempts import (
     RETRIES_EXHAUSTED,
     TIMEOUT_S,
     TIMEOUT_S_MAX,
-    Attempt,
+    FlushResult,
+    ReadAttempt,
     ReadGroup,
     RetryingReader,
-    Turn,
     backoff_s,
 )
-from crescando.roles.client.reads.config_cache import KnownLayout
-from crescando.roles.client.reads.retry import AWAY, Standings
-from crescando.roles.client.tracking.payload import Packing, Spread
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.reads.config_cache import ConfigCache
+from crescando.roles.client.reads.retry import DISCONNECTED, ReplicaRanks
+from crescando.roles.client.tracking.payload import ReplicaOffsets, SubmissionBuilder
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
-from crescando.routing.avoiding import best_routes, parts_of
+from crescando.routing.avoiding import best_routes, split_reads
 from crescando.routing.base import Config, Refusal
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.scopes import subtract
 from crescando.types import ProcessId
 
 _UNREACHABLE = Refusal("a key range has no reachable replica")
-_REFUSALS = {AWAY: _UNREACHABLE}
+_REFUSALS = {DISCONNECTED: _UNREACHABLE}
 
 
 class BasicReader(RetryingReader):
@@ -54,15 +54,15 @@ class BasicReader(RetryingReader):
         self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, config_type: type[Config]
     ) -> None:
         super().__init__(me, numbers, limits)
-        self.layout = KnownLayout(me, config_type)
-        self._offsets = Spread(me.incarnation + 1)
-        self._ranks = Standings()
+        self.config_cache = ConfigCache(me, config_type)
+        self._offsets = ReplicaOffsets(me.incarnation + 1)
+        self._ranks = ReplicaRanks()
         self._doubted_at_reply: int | None = None
         """The number of Config replies received when a write last ended without a known position."""
 
-    def doubt(self) -> None:
+    def on_write_position_unknown(self) -> None:
         """Note that a write's position is unknown, so that reads first ask the leader for a bound on it."""
-        self._doubted_at_reply = self.layout.n_told
+        self._doubted_at_reply = self.config_cache.n_replies
 
     def record_latency(self, results: Results, now_s: float) -> None:
         """Update the timeout and the sender's rank."""
@@ -71,13 +71,13 @@ class BasicReader(RetryingReader):
         for page in pages:
             if index := bisect_right(attempts, -page.number.item(-1), key=lambda each: each.numbers[0]):
                 latency_s = now_s - attempts[index - 1].sent_s
-                self._ranks.answered(results.process, latency_s, now_s)
-                self._timeout.answered(latency_s)
+                self._ranks.record(results.process, latency_s, now_s)
+                self._timeout.record(latency_s)
 
     def on_refused(self, process: ProcessId, refused: BasicRefused | ReadRefused, now_s: float) -> None:
         """Retry the refused reads, avoiding the process if it is overloaded."""
         if isinstance(refused, BasicRefused):
-            self.layout.take(refused.position, refused.layout)
+            self.config_cache.update(refused.position, refused.config)
         if isinstance(refused, ReadRefused) or refused.is_busy:
             self._ranks.avoid(process, now_s)
         numbers = set(refused.numbers)
@@ -99,47 +99,47 @@ class BasicReader(RetryingReader):
         seen: int,
         reachable: Collection[ProcessId],
         quorum_error: Exception | None,
-    ) -> Turn:
+    ) -> FlushResult:
         """Send the reads that are ready, and fail those that cannot succeed; see `DirectReads.flush`."""
-        turn = Turn()
+        result = FlushResult()
         if self._in_flight or self._waiting or self._delayed:
             self._requeue(now_s)
             self._fail_expired(now_s, quorum_error)
-            self._send_waiting(now_s, lowest, seen, reachable, turn)
-            turn.send += self.layout.ask(now_s, lead)
-            turn.ended = self._take_failed()
+            self._send_waiting(now_s, lowest, seen, reachable, result)
+            result.send += self.config_cache.poll(now_s, lead)
+            result.failed = self._take_failed()
         else:
             self._attempts.clear()
-        self._set_wake_time(self.layout.wake_at_s if len(self) else None)
-        return turn
+        self._set_wake_time(self.config_cache.wake_at_s if len(self) else None)
+        return result
 
-    def _on_timeout(self, process: ProcessId, attempt: Attempt, now_s: float) -> None:
+    def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
         if numbers := self._unanswered(attempt):
             self._ranks.avoid(process, now_s)
-            self._timeout.missed(attempt.due_s - attempt.sent_s)
+            self._timeout.back_off(attempt.due_s - attempt.sent_s)
             self._retry(attempt, numbers, now_s)
 
-    def _unanswered(self, attempt: Attempt) -> list[int]:
+    def _unanswered(self, attempt: ReadAttempt) -> list[int]:
         """Return the reads for which the attempt's recipient still owes a result."""
         numbers = []
         for number, scope in zip(attempt.numbers, attempt.scopes, strict=True) if self._in_flight else ():
             if self._in_flight.is_open(number):
-                record = self._in_flight.known(number)
+                record = self._in_flight.peek(number)
                 if record is None or subtract(record.missing, scope) != list(record.missing):
                     numbers.append(number)
         return numbers
 
-    def _retry(self, attempt: Attempt, numbers: Sequence[int], now_s: float) -> None:
+    def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
         group = self._take_back(attempt, numbers)
         if group.reads:
-            self.layout.want()
+            self.config_cache.refresh()
             # The first retry is immediate, since it usually goes to another replica.
             delay_s = backoff_s(group.n_failures - 2) if group.n_failures > 1 else 0.0
             self._delayed.append((now_s + delay_s, group))
 
     def _fail_expired(self, now_s: float, quorum_error: Exception | None) -> None:
         """Fail the queued reads that are past their deadline, or need a newer Config without a quorum."""
-        has_config = self.layout.config is not None
+        has_config = self.config_cache.config is not None
         for group in self._queued():
             needs_config = group.n_failures or group.refused_at_reply is not None or not has_config
             if quorum_error is not None and needs_config:
@@ -150,7 +150,7 @@ class BasicReader(RetryingReader):
             self._drop_empty_groups()
 
     def _send_waiting(
-        self, now_s: float, lowest: int, seen: int, reachable: Collection[ProcessId], turn: Turn
+        self, now_s: float, lowest: int, seen: int, reachable: Collection[ProcessId], result: FlushResult
     ) -> None:
         while self._waiting and len(self._in_flight) < self.limits.basic_reads:
             group = self._waiting[0]
@@ -159,14 +159,14 @@ class BasicReader(RetryingReader):
                 continue
             if group.after_write.written is None or lowest <= group.after_write.written:
                 break
-            config, doubted_at = self.layout.config, self._doubted_at_reply
-            if config is None or (doubted_at is not None and self.layout.n_told <= doubted_at):
-                self.layout.want()
+            config, doubted_at = self.config_cache.config, self._doubted_at_reply
+            if config is None or (doubted_at is not None and self.config_cache.n_replies <= doubted_at):
+                self.config_cache.refresh()
                 break
             if doubted_at is not None:
                 # The write was stable, so the leader's position is at or after it.
-                seen = max(seen, self.layout.reached)
-            self._send(group, config, now_s, seen, reachable, turn)
+                seen = max(seen, self.config_cache.router_position)
+            self._send(group, config, now_s, seen, reachable, result)
 
     def _send(
         self,
@@ -175,23 +175,23 @@ class BasicReader(RetryingReader):
         now_s: float,
         seen: int,
         reachable: Collection[ProcessId],
-        turn: Turn,
+        result: FlushResult,
     ) -> None:
         """Send one batch from the front of a group to the best-ranked replicas."""
         if group.deadline_s is None:
             group.deadline_s = now_s + DEADLINE_S
-        batch = Asked(*zip(*islice(group.reads, self.limits.batch_operations), strict=True))
-        packing = Packing(deque([batch]), len(batch), self.limits.batch_bytes)
-        for _ in packing.tokens:
+        batch = TokenBatch(*zip(*islice(group.reads, self.limits.batch_operations), strict=True))
+        builder = SubmissionBuilder(deque([batch]), len(batch), self.limits.batch_bytes)
+        for _ in builder.tokens:
             group.reads.popleft()
-        first = self._take_numbers(len(packing))
-        self._in_flight.add(packing.run(first))
-        reads = packing.submission(self.me, first, 0, self._offsets)
+        first = self._take_numbers(len(builder))
+        self._in_flight.add(builder.sent_batch(first))
+        reads = builder.submission(self.me, first, 0, self._offsets)
         ranks: dict[ProcessId, int] = {}
 
         def rank(process: ProcessId) -> int:
             if process not in ranks:
-                ranks[process] = self._ranks.rank(process, now_s) if process in reachable else AWAY
+                ranks[process] = self._ranks.rank(process, now_s) if process in reachable else DISCONNECTED
             return ranks[process]
 
         routes = best_routes(config, reads, rank, _REFUSALS)
@@ -202,11 +202,11 @@ class BasicReader(RetryingReader):
         timeout_s = min(TIMEOUT_S * 2**group.n_failures, TIMEOUT_S_MAX)
         history = ReadGroup(deque(), group.after_write, group.n_failures, group.deadline_s, timeout_s)
         due_s = self._start_timer(history, now_s)
-        for process, part in parts_of(reads, routes):
+        for process, part in split_reads(reads, routes):
             scopes = [part.scopes[index] for index in part.scope.tolist()]
-            attempt = Attempt(history, part.number.tolist(), now_s, due_s, scopes)
+            attempt = ReadAttempt(history, part.number.tolist(), now_s, due_s, scopes)
             self._attempts.setdefault(process, []).append(attempt)
-            turn.send.append((process, ReadBasic(part, seen, self.layout.position)))
+            result.send.append((process, ReadBasic(part, seen, self.config_cache.position)))
 
     def _on_unroutable(self, group: ReadGroup, refusal: Refusal, now_s: float) -> None:
         """Retry reads that the cached Config refuses; fail them if a fresh Config refuses them too."""
@@ -214,9 +214,9 @@ class BasicReader(RetryingReader):
         if refusal is _UNREACHABLE:
             group.n_failures += 1
         elif group.refused_at_reply is None:
-            group.refused_at_reply = self.layout.n_told
-        elif self.layout.n_told > group.refused_at_reply:
+            group.refused_at_reply = self.config_cache.n_replies
+        elif self.config_cache.n_replies > group.refused_at_reply:
             self._fail(group, refusal_error(refusal.reason))
             return
-        self.layout.want()
+        self.config_cache.refresh()
         self._delayed.append((now_s + delay_s, group))

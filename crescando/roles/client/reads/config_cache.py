@@ -12,11 +12,11 @@ from crescando.routing.base import Config
 from crescando.routing.ecast.messages import ConfigRequest
 from crescando.types import NO_POSITION, ProcessId
 
-ASK_S = 0.1
+REQUEST_INTERVAL_S = 0.1
 """Minimum interval between Config requests to the leader."""
 
 
-class KnownLayout:
+class ConfigCache:
     """The newest Config that a client has received.
 
     Attributes
@@ -32,27 +32,27 @@ class KnownLayout:
     def __init__(self, me: ProcessId, config_type: type[Config]) -> None:
         self.me = me
         self.position: int = NO_POSITION
-        self.n_told = 0
-        self.reached: int = NO_POSITION
+        self.n_replies = 0
+        self.router_position: int = NO_POSITION
         self.wake_at_s: float | None = None
         self._config_type = config_type
         self._config: Config | None = None
-        self._is_wanted = False
-        self._asked_s: float | None = None
+        self._needs_refresh = False
+        self._requested_s: float | None = None
 
     @property
     def config(self) -> Config | None:
         """The cached Config, or None unless this client is a member of it."""
         return self._config if self._config is not None and self._config.is_member(self.me) else None
 
-    def answered(self, position: int, encoded: bytes) -> None:
+    def on_reply(self, position: int, encoded: bytes) -> None:
         """Record a router's reply."""
-        self.take(position, encoded)
-        self.n_told += 1
-        self.reached = max(self.reached, position)
-        self._is_wanted = False
+        self.update(position, encoded)
+        self.n_replies += 1
+        self.router_position = max(self.router_position, position)
+        self._needs_refresh = False
 
-    def take(self, position: int, encoded: bytes) -> None:
+    def update(self, position: int, encoded: bytes) -> None:
         """Cache a Config if it is newer. Empty and malformed ones are ignored."""
         if not encoded:
             return
@@ -63,18 +63,18 @@ class KnownLayout:
                 return
             self.position = position
 
-    def want(self) -> None:
+    def refresh(self) -> None:
         """Request the Config again, because the cached one is missing or may be stale."""
-        self._is_wanted = True
+        self._needs_refresh = True
 
-    def ask(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, ConfigRequest]]:
+    def poll(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, ConfigRequest]]:
         """Return the request to send to the leader now, if one is due."""
         self.wake_at_s = None
-        if not self._is_wanted or lead is None:
+        if not self._needs_refresh or lead is None:
             return []
-        if self._asked_s is not None and now_s < self._asked_s + ASK_S:
-            self.wake_at_s = self._asked_s + ASK_S
+        if self._requested_s is not None and now_s < self._requested_s + REQUEST_INTERVAL_S:
+            self.wake_at_s = self._requested_s + REQUEST_INTERVAL_S
             return []
-        self._asked_s = now_s
-        self.wake_at_s = now_s + ASK_S
+        self._requested_s = now_s
+        self.wake_at_s = now_s + REQUEST_INTERVAL_S
         return [(lead, ConfigRequest())]

@@ -13,13 +13,13 @@ from collections.abc import Callable, Collection, Container, Sequence
 from crescando.engine.base import Partials, Results, Rows
 from crescando.process import earliest
 from crescando.protocol.messages import BasicRefused
-from crescando.roles.client.reads.attempts import RetryingReader, Turn
+from crescando.roles.client.reads.attempts import FlushResult, RetryingReader
 from crescando.roles.client.reads.basic import BasicReader
-from crescando.roles.client.reads.replica import ReplicaReads
+from crescando.roles.client.reads.replica import ProcessRequests
 from crescando.roles.client.reads.snapshot import SnapshotReader
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Behind, Executed, Stable, Waiting
+from crescando.roles.client.tracking.reassembly import ReadReply
+from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenRequest, WriteBarrier
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config
 from crescando.routing.ecast.messages import ReadRefused
@@ -40,7 +40,7 @@ class DirectReads:
     def __init__(self, me: ProcessId, limits: ClientLimits, config_type: type[Config]) -> None:
         numbers = self.numbers = itertools.count(1)
         self.is_active = False
-        self.replicas = ReplicaReads(numbers)
+        self.replicas = ProcessRequests(numbers)
         self.snapshots = SnapshotReader(me, numbers, limits)
         self.basics = BasicReader(me, numbers, limits, config_type)
 
@@ -48,26 +48,26 @@ class DirectReads:
         """Return the number of unfinished snapshot and basic reads."""
         return len(self.snapshots) + len(self.basics)
 
-    def request(self, asked: Sequence[Waiting], behind: Behind) -> None:
+    def request(self, requests: Sequence[TokenRequest], barrier: WriteBarrier) -> None:
         """Queue reads that all have the same isolation level."""
-        reads = self.basics if asked[0][1].isolation == "basic" else self.snapshots
-        reads.request(asked, behind)
+        reads = self.basics if requests[0][1].isolation == "basic" else self.snapshots
+        reads.request(requests, barrier)
         self.is_active = True
 
-    def hear(self, results: Results, now_s: float) -> None:
+    def record_latency(self, results: Results, now_s: float) -> None:
         """Update the timeouts and replica ranks from the arrival time of results."""
         self.basics.record_latency(results, now_s)
         self.snapshots.record_latency(results, now_s)
 
-    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[StableBatch | ExecutedBatch], list[ReadReply]]:
         """Complete reads from single-page results; return their events and the results left to the caller."""
         # A page usually holds one isolation level. Results of the other level are left to the caller.
         return self._level_of(rows.number.item(0)).on_rows(rows)
 
-    def find(self, number: int, at: int) -> InFlight | None:
+    def find(self, number: int, position: int) -> InFlight | None:
         """Return the read in flight for a result. All parts of a snapshot read must have one position."""
         if record := self.snapshots.find(number):
-            return record if record.position in (-1, at) else None
+            return record if record.position in (-1, position) else None
         return self.basics.find(number)
 
     def finish(self, number: int) -> None:
@@ -84,12 +84,12 @@ class DirectReads:
         self.basics.on_refused(process, refused, now_s)
         return self.snapshots.on_refused(refused, now_s) if isinstance(refused, ReadRefused) else []
 
-    def end_session(self, peer: ProcessId, now_s: float) -> None:
+    def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         """Retry the reads whose requests or results the connection may have carried."""
-        self.snapshots.lose_session()
+        self.snapshots.on_connection_lost()
         self.basics.on_disconnected(peer, now_s)
 
-    def take_some(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
+    def cancel(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
         """Drop queued reads and return their tokens, with the reads in flight that the caller must fail."""
         unsent, attempts = self.snapshots.cancel(tokens)
         more_unsent, more_attempts = self.basics.cancel(tokens)
@@ -108,8 +108,8 @@ class DirectReads:
         seen: int,
         reachable: Collection[ProcessId],
         offset: Callable[[], int],
-        hopeless: Exception | None,
-    ) -> Turn:
+        quorum_error: Exception | None,
+    ) -> FlushResult:
         """Return the messages to send and the reads that have failed for good.
 
         Parameters
@@ -125,14 +125,14 @@ class DirectReads:
         hopeless : Exception or None
             The error to report while the routers have no quorum.
         """
-        turn = self.basics.flush(
-            now_s, lead=lead, lowest=lowest, seen=seen, reachable=reachable, quorum_error=hopeless
+        result = self.basics.flush(
+            now_s, lead=lead, lowest=lowest, seen=seen, reachable=reachable, quorum_error=quorum_error
         )
         snapshots = self.snapshots.flush(now_s, lead=lead, seen=seen, offset=offset)
-        turn.send += snapshots.send
-        turn.ended += snapshots.ended
+        result.send += snapshots.send
+        result.failed += snapshots.failed
         self.is_active = len(self) > 0
-        return turn
+        return result
 
     @property
     def wake_at_s(self) -> float | None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from crescando.types import ProcessId
 
-GOOD, SLOW, AVOIDED, AWAY = range(4)
+GOOD, SLOW, AVOIDED, DISCONNECTED = range(4)
 """Replica ranks, best first: normal; much slower than the fastest; recently refused or timed out; no
 connection.
 """
@@ -22,7 +22,7 @@ SLOW_FACTOR = 4.0
 SLOW_S = 0.02
 """A mean latency up to this is never slow."""
 
-WEIGHT = 0.2
+SAMPLE_WEIGHT = 0.2
 """Weight of a new sample in a replica's moving average."""
 
 FORGET_S = 1.0
@@ -37,78 +37,80 @@ arrives.
 
 
 @dataclass(slots=True)
-class _Standing:
+class _ReplicaStats:
     mean_s: float = 0.0
-    heard_s: float = 0.0
+    last_result_s: float = 0.0
     avoid_s: float = AVOID_S
     avoided_until_s: float = 0.0
 
 
-class Standings:
+class ReplicaRanks:
     """Ranks storage processes by how they have answered one client's basic reads."""
 
     def __init__(self) -> None:
-        self._of: dict[ProcessId, _Standing] = {}
+        self._stats: dict[ProcessId, _ReplicaStats] = {}
 
-    def answered(self, process: ProcessId, took_s: float, now_s: float) -> None:
+    def record(self, process: ProcessId, latency_s: float, now_s: float) -> None:
         """Record a latency sample and stop avoiding the process."""
-        known = self._of.get(process)
-        if known is None or now_s >= known.heard_s + FORGET_S:
-            known = self._of[process] = _Standing(took_s)
-        known.mean_s += WEIGHT * (took_s - known.mean_s)
-        known.heard_s, known.avoid_s, known.avoided_until_s = now_s, AVOID_S, 0.0
+        stats = self._stats.get(process)
+        if stats is None or now_s >= stats.last_result_s + FORGET_S:
+            stats = self._stats[process] = _ReplicaStats(latency_s)
+        stats.mean_s += SAMPLE_WEIGHT * (latency_s - stats.mean_s)
+        stats.last_result_s, stats.avoid_s, stats.avoided_until_s = now_s, AVOID_S, 0.0
 
     def avoid(self, process: ProcessId, now_s: float) -> None:
         """Avoid a process that refused a read or timed out."""
-        known = self._of.setdefault(process, _Standing())
-        if now_s >= known.avoided_until_s:
+        stats = self._stats.setdefault(process, _ReplicaStats())
+        if now_s >= stats.avoided_until_s:
             # Further failures during this period have the same cause and do not extend it.
-            known.avoided_until_s = now_s + known.avoid_s
-            known.avoid_s = min(2 * known.avoid_s, AVOID_S_MAX)
+            stats.avoided_until_s = now_s + stats.avoid_s
+            stats.avoid_s = min(2 * stats.avoid_s, AVOID_S_MAX)
 
     def rank(self, process: ProcessId, now_s: float) -> int:
         """Return the rank of a connected process."""
-        known = self._of.get(process)
-        if known is None:
+        stats = self._stats.get(process)
+        if stats is None:
             return GOOD
-        if now_s < known.avoided_until_s:
+        if now_s < stats.avoided_until_s:
             return AVOIDED
-        if known.mean_s <= SLOW_S or now_s >= known.heard_s + FORGET_S:
+        if stats.mean_s <= SLOW_S or now_s >= stats.last_result_s + FORGET_S:
             return GOOD
         fastest_s = min(
-            each.mean_s for each in self._of.values() if each.heard_s and now_s < each.heard_s + FORGET_S
+            each.mean_s
+            for each in self._stats.values()
+            if each.last_result_s and now_s < each.last_result_s + FORGET_S
         )
-        return SLOW if known.mean_s > SLOW_FACTOR * fastest_s else GOOD
+        return SLOW if stats.mean_s > SLOW_FACTOR * fastest_s else GOOD
 
 
-MEAN_OF, DEVIATION_OF = 1 / 8, 1 / 4
+MEAN_WEIGHT, DEVIATION_WEIGHT = 1 / 8, 1 / 4
 """Weights of a new sample in the moving mean and deviation."""
 
 DEVIATIONS = 4.0
 
 
-class Patience:
+class AdaptiveTimeout:
     """A timeout, `seconds`, that follows the observed latency between `min_s` and `max_s`."""
 
-    def __init__(self, least_s: float, most_s: float) -> None:
-        self.least_s = least_s
-        self.most_s = most_s
-        self.seconds = least_s
+    def __init__(self, min_s: float, max_s: float) -> None:
+        self.min_s = min_s
+        self.max_s = max_s
+        self.seconds = min_s
         self._mean_s: float | None = None
         self._deviation_s = 0.0
 
-    def answered(self, took_s: float) -> None:
+    def record(self, latency_s: float) -> None:
         """Record a latency sample."""
         if self._mean_s is None:
-            self._mean_s, self._deviation_s = took_s, took_s / 2
-        off_s = took_s - self._mean_s
-        self._deviation_s += DEVIATION_OF * (abs(off_s) - self._deviation_s)
-        self._mean_s += MEAN_OF * off_s
+            self._mean_s, self._deviation_s = latency_s, latency_s / 2
+        error_s = latency_s - self._mean_s
+        self._deviation_s += DEVIATION_WEIGHT * (abs(error_s) - self._deviation_s)
+        self._mean_s += MEAN_WEIGHT * error_s
         self.seconds = self._bounded(self._mean_s + DEVIATIONS * self._deviation_s)
 
-    def missed(self, waited_s: float) -> None:
+    def back_off(self, waited_s: float) -> None:
         """Raise the timeout to twice a wait that timed out."""
         self.seconds = max(self.seconds, self._bounded(2 * waited_s))
 
     def _bounded(self, seconds: float) -> float:
-        return min(max(seconds, self.least_s), self.most_s)
+        return min(max(seconds, self.min_s), self.max_s)

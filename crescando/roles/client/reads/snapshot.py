@@ -23,19 +23,19 @@ from crescando.roles.client.reads.attempts import (
     DEADLINE_S,
     RETRIES_EXHAUSTED,
     TIMEOUT_S_MAX,
-    Attempt,
+    FlushResult,
+    ReadAttempt,
     ReadGroup,
     RetryingReader,
-    Turn,
     backoff_s,
 )
 from crescando.roles.client.tracking.in_flight import InFlight
-from crescando.roles.client.tracking.in_flight_batches import READ, Run
-from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Executed, Stable
+from crescando.roles.client.tracking.in_flight_batches import READ, SentBatch
+from crescando.roles.client.tracking.reassembly import ReadReply
+from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.batch import HEADER_BYTES, Message, submission
-from crescando.routing.ecast.messages import Inject, ReadRefused
+from crescando.routing.ecast.messages import ReadRefused, SnapshotReadRequest
 from crescando.types import MessageKind, ProcessId
 
 PAUSE_S, PAUSE_S_MAX = 0.01, 0.5
@@ -62,7 +62,7 @@ class SnapshotReader(RetryingReader):
         """The recipient of all attempts."""
         self._connection_lost = False
 
-    def lose_session(self) -> None:
+    def on_connection_lost(self) -> None:
         """Note that requests or results may have been lost with a connection; the next flush retries all."""
         self._connection_lost = True
 
@@ -71,12 +71,12 @@ class SnapshotReader(RetryingReader):
         pages: list[Rows | Partials] = [*results.rows, *results.partials]
         for page in pages:
             if attempt := self._attempt_of(-page.number.item(0)):
-                self._timeout.answered(now_s - attempt.sent_s)
+                self._timeout.record(now_s - attempt.sent_s)
 
-    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[StableBatch | ExecutedBatch], list[ReadReply]]:
         events, others = super().on_rows(rows)
         for event in events:
-            if isinstance(event, Executed):
+            if isinstance(event, ExecutedBatch):
                 self._release(event.tokens)
                 self._pause_s = PAUSE_S
         return events, others
@@ -116,11 +116,13 @@ class SnapshotReader(RetryingReader):
         self._waiting.extendleft(reversed(paused))
         return []
 
-    def flush(self, now_s: float, *, lead: ProcessId | None, seen: int, offset: Callable[[], int]) -> Turn:
+    def flush(
+        self, now_s: float, *, lead: ProcessId | None, seen: int, offset: Callable[[], int]
+    ) -> FlushResult:
         """Send the reads that are ready to the leader; see `DirectReads.flush`."""
         if lead is None:
             self.wake_at_s = None
-            return Turn(ended=self._take_failed())
+            return FlushResult(failed=self._take_failed())
         if self._connection_lost or lead != self._router:
             for attempt in self._attempts.pop(self._router or lead, ()):
                 if now_s >= attempt.due_s:
@@ -133,31 +135,31 @@ class SnapshotReader(RetryingReader):
             is_open = self._in_flight.is_open
             self._attempts[lead] = [a for a in self._attempts.get(lead, ()) if any(map(is_open, a.numbers))]
         self._requeue(now_s)
-        turn = Turn(ended=self._take_failed())
+        result = FlushResult(failed=self._take_failed())
         is_paused = now_s < self._paused_until_s
         while not is_paused and (batch := self._take_batch()):
-            turn.send.append((lead, self._send(batch, lead, now_s, seen, offset)))
+            result.send.append((lead, self._send(batch, lead, now_s, seen, offset)))
         self._set_wake_time(self._paused_until_s if is_paused and self._waiting else None)
-        return turn
+        return result
 
-    def _on_timeout(self, process: ProcessId, attempt: Attempt, now_s: float) -> None:
+    def _on_timeout(self, process: ProcessId, attempt: ReadAttempt, now_s: float) -> None:
         if any(map(self._in_flight.is_open, attempt.numbers)):
             waited_s = attempt.due_s - attempt.sent_s
-            self._timeout.missed(waited_s)
+            self._timeout.back_off(waited_s)
             attempt.group.timeout_s = min(2 * waited_s, TIMEOUT_S_MAX)
             self._retry_now(attempt, now_s)
 
-    def _retry_now(self, attempt: Attempt, now_s: float) -> None:
+    def _retry_now(self, attempt: ReadAttempt, now_s: float) -> None:
         if group := self._take_for_retry(attempt, attempt.numbers, now_s):
             self._delayed.append((now_s, group))
 
-    def _attempt_of(self, number: int) -> Attempt | None:
+    def _attempt_of(self, number: int) -> ReadAttempt | None:
         if self._router is None or not self._in_flight.is_open(number):
             return None
         attempts = self._attempts[self._router]
         return attempts[bisect_right(attempts, number, key=lambda each: each.numbers[0]) - 1]
 
-    def _take_for_retry(self, attempt: Attempt, numbers: Sequence[int], now_s: float) -> ReadGroup | None:
+    def _take_for_retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> ReadGroup | None:
         """Abandon reads and return those to retry. Reads past their deadline fail instead."""
         group = self._take_back(attempt, numbers)
         self._release(token for token, _ in group.reads)
@@ -199,7 +201,7 @@ class SnapshotReader(RetryingReader):
 
     def _send(
         self, batch: _Batch, lead: ProcessId, now_s: float, seen: int, offset: Callable[[], int]
-    ) -> Inject:
+    ) -> SnapshotReadRequest:
         """Record a batch as in flight and return its message."""
         first = self._take_numbers(len(batch))
         messages: list[Message] = []
@@ -218,10 +220,14 @@ class SnapshotReader(RetryingReader):
             if history.deadline_s is None:
                 history.deadline_s = now_s + DEADLINE_S
             numbers = range(start, first + len(messages))
-            attempt = Attempt(history, numbers, now_s, self._start_timer(group, now_s))
+            attempt = ReadAttempt(history, numbers, now_s, self._start_timer(group, now_s))
             self._attempts.setdefault(lead, []).append(attempt)
         _, tokens, requests, _ = zip(*batch, strict=True)
         states = bytearray((READ,)) * len(batch)
-        self._in_flight.add(Run(first, list(tokens), requests, states, [each.ranges for each in requests]))
+        self._in_flight.add(
+            SentBatch(first, list(tokens), requests, states, [each.ranges for each in requests])
+        )
         shared = encode_shapes(tuple(shapes))
-        return Inject(submission(messages, shared=shared), seen, batch[0][0].after_write.written or 0)
+        return SnapshotReadRequest(
+            submission(messages, shared=shared), seen, batch[0][0].after_write.written or 0
+        )

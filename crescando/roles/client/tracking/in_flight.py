@@ -14,9 +14,16 @@ import msgspec
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.shape import Kind
-from crescando.engine.write_results import Count, Report
+from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
-from crescando.protocol.requests import Groups, Piece, ReadInParts, ReadOutcome, Request, WriteOutcome
+from crescando.protocol.requests import (
+    GroupsPage,
+    MultiPartRead,
+    ReadOutcome,
+    Request,
+    ResultPage,
+    WriteOutcome,
+)
 from crescando.roles.client.tracking.records import Completion
 from crescando.scopes import subtract
 from crescando.types import KeyRange, Position, Scope
@@ -56,11 +63,11 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
     inquiry: int = 0
     waited_s: float = 0.0
     alone_s: float = 0.0
-    pieces: Sequence[Piece] = ()
-    groups: Sequence[Groups] = ()
+    pages: Sequence[ResultPage] = ()
+    groups: Sequence[GroupsPage] = ()
     counts: Sequence[Count] = ()
     failures: Sequence[Failed] = ()
-    places: Sequence[tuple[Scope, Position]] = ()
+    positions: Sequence[tuple[Scope, Position]] = ()
 
     @property
     def is_read(self) -> bool:
@@ -70,62 +77,66 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
     @property
     def latest(self) -> int:
         """The highest log position among its results."""
-        return max(self.position, *(at for _, at in self.places)) if self.places else self.position
+        return (
+            max(self.position, *(position for _, position in self.positions))
+            if self.positions
+            else self.position
+        )
 
     @property
     def is_done(self) -> bool:
         """Whether its outcome can be reported. A write must also be stable."""
         return not self.missing and (self.is_read or self.is_stable)
 
-    def cover(self, scope: Scope, at: int) -> bool:
+    def cover(self, scope: Scope, position: int) -> bool:
         """Subtract a result's scope from `missing`; return False if the result is a duplicate."""
         if self.number < 0:
-            self.places = (*self.places, (scope, Position(at)))
+            self.positions = (*self.positions, (scope, Position(position)))
         if scope == self.missing:
             # The common case for small reads: one replica covers everything.
-            self.missing, self.position = (), at
+            self.missing, self.position = (), position
             return bool(scope)
         left, fresh = coverage(tuple(self.missing), scope)
         if not fresh:
             return False
         self.missing = left
-        self.position = at
+        self.position = position
         return True
 
-    def count(self, report: Report, arcs: Scope) -> None:
+    def add_counts(self, report: WriteReport, ranges: Scope) -> None:
         """Record a write's row counts for those of the ranges that are still missing."""
-        left, fresh = coverage(tuple(self.missing), arcs)
+        left, fresh = coverage(tuple(self.missing), ranges)
         if fresh:
             self.missing, self.position = left, report.position
             counts = report.counts
-            if len(fresh) < len(arcs):
-                counts = tuple(count for count in counts if count.key_range in fresh)
+            if len(fresh) < len(ranges):
+                counts = tuple(add_counts for add_counts in counts if add_counts.key_range in fresh)
             self.counts = (*self.counts, *counts) if self.counts else counts
 
-    def take(self, answers: Sequence[Any]) -> None:
+    def add_pages(self, pages: Sequence[Any]) -> None:
         """Store the pages of a read's result for one scope."""
-        if type(answers[0]) is Groups:
-            self.groups = *self.groups, *answers
+        if type(pages[0]) is GroupsPage:
+            self.groups = *self.groups, *pages
         else:
-            self.pieces = *self.pieces, *answers
+            self.pages = *self.pages, *pages
 
     def outcome(self) -> ReadOutcome | WriteOutcome:
         """Return the outcome of a complete operation.
 
         If any scope failed, raise `ReadFailedError` for the smallest key, whichever replica reported it.
         """
-        at, places = Position(self.position), tuple(self.places)
-        if places and len({place for _, place in places}) > 1:
+        lowest, positions = Position(self.position), tuple(self.positions)
+        if positions and len({position for _, position in positions}) > 1:
             # Every part reflects at least the writes up to the lowest position.
-            at = min(place for _, place in places)
+            lowest = min(position for _, position in positions)
         else:
-            places = ()
+            positions = ()
         if self.failures:
             first = min(self.failures, key=lambda failed: (_key_order(failed.key), failed.text))
             raise ReadFailedError(f"{first.text} (smallest key {first.key!r})")
         if self.is_read:
-            return ReadInParts(at, tuple(self.pieces), tuple(self.groups), places)
-        return WriteOutcome(at, tuple(self.counts))
+            return MultiPartRead(lowest, tuple(self.pages), tuple(self.groups), positions)
+        return WriteOutcome(lowest, tuple(self.counts))
 
     def completion(self) -> Completion:
         """Return the outcome or the error of a complete operation as an event."""
@@ -135,19 +146,23 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             return Completion(self.token, error=error)
 
 
-def coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
+def coverage(missing: Scope, ranges: Scope) -> tuple[Scope, Scope]:
     """Return what remains of `missing` without `ranges`, and those of `ranges` that overlap it."""
     if len(missing) == 1:
         ((low, high),) = missing
-        for arc in arcs:
-            if arc.low <= low and high <= arc.high:
-                return (), (arc,)
-    return _coverage(missing, arcs)
+        for key_range in ranges:
+            if key_range.low <= low and high <= key_range.high:
+                return (), (key_range,)
+    return _coverage(missing, ranges)
 
 
 @lru_cache(maxsize=256)  # Operations on the whole ring repeat the same few steps.
-def _coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
-    fresh = tuple(arc for arc in arcs if any(arc.low <= high and low <= arc.high for low, high in missing))
+def _coverage(missing: Scope, ranges: Scope) -> tuple[Scope, Scope]:
+    fresh = tuple(
+        key_range
+        for key_range in ranges
+        if any(key_range.low <= high and low <= key_range.high for low, high in missing)
+    )
     return tuple(subtract(missing, fresh)), fresh
 
 

@@ -17,20 +17,20 @@ from typing import Any, overload
 import numpy as np
 
 from crescando.engine.statement.shape import (
-    Call,
+    CallPayload,
     Kind,
     Shape,
-    encode_alike,
     encode_call,
+    encode_calls,
     encode_parameters,
     encode_shapes,
 )
 from crescando.protocol.commits import CERTIFIED
 from crescando.protocol.feeds import CUT
 from crescando.protocol.loads import ORDERED_CHUNK
-from crescando.protocol.requests import Alike, Request, Step
-from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run
-from crescando.roles.client.tracking.records import Asked
+from crescando.protocol.requests import BatchStep, Request, RequestBatch
+from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, SentBatch
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.routing.batch import GROWS, I64, U8, U32, U64, Submission, offsets_of
 from crescando.types import MessageKind, ProcessId, Scope
 
@@ -46,11 +46,11 @@ Encodings = dict[int, tuple[Shape, bytes, bool]]
 
 ENCODINGS_MAX, ENCODING_BYTES_MAX = 512, 4096
 
-TOGETHER = 256
+ENCODE_BATCH = 256
 """The number of requests encoded at once, which bounds the work wasted when a submission fills up."""
 
 
-class Spread:
+class ReplicaOffsets:
     """An endless, deterministic sequence of offsets that spread reads over the replicas.
 
     It is a linear congruential generator, since the quality of the randomness does not matter.
@@ -70,8 +70,8 @@ class Spread:
         """Return the next `n` offsets."""
         if n <= 32:
             return np.array([next(self) for _ in range(n)], np.uint32)
-        factors, terms = _steps(n)
-        states = factors * np.uint32(self._state) + terms
+        factors, increments = _steps(n)
+        states = factors * np.uint32(self._state) + increments
         self._state = int(states[-1])
         return states >> np.uint32(8)
 
@@ -83,7 +83,7 @@ def _steps(n: int) -> tuple[U32, U32]:
     return factors, np.uint32(1013904223) * np.cumsum(powers, dtype=np.uint32)
 
 
-class Packing:
+class SubmissionBuilder:
     """Build one submission from the front of the queue `waiting`, removing the requests that it takes.
 
     It takes at most `n_max` requests, and stops once payloads and shapes reach `bytes_max`. `encodings` is a
@@ -91,7 +91,7 @@ class Packing:
     """
 
     def __init__(
-        self, waiting: deque[Asked], n_max: int, bytes_max: int, encodings: Encodings | None = None
+        self, waiting: deque[TokenBatch], n_max: int, bytes_max: int, encodings: Encodings | None = None
     ) -> None:
         self._encodings = {} if encodings is None else encodings
         self.tokens: list[int] = []
@@ -109,17 +109,17 @@ class Packing:
         parts: list[Sequence[Request]] = []
         while waiting and self._room > 0 and (n_left := n_max - len(self.tokens)) > 0:
             tokens, requests = waiting[0].tokens, waiting[0].requests
-            is_alike = type(requests) is Alike
+            is_uniform = type(requests) is RequestBatch
             # A configuration message is submitted alone, because the log reserves room for it.
-            if parts and (len(tokens) > n_left or (not is_alike and requests[0].is_config)):
+            if parts and (len(tokens) > n_left or (not is_uniform and requests[0].is_config)):
                 break
-            n = (self._take_alike if is_alike else self._take_each)(requests[:n_left])
+            n = (self._take_uniform if is_uniform else self._take_each)(requests[:n_left])
             waiting.popleft()
             if n < len(tokens):
-                waiting.appendleft(Asked(tokens[n:], requests[n:]))
+                waiting.appendleft(TokenBatch(tokens[n:], requests[n:]))
             self.tokens += tokens[:n]
             parts.append(requests[:n])
-        self.requests = parts[0] if len(parts) == 1 else _InParts(parts)
+        self.requests = parts[0] if len(parts) == 1 else _RequestChain(parts)
 
     def __len__(self) -> int:
         return len(self._kinds)
@@ -131,31 +131,31 @@ class Packing:
         for request in requests:
             shape = request.shape
             if request.is_config:
-                payload, kind, table, grows, self._room = request.order, _CONFIG_MESSAGE, -1, False, 0
-            elif request.order and request.then:
-                payload = encode_call(CERTIFIED, request.order, tuple(map(self._call, request.then)))
+                payload, kind, table, grows, self._room = request.entry, _CONFIG_MESSAGE, -1, False, 0
+            elif request.entry and request.steps:
+                payload = encode_call(CERTIFIED, request.entry, tuple(map(self._call, request.steps)))
                 kind, table, grows = (
                     _WRITE_MESSAGE,
-                    request.then[0].shape.table,
-                    any(x.shape.may_grow for x in request.then),
+                    request.steps[0].shape.table,
+                    any(x.shape.may_grow for x in request.steps),
                 )
-            elif request.order and shape.kind is _READ:
+            elif request.entry and shape.kind is _READ:
                 payload, kind, table, grows = (
-                    encode_call(CUT, request.order),
+                    encode_call(CUT, request.entry),
                     _READ_MESSAGE,
                     shape.table,
                     False,
                 )
-            elif request.order:
-                payload = encode_call(ORDERED_CHUNK, request.order)
+            elif request.entry:
+                payload = encode_call(ORDERED_CHUNK, request.entry)
                 kind, table, grows = _WRITE_MESSAGE, shape.table, True
             else:
                 code, kind, table, grows = headers.get(id(shape)) or self._header(shape)
-                then: tuple[Call, ...] = ()
-                if request.then:
-                    then = tuple(map(self._call, request.then))
-                    grows = grows or any(step.shape.may_grow for step in request.then)
-                payload = encode_call(code, encode_parameters(shape, request.parameters), then)
+                steps: tuple[CallPayload, ...] = ()
+                if request.steps:
+                    steps = tuple(map(self._call, request.steps))
+                    grows = grows or any(step.shape.may_grow for step in request.steps)
+                payload = encode_call(code, encode_parameters(shape, request.parameters), steps)
             if grows:
                 self._growing.append(len(kinds))
             kinds.append(kind)
@@ -168,12 +168,12 @@ class Packing:
                 break
         return len(kinds) - n_before
 
-    def _take_alike(self, requests: Any) -> int:
+    def _take_uniform(self, requests: Any) -> int:
         """Like `_take_each`, for a `RequestBatch`, without creating a `Request` per operation."""
         code, kind, table, grows = self._header(requests.shape)
         n = 0
         while n < len(requests) and (self._room > 0 or not n):
-            payload, lengths = encode_alike(code, requests.parameters[n : n + TOGETHER])
+            payload, lengths = encode_calls(code, requests.parameters[n : n + ENCODE_BATCH])
             if len(payload) > self._room:
                 lengths = lengths[: bisect_left(list(accumulate(lengths)), self._room) + 1]
                 payload = payload[: sum(lengths)]
@@ -188,8 +188,8 @@ class Packing:
         self._ranges += requests.ranges[:n]
         return n
 
-    def _call(self, step: Step) -> Call:
-        return Call(self._header(step.shape)[0], encode_parameters(step.shape, step.parameters))
+    def _call(self, step: BatchStep) -> CallPayload:
+        return CallPayload(self._header(step.shape)[0], encode_parameters(step.shape, step.parameters))
 
     def _header(self, shape: Shape) -> _Header:
         header = self._headers.get(id(shape))
@@ -210,15 +210,19 @@ class Packing:
             self._encodings[id(shape)] = entry
         return entry
 
-    def run(self, first: int) -> Run:
+    def sent_batch(self, first: int) -> SentBatch:
         """Return the operations, numbered from `first`, for tracking."""
-        return Run(first, self.tokens, self.requests, self._kinds.translate(_STATES), self._ranges)
+        return SentBatch(first, self.tokens, self.requests, self._kinds.translate(_STATES), self._ranges)
 
-    def submission(self, sender: ProcessId, first: int, acknowledged: int, offsets: Spread) -> Submission:
+    def submission(
+        self, sender: ProcessId, first: int, acknowledged: int, offsets: ReplicaOffsets
+    ) -> Submission:
         """Return the messages, numbered from `first`; `offsets` spreads reads over the replicas."""
         shared = encode_shapes(tuple(self._shapes))
         if len(self._kinds) == 1 and len(self._ranges[0]) == 1:
-            kind, table, ranges, ends = _lone_columns(self._kinds[0], self._tables[0], self._lengths[0])
+            kind, table, ranges, ends = _single_message_columns(
+                self._kinds[0], self._tables[0], self._lengths[0]
+            )
             offset = np.array((next(offsets) | (GROWS if self._growing else 0),), np.uint32)
             start, end = self._ranges[0][0]
             low = np.array((start,), np.uint64)
@@ -249,7 +253,7 @@ class Packing:
         )
 
 
-class _InParts(Sequence[Request]):
+class _RequestChain(Sequence[Request]):
     """A concatenation of request sequences that copies nothing, since few requests are ever looked up."""
 
     __slots__ = ("_ends", "_parts")
@@ -262,22 +266,22 @@ class _InParts(Sequence[Request]):
         return self._ends[-1]
 
     @overload
-    def __getitem__(self, place: int) -> Request: ...
+    def __getitem__(self, index: int) -> Request: ...
     @overload
-    def __getitem__(self, place: slice) -> list[Request]: ...
-    def __getitem__(self, place: int | slice) -> Request | list[Request]:
-        if isinstance(place, slice):
-            return [self[each] for each in range(*place.indices(len(self)))]
-        place = range(len(self))[place]
-        part = bisect_right(self._ends, place)
-        return self._parts[part][place - self._ends[part]]
+    def __getitem__(self, index: slice) -> list[Request]: ...
+    def __getitem__(self, index: int | slice) -> Request | list[Request]:
+        if isinstance(index, slice):
+            return [self[each] for each in range(*index.indices(len(self)))]
+        index = range(len(self))[index]
+        part = bisect_right(self._ends, index)
+        return self._parts[part][index - self._ends[part]]
 
 
 _STATES = bytes(READ if kind == _READ_MESSAGE else WRITE for kind in range(256))
 
 
 @lru_cache(1024)
-def _lone_columns(kind: int, table: int, n_bytes: int) -> tuple[U8, I64, I64, I64]:
+def _single_message_columns(kind: int, table: int, n_bytes: int) -> tuple[U8, I64, I64, I64]:
     """Return the read-only kind, table, range offsets and payload offsets of one message with one range."""
     numbers = np.array((table, 0, 1, 0, n_bytes), np.int64)
     numbers.flags.writeable = False

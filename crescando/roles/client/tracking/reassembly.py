@@ -12,70 +12,77 @@ from itertools import repeat
 import msgspec
 
 from crescando.engine.base import Partials, Rows
-from crescando.protocol.requests import Block, GroupBlock, Groups, Piece, ReadAtOnce
+from crescando.protocol.requests import GroupBlock, GroupsPage, ResultBlock, ResultPage, SinglePageRead
 from crescando.types import ProcessId
 
 
-class Answer(msgspec.Struct, frozen=True, gc=False):
+class ReadReply(msgspec.Struct, frozen=True, gc=False):
     """One page of one read's result. `part` counts the pages before it, and `has_more` says whether any
     follow.
     """
 
     number: int
     position: int
-    content: ReadAtOnce | Groups
+    content: SinglePageRead | GroupsPage
     part: int = 0
     has_more: bool = False
 
 
-def contents_of(page: Rows | Partials) -> list[ReadAtOnce | Groups]:
+def contents_of(page: Rows | Partials) -> list[SinglePageRead | GroupsPage]:
     """Return each read's share of a result page, without slicing any column."""
     scopes, offsets, positions = page.scopes, page.offsets.tolist(), page.position.tolist()
     scope = repeat(scopes[0]) if len(scopes) == 1 else map(scopes.__getitem__, page.scope.tolist())
     if isinstance(page, Partials):
-        return list(map(Groups, scope, repeat(GroupBlock(page)), range(len(positions)), positions))
+        return list(map(GroupsPage, scope, repeat(GroupBlock(page)), range(len(positions)), positions))
     return list(
-        map(ReadAtOnce, scope, repeat(Block(page.names, page.columns)), offsets, offsets[1:], positions)
+        map(
+            SinglePageRead,
+            scope,
+            repeat(ResultBlock(page.names, page.columns)),
+            offsets,
+            offsets[1:],
+            positions,
+        )
     )
 
 
-def answers_of(page: Rows | Partials) -> Iterator[Answer]:
+def replies_of(page: Rows | Partials) -> Iterator[ReadReply]:
     """Yield one reply per read. Only the first can have earlier pages, and only the last later ones."""
     numbers = page.number.tolist()
     for index, content in enumerate(contents_of(page)):
         has_more = page.has_more and index == len(numbers) - 1
-        yield Answer(numbers[index], content.position, content, 0 if index else page.part, has_more)
+        yield ReadReply(numbers[index], content.position, content, 0 if index else page.part, has_more)
 
 
-class Parts:
+class PageAssembler:
     """The pages of incomplete results, by sender, read number and log position."""
 
     def __init__(self) -> None:
-        self._of: dict[tuple[ProcessId, int, int], list[Piece | Groups]] = {}
+        self._pages: dict[tuple[ProcessId, int, int], list[ResultPage | GroupsPage]] = {}
 
     def __len__(self) -> int:
-        return len(self._of)
+        return len(self._pages)
 
-    def join(self, process: ProcessId, answer: Answer) -> list[Piece | Groups] | None:
+    def add(self, process: ProcessId, reply: ReadReply) -> list[ResultPage | GroupsPage] | None:
         """Add a page; return all pages of the result, in order, if this was the last."""
-        if not (self._of or answer.part or answer.has_more):
-            return [answer.content]
-        key = process, answer.number, answer.position
-        known = self._of.pop(key, [])
-        if len(known) != answer.part:
+        if not (self._pages or reply.part or reply.has_more):
+            return [reply.content]
+        key = process, reply.number, reply.position
+        pages = self._pages.pop(key, [])
+        if len(pages) != reply.part:
             return None  # The earlier pages were discarded when a connection ended.
-        known.append(answer.content)
-        if not answer.has_more:
-            return known
-        self._of[key] = known
+        pages.append(reply.content)
+        if not reply.has_more:
+            return pages
+        self._pages[key] = pages
         return None
 
-    def end_session(self, process: ProcessId) -> None:
+    def on_disconnected(self, process: ProcessId) -> None:
         """Discard the incomplete results from a process."""
-        for key in [key for key in self._of if key[0] == process]:
-            del self._of[key]
+        for key in [key for key in self._pages if key[0] == process]:
+            del self._pages[key]
 
-    def end_read(self, number: int) -> None:
+    def discard(self, number: int) -> None:
         """Discard the incomplete results of a read."""
-        for key in [key for key in self._of if key[1] == number]:
-            del self._of[key]
+        for key in [key for key in self._pages if key[1] == number]:
+            del self._pages[key]

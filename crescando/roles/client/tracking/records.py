@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from crescando.engine.statement.shape import Kind
-from crescando.protocol.requests import Alike, Isolation, ReadOutcome, Request, WriteOutcome
+from crescando.protocol.requests import Isolation, ReadOutcome, Request, RequestBatch, WriteOutcome
 
 
 class Completion(msgspec.Struct, frozen=True, gc=False):
@@ -39,28 +39,28 @@ class Completion(msgspec.Struct, frozen=True, gc=False):
     error: Exception | None = None
 
 
-class Stable(msgspec.Struct, frozen=True, gc=False):
+class StableBatch(msgspec.Struct, frozen=True, gc=False):
     """Reports that one or more data operations are stable."""
 
     tokens: Sequence[int]
 
 
-class Executed(msgspec.Struct, frozen=True, gc=False):
+class ExecutedBatch(msgspec.Struct, frozen=True, gc=False):
     """Reports the outcomes of one or more data operations."""
 
     tokens: Sequence[int]
     outcomes: Sequence[ReadOutcome | WriteOutcome]
 
 
-Told = Completion | Stable | Executed
+ClientEvent = Completion | StableBatch | ExecutedBatch
 
 
-def one_by_one(told: Iterable[Told]) -> Iterator[Completion]:
+def one_by_one(events: Iterable[ClientEvent]) -> Iterator[Completion]:
     """Split batched events into one completion per operation."""
-    for each in told:
+    for each in events:
         if isinstance(each, Completion):
             yield each
-        elif isinstance(each, Stable):
+        elif isinstance(each, StableBatch):
             for token in each.tokens:
                 yield Completion(token, is_stable=True)
         else:
@@ -69,7 +69,7 @@ def one_by_one(told: Iterable[Told]) -> Iterator[Completion]:
 
 
 @dataclass(slots=True, eq=False)
-class Behind:
+class WriteBarrier:
     """The session's last write before some snapshot or basic reads, which they must see.
 
     `written` is that write's message number: 0 if there is no such write, and None while it is still queued.
@@ -78,14 +78,14 @@ class Behind:
     written: int | None
 
 
-Waiting = tuple[int, Request]
+TokenRequest = tuple[int, Request]
 """One operation of a batch: its token and its request."""
 
 Route = Isolation | Literal["load"]
 """How a request reaches the storage processes: as its isolation level says, or as a step of a load."""
 
 
-class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
+class TokenBatch(msgspec.Struct, frozen=True, gc=False, eq=False):
     """A non-empty batch of data operations. A single operation is a batch of one.
 
     Attributes
@@ -102,25 +102,25 @@ class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
         return len(self.tokens)
 
     @staticmethod
-    def of_one(token: int, request: Request) -> Asked:
+    def of_one(token: int, request: Request) -> TokenBatch:
         """Return the batch that holds one operation."""
-        return Asked((token,), (request,))
+        return TokenBatch((token,), (request,))
 
-    def each(self) -> list[Waiting]:
+    def pairs(self) -> list[TokenRequest]:
         """Return the operations as (token, request) pairs."""
         return list(zip(self.tokens, self.requests, strict=True))
 
     def n_reads(self) -> int:
         """Return the number of reads."""
         requests = self.requests
-        if type(requests) is Alike:
+        if type(requests) is RequestBatch:
             return len(requests) if requests.shape.kind is Kind.READ else 0
         return [request.shape.kind for request in requests].count(Kind.READ)
 
-    def split_by_route(self) -> list[tuple[Route, Asked]]:
+    def split_by_route(self) -> list[tuple[Route, TokenBatch]]:
         """Split the batch, in order, wherever the route changes."""
         requests = self.requests
-        if type(requests) is Alike:
+        if type(requests) is RequestBatch:
             return [(requests.isolation, self)]
         routes: list[Route] = [request.isolation if request.load is None else "load" for request in requests]
         if routes.count(routes[0]) == len(routes):
@@ -128,5 +128,5 @@ class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
         parts, stop = [], 0
         for route, group in groupby(routes):
             start, stop = stop, stop + len(list(group))
-            parts.append((route, Asked(self.tokens[start:stop], requests[start:stop])))
+            parts.append((route, TokenBatch(self.tokens[start:stop], requests[start:stop])))
         return parts

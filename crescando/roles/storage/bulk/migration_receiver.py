@@ -11,22 +11,29 @@ from __future__ import annotations
 
 from collections import deque
 
-from crescando.engine.base import Piece
+from crescando.engine.base import TransferChunk
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.process import earliest
 from crescando.protocol.loads import LateChunk
-from crescando.protocol.migration import CopyHead, CopyId, CopyProgress, FetchParcels, Outcomes, Parcel
+from crescando.protocol.migration import (
+    CopyProgress,
+    FetchParts,
+    RetainedOutcomes,
+    TransferHeader,
+    TransferId,
+    TransferPart,
+)
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.bulk.migration_worker import AreaState, Hand
+from crescando.roles.storage.bulk.migration_worker import ImportChunks, ShadowState
 from crescando.roles.storage.bulk.staging import step_of
 from crescando.routing.control import DropChange, Ready
 from crescando.types import ProcessId, Scope
 
-ASK_AGAIN_S = 0.1
+RETRY_S = 0.1
 """Delay before repeating a fetch from a sender that does not know the transfer yet."""
 
 
-class Incoming:
+class IncomingTransfer:
     """One range transfer that this process receives.
 
     Attributes
@@ -45,47 +52,47 @@ class Incoming:
 
     def __init__(
         self,
-        copy: CopyId,
+        transfer_id: TransferId,
         sender: ProcessId,
         receiver: ProcessId,
         scope: Scope,
         missing: Scope,
         limits: StorageLimits,
     ) -> None:
-        self.copy = copy
+        self.transfer_id = transfer_id
         self.sender = sender
         self.receiver = receiver
         self.scope = scope
         self.missing = missing
         self.has_begun = False
-        self.is_over = self.is_ready = False
-        self.ask_at_s: float | None = None
+        self.has_verdict = self.is_ready = False
+        self.retry_at_s: float | None = None
         self._limits = limits
         self._next = 0
-        self._head: CopyHead | None = None
-        self._state: AreaState | None = None
-        self._to_hand: deque[Piece] = deque()
+        self._head: TransferHeader | None = None
+        self._state: ShadowState | None = None
+        self._to_import: deque[TransferChunk] = deque()
         self._late: deque[LoadStep] = deque()
-        self._held: deque[int] = deque()
+        self._pending_sizes: deque[int] = deque()
         """The size of each chunk that has arrived and is not yet imported."""
-        self._held_bytes = 0
-        self._n_taken = 0
-        self._is_handed = False
-        self._fresh_bytes = 0
+        self._pending_bytes = 0
+        self._n_imported = 0
+        self._is_last_imported = False
+        self._bytes_since_grant = 0
         """Bytes received since the last grant of credit."""
         self._arrived_bytes = 0
-        self._lonely_since_s: float | None = None
+        self._disconnected_s: float | None = None
         self._began_s = 0.0
 
     @property
-    def needs_session(self) -> bool:
+    def needs_connection(self) -> bool:
         """Whether it needs a connection to the sender."""
         return self.has_begun and bool(self.missing) and not self.is_ready
 
     @property
-    def is_whole(self) -> bool:
+    def has_all_chunks(self) -> bool:
         """Whether every chunk has arrived."""
-        return not self.missing or (self._head is not None and self._next == self._head.n_parcels)
+        return not self.missing or (self._head is not None and self._next == self._head.n_parts)
 
     # Exchange with the sender.
 
@@ -93,59 +100,59 @@ class Incoming:
         """Start the transfer: the sender holds all missing ranges from this log position on."""
         self.has_begun = True
         self._began_s = now_s
-        self._lonely_since_s = now_s
+        self._disconnected_s = now_s
 
-    def on_connected(self) -> FetchParcels:
+    def on_connected(self) -> FetchParts:
         """Return the request that starts or resumes the transfer."""
-        self._lonely_since_s = None
+        self._disconnected_s = None
         return self.fetch()
 
     def on_disconnected(self, now_s: float) -> None:
         """Start the timeout for reaching the sender."""
-        self.ask_at_s = None
-        if self._lonely_since_s is None:
-            self._lonely_since_s = now_s
+        self.retry_at_s = None
+        if self._disconnected_s is None:
+            self._disconnected_s = now_s
 
-    def fetch(self) -> FetchParcels:
+    def fetch(self) -> FetchParts:
         """Return a request that acknowledges the received chunks and grants credit for more."""
-        self.ask_at_s = None
-        self._fresh_bytes = 0
-        credit = max(0, self._limits.copy_window_bytes - self._held_bytes)
-        return FetchParcels(self.copy, self._next, credit)
+        self.retry_at_s = None
+        self._bytes_since_grant = 0
+        credit = max(0, self._limits.copy_window_bytes - self._pending_bytes)
+        return FetchParts(self.transfer_id, self._next, credit)
 
     def on_unknown(self, now_s: float) -> None:
         """Schedule a retry, because the sender has not reached the transfer's log position."""
-        self.ask_at_s = now_s + ASK_AGAIN_S
+        self.retry_at_s = now_s + RETRY_S
 
-    def on_head(self, head: CopyHead) -> None:
+    def on_head(self, head: TransferHeader) -> None:
         """Record the size of the transfer."""
         self._head = head
 
-    def on_parcel(self, parcel: Parcel) -> Outcomes | None:
+    def on_chunk(self, chunk: TransferPart) -> RetainedOutcomes | None:
         """Accept the next chunk, and return its write outcomes if it has any.
 
         A duplicate is ignored; a gap raises `ValueError`.
         """
-        if self._head is None or parcel.number > self._next:
-            raise ValueError(f"received chunk {parcel.number}, expected chunk {self._next}")
-        if parcel.number < self._next:
+        if self._head is None or chunk.number > self._next:
+            raise ValueError(f"received chunk {chunk.number}, expected chunk {self._next}")
+        if chunk.number < self._next:
             return None
         self._next += 1
-        self._fresh_bytes += parcel.n_bytes
-        self._arrived_bytes += parcel.n_bytes
-        if isinstance(parcel.content, Outcomes):
-            return parcel.content
-        if isinstance(parcel.content, LateChunk):
-            self._take_late(parcel.content)
+        self._bytes_since_grant += chunk.n_bytes
+        self._arrived_bytes += chunk.n_bytes
+        if isinstance(chunk.content, RetainedOutcomes):
+            return chunk.content
+        if isinstance(chunk.content, LateChunk):
+            self._take_late(chunk.content)
             return None
-        self._to_hand.append(parcel.content)
-        self._held.append(parcel.n_bytes)
-        self._held_bytes += parcel.n_bytes
+        self._to_import.append(chunk.content)
+        self._pending_sizes.append(chunk.n_bytes)
+        self._pending_bytes += chunk.n_bytes
         return None
 
     def _take_late(self, late: LateChunk) -> None:
         if late.payload:
-            step = step_of(late.order, late.sender, late.number, late.position, (), late.payload)
+            step = step_of(late.entry, late.sender, late.number, late.position, (), late.payload)
             # A malformed chunk fails on every replica, so it can be skipped.
             if isinstance(step, LoadStep):
                 self._late.append(step)
@@ -153,51 +160,55 @@ class Incoming:
     @property
     def wants_more(self) -> bool:
         """Whether to grant more credit, because half a window has arrived since the last grant."""
-        room = self._limits.copy_window_bytes - self._held_bytes
-        return not self.is_whole and 2 * self._fresh_bytes >= self._limits.copy_window_bytes and room > 0
+        room = self._limits.copy_window_bytes - self._pending_bytes
+        return (
+            not self.has_all_chunks
+            and 2 * self._bytes_since_grant >= self._limits.copy_window_bytes
+            and room > 0
+        )
 
     # Exchange with the scan thread.
 
     @property
-    def has_to_hand(self) -> bool:
+    def wants_import(self) -> bool:
         """Whether the shadow engine is open and has chunks, or the end of the transfer, to receive."""
-        if self._state is None or self.is_over or self._is_handed or not self.missing:
+        if self._state is None or self.has_verdict or self._is_last_imported or not self.missing:
             return False
-        return bool(self._to_hand) or self.is_whole
+        return bool(self._to_import) or self.has_all_chunks
 
-    def hand(self) -> Hand:
+    def take_import(self) -> ImportChunks:
         """Return the received chunks as work for the scan thread."""
-        pieces, late = tuple(self._to_hand), tuple(self._late)
-        self._to_hand.clear()
+        chunks, late = tuple(self._to_import), tuple(self._late)
+        self._to_import.clear()
         self._late.clear()
-        self._is_handed = self.is_whole
-        return Hand(self.copy, pieces, self._is_handed, late)
+        self._is_last_imported = self.has_all_chunks
+        return ImportChunks(self.transfer_id, chunks, self._is_last_imported, late)
 
-    def on_state(self, state: AreaState) -> bool:
+    def on_state(self, state: ShadowState) -> bool:
         """Record the shadow engine's progress, and return whether to grant more credit."""
         self._state = state
-        freed = state.n_taken - self._n_taken
-        self._n_taken = state.n_taken
+        freed = state.n_imported - self._n_imported
+        self._n_imported = state.n_imported
         for _ in range(freed):
-            self._held_bytes -= self._held.popleft()
-        return freed > 0 and not self.is_whole
+            self._pending_bytes -= self._pending_sizes.popleft()
+        return freed > 0 and not self.has_all_chunks
 
     def verdict(self, now_s: float, *, is_full: bool) -> Ready | DropChange | None:
         """Return `Ready` or `DropChange` to submit to the log, at most once."""
-        if self.is_over:
+        if self.has_verdict:
             return None
         if self._state is not None and self._state.is_held and not (is_full and self.missing):
-            self.is_over = True
-            return Ready(self.copy.change, self.copy.number)
-        reason = self._obstacle(now_s, is_full)
+            self.has_verdict = True
+            return Ready(self.transfer_id.change, self.transfer_id.number)
+        reason = self._abort_reason(now_s, is_full)
         if reason:
-            self.is_over = True
+            self.has_verdict = True
             return DropChange(
-                self.copy.change, f"{self.receiver} aborted the transfer from {self.sender}: {reason}"
+                self.transfer_id.change, f"{self.receiver} aborted the transfer from {self.sender}: {reason}"
             )
         return None
 
-    def _obstacle(self, now_s: float, is_full: bool) -> str:
+    def _abort_reason(self, now_s: float, is_full: bool) -> str:
         if self._state is not None and self._state.refusal:
             return self._state.refusal
         if is_full and self.has_begun and self.missing:
@@ -206,37 +217,37 @@ class Incoming:
                 f"{self.receiver} is above its memory watermark; move less data to it, or raise "
                 "storage.memory_bytes"
             )
-        waiting = self._held_bytes + (0 if self._state is None else self._state.log_bytes)
+        waiting = self._pending_bytes + (0 if self._state is None else self._state.log_bytes)
         if waiting > self._limits.copy_bytes:
             return (
                 f"{waiting:,} bytes are waiting to be executed, above the limit of "
                 f"{self._limits.copy_bytes:,} (storage.copy_bytes); move less data at once, or reduce "
                 "writes during the move"
             )
-        if self._gives_up_at_s is not None and now_s >= self._gives_up_at_s:
+        if self._deadline_s is not None and now_s >= self._deadline_s:
             return f"no connection to the sender for {self._limits.copy_patience_s:g} s"
         return ""
 
     @property
-    def _gives_up_at_s(self) -> float | None:
+    def _deadline_s(self) -> float | None:
         """When to abort for lack of a connection."""
-        if self._lonely_since_s is None or not self.needs_session or self.is_whole:
+        if self._disconnected_s is None or not self.needs_connection or self.has_all_chunks:
             return None
-        return self._lonely_since_s + self._limits.copy_patience_s
+        return self._disconnected_s + self._limits.copy_patience_s
 
     @property
     def wake_at_s(self) -> float | None:
         """The time of the next retry or timeout."""
-        if self.is_over or not self.needs_session:
+        if self.has_verdict or not self.needs_connection:
             return None
-        return earliest(self._gives_up_at_s, self.ask_at_s)
+        return earliest(self._deadline_s, self.retry_at_s)
 
     def progress(self, now_s: float) -> CopyProgress:
         state, head = self._state, self._head
         stage, blocker = self._stage
         rows = 0 if state is None else state.n_rows
         return CopyProgress(
-            self.copy,
+            self.transfer_id,
             self.sender,
             self.receiver,
             self.scope,
@@ -254,17 +265,17 @@ class Incoming:
     def _stage(self) -> tuple[str, str]:
         """The stage of the transfer and what blocks it, for progress reports."""
         if self._state is not None and self._state.is_held:
-            return "ready", "" if self.is_over else "the other transfers of this change"
+            return "ready", "" if self.has_verdict else "the other transfers of this change"
         if not self.has_begun:
             return "queued", f"{self.sender} has not yet received the range from an earlier change"
         if not self.missing:
             return "queued", "an earlier change is transferring the range"
-        if self.is_whole:
+        if self.has_all_chunks:
             return "catching up", ""
-        if self._lonely_since_s is not None:
+        if self._disconnected_s is not None:
             return "connecting", f"no connection to {self.sender}"
         if self._head is None:
             return "connecting", f"{self.sender} has not reached this log position"
-        if self._held_bytes >= self._limits.copy_window_bytes:
+        if self._pending_bytes >= self._limits.copy_window_bytes:
             return "copying", "received data has not been applied yet"
         return "copying", ""

@@ -12,13 +12,20 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 
-from crescando.protocol.migration import CopyHead, CopyId, CopyProgress, FetchParcels, Outcomes, Parcel
-from crescando.roles.storage.bulk.migration_worker import ImageTaken, Made, Make
-from crescando.roles.storage.bulk.staging import Late
+from crescando.protocol.migration import (
+    CopyProgress,
+    FetchParts,
+    RetainedOutcomes,
+    TransferHeader,
+    TransferId,
+    TransferPart,
+)
+from crescando.roles.storage.bulk.migration_worker import ExportChunks, ExportedChunks, SnapshotTaken
+from crescando.roles.storage.bulk.staging import PendingChunk
 from crescando.types import ProcessId, Scope
 
 
-class Outgoing:
+class OutgoingTransfer:
     """One range transfer that this process sends.
 
     Attributes
@@ -32,30 +39,30 @@ class Outgoing:
     """
 
     def __init__(
-        self, copy: CopyId, sender: ProcessId, receiver: ProcessId, scope: Scope, missing: Scope
+        self, transfer_id: TransferId, sender: ProcessId, receiver: ProcessId, scope: Scope, missing: Scope
     ) -> None:
-        self.copy = copy
+        self.transfer_id = transfer_id
         self.sender = sender
         self.receiver = receiver
         self.scope = scope
         self.missing = missing
         self.has_begun = False
-        self._image: ImageTaken | None = None
-        self._outcomes: Sequence[Outcomes | Late] = ()
-        self.late: Sequence[Late] = ()
+        self._snapshot: SnapshotTaken | None = None
+        self._preamble: Sequence[RetainedOutcomes | PendingChunk] = ()
+        self.late: Sequence[PendingChunk] = ()
         self._next: int | None = None
         """The number of the next chunk; None until the first fetch on this connection."""
-        self._on_way: deque[tuple[int, int]] = deque()
-        self._on_way_bytes = 0
+        self._in_flight: deque[tuple[int, int]] = deque()
+        self._in_flight_bytes = 0
         self._credit = 0
-        self._is_headed = False
-        self._is_making = False
+        self._is_head_sent = False
+        self._is_exporting = False
         self._sent_rows = self._sent_bytes = 0
-        self._counted = 0
+        self._n_counted = 0
         self._began_s = 0.0
 
     @property
-    def needs_session(self) -> bool:
+    def needs_connection(self) -> bool:
         """Whether it needs a connection to the receiver."""
         return self.has_begun
 
@@ -64,90 +71,94 @@ class Outgoing:
         self.has_begun = True
         self._began_s = now_s
 
-    def end_session(self) -> None:
+    def on_disconnected(self) -> None:
         """Forget the chunks in flight; the next fetch determines where to resume."""
         self._next = None
-        self._on_way.clear()
-        self._on_way_bytes = self._credit = 0
-        self._is_headed = False
+        self._in_flight.clear()
+        self._in_flight_bytes = self._credit = 0
+        self._is_head_sent = False
 
-    def on_image(self, image: ImageTaken, outcomes: Sequence[Outcomes]) -> None:
+    def on_snapshot(self, snapshot: SnapshotTaken, outcomes: Sequence[RetainedOutcomes]) -> None:
         """Record the snapshot, and the write outcomes that are sent before it."""
-        self._image, self._outcomes = image, (*outcomes, *self.late)
+        self._snapshot, self._preamble = snapshot, (*outcomes, *self.late)
 
-    def on_fetch(self, fetch: FetchParcels) -> None:
+    def on_fetch(self, fetch: FetchParts) -> None:
         """Process an acknowledgement with new credit; raises `ValueError` if it covers unsent chunks."""
         if self._next is None:
             self._next = fetch.next
         elif fetch.next > self._next:
             raise ValueError(f"the receiver acknowledged {fetch.next} chunks, but {self._next} were sent")
-        while self._on_way and self._on_way[0][0] < fetch.next:
-            self._on_way_bytes -= self._on_way.popleft()[1]
+        while self._in_flight and self._in_flight[0][0] < fetch.next:
+            self._in_flight_bytes -= self._in_flight.popleft()[1]
         self._credit = fetch.credit
 
-    def messages(self) -> Iterator[CopyHead | Parcel]:
+    def messages(self) -> Iterator[TransferHeader | TransferPart]:
         """Yield the header, outcomes and late load chunks, which do not need the scan thread."""
-        image = self._image
-        if image is None or self._next is None:
+        snapshot = self._snapshot
+        if snapshot is None or self._next is None:
             return
-        if not self._is_headed:
-            self._is_headed = True
-            n_parcels = len(self._outcomes) + image.n_pieces
-            yield CopyHead(self.copy, n_parcels, image.n_rows, image.n_bytes)
-        while self._next < len(self._outcomes) and self._on_way_bytes < self._credit:
-            content = self._outcomes[self._next]
-            if isinstance(content, Late):
+        if not self._is_head_sent:
+            self._is_head_sent = True
+            n_chunks = len(self._preamble) + snapshot.n_chunks
+            yield TransferHeader(self.transfer_id, n_chunks, snapshot.n_rows, snapshot.n_bytes)
+        while self._next < len(self._preamble) and self._in_flight_bytes < self._credit:
+            content = self._preamble[self._next]
+            if isinstance(content, PendingChunk):
                 if content.content is None:
                     # This process is still fetching the chunk itself.
                     break
-                yield self._sent(Parcel(self.copy, self._next, content.content))
+                yield self._track(TransferPart(self.transfer_id, self._next, content.content))
             else:
-                yield self._sent(Parcel(self.copy, self._next, content))
+                yield self._track(TransferPart(self.transfer_id, self._next, content))
 
     @property
-    def wants_make(self) -> bool:
+    def wants_export(self) -> bool:
         """Whether the scan thread should export more chunks of the snapshot."""
-        image = self._image
-        if image is None or self._next is None or self._is_making:
+        snapshot = self._snapshot
+        if snapshot is None or self._next is None or self._is_exporting:
             return False
-        return 0 <= self._next - len(self._outcomes) < image.n_pieces and self._on_way_bytes < self._credit
+        return (
+            0 <= self._next - len(self._preamble) < snapshot.n_chunks and self._in_flight_bytes < self._credit
+        )
 
-    def make(self) -> Make:
+    def take_export(self) -> ExportChunks:
         """Return a request for as many chunks as the credit allows."""
         assert self._next is not None
-        self._is_making = True
-        return Make(self.copy, self._next - len(self._outcomes), self._credit - self._on_way_bytes)
+        self._is_exporting = True
+        return ExportChunks(
+            self.transfer_id, self._next - len(self._preamble), self._credit - self._in_flight_bytes
+        )
 
-    def on_made(self, made: Made) -> Iterator[Parcel]:
+    def on_exported(self, exported: ExportedChunks) -> Iterator[TransferPart]:
         """Yield exported chunks to send, unless a reconnection has changed the next chunk number."""
-        self._is_making = False
-        if self._next != len(self._outcomes) + made.first:
+        self._is_exporting = False
+        if self._next != len(self._preamble) + exported.first:
             return
-        for piece in made.pieces:
-            if self._next >= self._counted:
-                self._sent_rows += len(piece.position)
-                self._sent_bytes += piece.n_bytes
-                self._counted = self._next + 1
-            yield self._sent(Parcel(self.copy, self._next, piece))
+        for chunk in exported.chunks:
+            if self._next >= self._n_counted:
+                self._sent_rows += len(chunk.position)
+                self._sent_bytes += chunk.n_bytes
+                self._n_counted = self._next + 1
+            yield self._track(TransferPart(self.transfer_id, self._next, chunk))
 
-    def _sent(self, parcel: Parcel) -> Parcel:
-        self._on_way.append((parcel.number, parcel.n_bytes))
-        self._on_way_bytes += parcel.n_bytes
-        self._next = parcel.number + 1
-        return parcel
+    def _track(self, chunk: TransferPart) -> TransferPart:
+        self._in_flight.append((chunk.number, chunk.n_bytes))
+        self._in_flight_bytes += chunk.n_bytes
+        self._next = chunk.number + 1
+        return chunk
 
     def progress(self, now_s: float) -> CopyProgress:
-        image = self._image
+        snapshot = self._snapshot
         stage, blocker = self._stage
         return CopyProgress(
-            self.copy,
+            self.transfer_id,
             self.sender,
             self.receiver,
             self.scope,
             stage,
             blocker,
-            0 if image is None else image.n_rows,
-            0 if image is None else image.n_bytes,
+            0 if snapshot is None else snapshot.n_rows,
+            0 if snapshot is None else snapshot.n_bytes,
             self._sent_rows,
             self._sent_bytes,
             self._sent_rows / (now_s - self._began_s) if now_s > self._began_s and self.has_begun else 0.0,
@@ -159,10 +170,13 @@ class Outgoing:
         """The stage of the transfer and what blocks it, for progress reports."""
         if not self.has_begun:
             return "queued", "this process has not yet received the range from an earlier change"
-        if self._image is None:
+        if self._snapshot is None:
             return "connecting", "earlier operations have not been executed yet"
         if self._next is None:
             return "connecting", f"{self.receiver} has not requested data on this connection"
-        if self._next < len(self._outcomes) + self._image.n_pieces and self._on_way_bytes >= self._credit:
+        if (
+            self._next < len(self._preamble) + self._snapshot.n_chunks
+            and self._in_flight_bytes >= self._credit
+        ):
             return "sending", f"{self.receiver} is applying backpressure"
         return "sending", ""

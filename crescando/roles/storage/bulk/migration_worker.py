@@ -20,12 +20,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from crescando.engine.base import CapabilityError, Engine, Image, Piece, Results
+from crescando.engine.base import CapabilityError, Engine, Image, Results, TransferChunk
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind
 from crescando.errors import InvariantError
-from crescando.protocol.migration import CopyId
+from crescando.protocol.migration import TransferId
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.feeds import Feeds
 from crescando.schema import TableSchema
@@ -48,7 +48,7 @@ class TableChange:
     before: TableSchema | None
     after: TableSchema | None
 
-    def carry_out(self, engine: Engine) -> None:
+    def apply(self, engine: Engine) -> None:
         """Create, drop or alter the table."""
         if self.before is None and self.after is not None:
             engine.create_table(self.after)
@@ -59,7 +59,7 @@ class TableChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Recut:
+class SetRanges:
     """Set the engine's key ranges after a ring change, and delete the rows outside them.
 
     Attributes
@@ -81,10 +81,10 @@ class Recut:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenArea:
+class OpenShadow:
     """Open a shadow engine for the `missing` ranges of an incoming transfer, at log position `at`."""
 
-    copy: CopyId
+    transfer_id: TransferId
     scope: Scope
     missing: Scope
     borders: tuple[int, ...]
@@ -92,66 +92,66 @@ class OpenArea:
 
 
 @dataclass(frozen=True, slots=True)
-class TakeImage:
+class TakeSnapshot:
     """Take the range snapshot for an outgoing transfer, at log position `at`."""
 
-    copy: CopyId
+    transfer_id: TransferId
     scope: Scope
     at: int
 
 
 @dataclass(frozen=True, slots=True)
-class EndCopy:
+class EndTransfer:
     """Release the snapshot or shadow engine of a completed or dropped transfer. Adopted rows stay."""
 
-    copy: CopyId
+    transfer_id: TransferId
 
 
-Barrier = TableChange | Recut | OpenArea | TakeImage | EndCopy
+Barrier = TableChange | SetRanges | OpenShadow | TakeSnapshot | EndTransfer
 """A change to the engine that runs between two operations, at its log position."""
 
 
 @dataclass(frozen=True, slots=True)
-class Make:
+class ExportChunks:
     """Export a snapshot's chunks from index `first` on, until they reach `bytes_max`."""
 
-    copy: CopyId
+    transfer_id: TransferId
     first: int
     bytes_max: int
 
 
 @dataclass(frozen=True, slots=True)
-class Hand:
+class ImportChunks:
     """Import chunks into a shadow engine; `late` are load chunks that the sender's snapshot lacked."""
 
-    copy: CopyId
-    pieces: tuple[Piece, ...]
+    transfer_id: TransferId
+    chunks: tuple[TransferChunk, ...]
     is_last: bool
     late: tuple[LoadStep, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class ImageTaken:
+class SnapshotTaken:
     """The size of a range snapshot, which contains all writes before log position `at`."""
 
-    copy: CopyId
+    transfer_id: TransferId
     at: int
-    n_pieces: int
+    n_chunks: int
     n_rows: int
     n_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class ExportedChunks:
     """The result of `ExportChunks`."""
 
-    copy: CopyId
+    transfer_id: TransferId
     first: int
-    pieces: tuple[Piece, ...]
+    chunks: tuple[TransferChunk, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class AreaState:
+class ShadowState:
     """The progress of an incoming transfer.
 
     Attributes
@@ -166,8 +166,8 @@ class AreaState:
         Why the engine cannot receive the transfer, if it cannot.
     """
 
-    copy: CopyId
-    n_taken: int
+    transfer_id: TransferId
+    n_imported: int
     n_rows: int
     log_bytes: int
     n_logged: int
@@ -176,7 +176,7 @@ class AreaState:
 
 
 @dataclass(frozen=True, slots=True)
-class Moved:
+class TransferResult:
     """The result of one cycle's work on transfers.
 
     Attributes
@@ -191,53 +191,53 @@ class Moved:
         The memory of incoming transfers, if it was measured.
     """
 
-    images: tuple[ImageTaken, ...] = ()
-    made: tuple[Made, ...] = ()
-    states: tuple[AreaState, ...] = ()
+    snapshots: tuple[SnapshotTaken, ...] = ()
+    exported: tuple[ExportedChunks, ...] = ()
+    states: tuple[ShadowState, ...] = ()
     replayed: tuple[Results, ...] = ()
     is_behind: bool = False
     n_bytes: int = 0
 
 
 @dataclass(slots=True)
-class _Logged:
+class _ReplayEntry:
     """An entry of a replay log: writes that were executed together, or a change of tables or ranges."""
 
-    work: tuple[Entry, ...] | TableChange | Recut
+    work: tuple[Entry, ...] | TableChange | SetRanges
     n_operations: int = 0
     n_bytes: int = 0
 
 
 @dataclass(slots=True)
-class _Area:
+class _Shadow:
     """The shadow engine, replay log and pending chunks of one incoming transfer."""
 
     scope: Scope
     missing: Scope
     engine: Engine | None
     """None after adoption, or if no shadow engine was opened."""
-    log: deque[_Logged] = field(default_factory=deque)
+    log: deque[_ReplayEntry] = field(default_factory=deque)
     log_bytes: int = 0
-    pieces: deque[Piece] = field(default_factory=deque)
+    chunks: deque[TransferChunk] = field(default_factory=deque)
     late: deque[LoadStep] = field(default_factory=deque)
-    is_whole: bool = False
-    n_taken: int = 0
+    has_all_chunks: bool = False
+    n_imported: int = 0
     n_rows: int = 0
     refusal: str = ""
 
     @property
     def is_idle(self) -> bool:
         """Whether it has no work, because it is waiting for chunks or has no engine."""
-        return self.engine is None or not (self.pieces or self.is_whole)
+        return self.engine is None or not (self.chunks or self.has_all_chunks)
 
-    def note(self, logged: _Logged) -> None:
+    def record(self, entry: _ReplayEntry) -> None:
         """Append to the replay log, unless there is no shadow engine."""
         if self.engine is not None:
-            self.log.append(logged)
-            self.log_bytes += logged.n_bytes
+            self.log.append(entry)
+            self.log_bytes += entry.n_bytes
 
 
-class Budget:
+class TimeBudget:
     """The time that one cycle may spend on transfers, or on reads of pins.
 
     A step can overrun the budget. The excess, `owed_s`, is deducted from the following cycles. Without a
@@ -249,7 +249,7 @@ class Budget:
         self._seconds = seconds
         self._begin_s = 0.0 if clock is None else clock()
         self._spent_s = owed_s
-        self.n_pieces = 0
+        self.n_chunks = 0
 
     def allows(self, *, is_first: bool) -> bool:
         """Return whether there is time for a step; `is_first` if it is the job's first in this cycle."""
@@ -257,16 +257,16 @@ class Budget:
 
     def spend(self, step: Callable[[], T]) -> T:
         """Run a step and charge its time."""
-        self.n_pieces += 1
+        self.n_chunks += 1
         if self._clock is None:
             return step()
         begin_s = self._clock()
-        done = step()
+        result = step()
         self._spent_s += self._clock() - begin_s
-        return done
+        return result
 
     @property
-    def is_left(self) -> bool:
+    def has_time_left(self) -> bool:
         """Whether there is time to replay more than `REPLAYS_MIN` batches."""
         return self._clock is not None and self._clock() < self._begin_s + self._seconds
 
@@ -276,21 +276,21 @@ class Budget:
         return max(0.0, self._spent_s - self._seconds)
 
 
-class Areas:
+class TransferWorker:
     """The range snapshots and shadow engines of one main engine. Feeds' change logs move with the rows."""
 
     def __init__(self, feeds: Feeds | None = None) -> None:
         self.feeds = feeds or Feeds(StorageLimits())
-        self._histories: dict[CopyId, list[Piece]] = {}
-        self._areas: dict[CopyId, _Area] = {}
-        self._images: dict[CopyId, Image] = {}
+        self._histories: dict[TransferId, list[TransferChunk]] = {}
+        self._shadows: dict[TransferId, _Shadow] = {}
+        self._snapshots: dict[TransferId, Image] = {}
         self._held: Scope = ()
-        self._taken: list[ImageTaken] = []
+        self._new_snapshots: list[SnapshotTaken] = []
         self._turn = 0
         self._owed_s = 0.0
 
     def __len__(self) -> int:
-        return len(self._areas) + len(self._images)
+        return len(self._shadows) + len(self._snapshots)
 
     @property
     def held(self) -> Scope:
@@ -299,182 +299,195 @@ class Areas:
 
     # Steps in log order.
 
-    def carry_out(self, step: Barrier, engine: Engine) -> None:
+    def apply(self, step: Barrier, engine: Engine) -> None:
         """Execute a step between two operations."""
         match step:
             case TableChange():
-                step.carry_out(engine)
+                step.apply(engine)
                 if schema := step.after or step.before:
                     self.feeds.alter(schema.id, step.after)
-                self._note(_Logged(step))
-            case Recut():
-                self._recut(step, engine)
-            case OpenArea():
-                area = self._areas[step.copy] = _Area(step.scope, step.missing, None)
+                self._record(_ReplayEntry(step))
+            case SetRanges():
+                self._set_ranges(step, engine)
+            case OpenShadow():
+                shadow = self._shadows[step.transfer_id] = _Shadow(step.scope, step.missing, None)
                 self.feeds.expect(step.missing, step.at)
                 try:
-                    area.engine = engine.beside(cut(step.missing, step.borders)) if step.missing else None
+                    shadow.engine = engine.shadow(cut(step.missing, step.borders)) if step.missing else None
                 except CapabilityError as refusal:
-                    area.refusal = str(refusal)
-            case TakeImage():
+                    shadow.refusal = str(refusal)
+            case TakeSnapshot():
                 try:
-                    image = self._images[step.copy] = engine.image(step.scope)
+                    snapshot = self._snapshots[step.transfer_id] = engine.image(step.scope)
                 except CapabilityError:
                     return  # The receiver runs the same engine and aborts the transfer.
-                history = self._histories[step.copy] = self.feeds.export(step.scope)
-                n_pieces = image.n_pieces + len(history)
-                self._taken.append(ImageTaken(step.copy, step.at, n_pieces, image.n_rows, image.n_bytes))
-            case EndCopy():
-                self._areas.pop(step.copy, None)
-                self._histories.pop(step.copy, None)
-                sent = self._images.pop(step.copy, None)
-                if sent is not None:
-                    sent.close()
+                history = self._histories[step.transfer_id] = self.feeds.export(step.scope)
+                n_chunks = snapshot.n_chunks + len(history)
+                self._new_snapshots.append(
+                    SnapshotTaken(step.transfer_id, step.at, n_chunks, snapshot.n_rows, snapshot.n_bytes)
+                )
+            case EndTransfer():
+                self._shadows.pop(step.transfer_id, None)
+                self._histories.pop(step.transfer_id, None)
+                ended = self._snapshots.pop(step.transfer_id, None)
+                if ended is not None:
+                    ended.close()
 
-    def note(self, entries: Sequence[Entry], n_bytes: int) -> None:
+    def record(self, entries: Sequence[Entry], n_bytes: int) -> None:
         """Append the writes that the main engine has just executed to every replay log."""
-        if not self._areas or all(area.engine is None for area in self._areas.values()):
+        if not self._shadows or all(shadow.engine is None for shadow in self._shadows.values()):
             return
         writes = tuple(writes_of(entries))
         if writes:
-            self._note(_Logged(writes, sum(map(_count, writes)), n_bytes))
+            self._record(_ReplayEntry(writes, sum(map(_count, writes)), n_bytes))
 
-    def _note(self, logged: _Logged) -> None:
-        for area in self._areas.values():
-            area.note(logged)
+    def _record(self, entry: _ReplayEntry) -> None:
+        for shadow in self._shadows.values():
+            shadow.record(entry)
 
-    def _recut(self, step: Recut, engine: Engine) -> None:
+    def _set_ranges(self, step: SetRanges, engine: Engine) -> None:
         held = step.wanted if step.is_first else merged(common(step.wanted, self._held))
         if not covers(held, step.owned):
-            lacking = subtract(step.owned, held)
+            missing = subtract(step.owned, held)
             raise InvariantError(
-                f"this process now owns key ranges {lacking}, which were never transferred to it"
+                f"this process now owns key ranges {missing}, which were never transferred to it"
             )
         self._held = held
-        engine.set_arcs(cut(held, step.borders))
-        self._note(_Logged(step))
+        engine.set_ranges(cut(held, step.borders))
+        self._record(_ReplayEntry(step))
 
     # Work after a cycle's operations.
 
-    def budget(self, clock: Callable[[], float] | None, seconds: float, *, is_shared: bool) -> Budget:
+    def budget(self, clock: Callable[[], float] | None, seconds: float, *, is_shared: bool) -> TimeBudget:
         """Return a cycle's budget. Earlier overruns count only if the cycle is shared with operations."""
-        return Budget(clock, seconds, self._owed_s if is_shared else 0.0)
+        return TimeBudget(clock, seconds, self._owed_s if is_shared else 0.0)
 
     def advance(
         self,
         engine: Engine,
-        makes: Iterable[Make],
-        hands: Iterable[Hand],
-        budget: Budget,
+        exports: Iterable[ExportChunks],
+        imports: Iterable[ImportChunks],
+        budget: TimeBudget,
         operations_max: int,
-        weighs: bool,
-    ) -> Moved:
+        measures: bool,
+    ) -> TransferResult:
         """Export, import and replay until the budget is spent.
 
         `engine` is the main engine, and `operations_max` the limit of a replayed batch. With `measures`, the
         result includes the memory use.
         """
-        for hand in hands:
-            area = self._areas.get(hand.copy)
+        for request in imports:
+            shadow = self._shadows.get(request.transfer_id)
             # The transfer may have ended meanwhile.
-            if area is not None:
-                area.pieces.extend(hand.pieces)
-                area.late.extend(hand.late)
-                area.is_whole = hand.is_last
-        made: list[Made] = []
+            if shadow is not None:
+                shadow.chunks.extend(request.chunks)
+                shadow.late.extend(request.late)
+                shadow.has_all_chunks = request.is_last
+        exported: list[ExportedChunks] = []
         replayed: list[Results] = []
-        busy: list[Make | _Area] = [*makes, *(area for area in self._areas.values() if not area.is_idle)]
+        jobs: list[ExportChunks | _Shadow] = [
+            *exports,
+            *(shadow for shadow in self._shadows.values() if not shadow.is_idle),
+        ]
         # Rotate the first job, because there may be no time for a second.
-        start = self._turn % len(busy) if busy else 0
-        for work in busy[start:] + busy[:start]:
-            if isinstance(work, Make):
-                made.append(Made(work.copy, work.first, self._make(work, budget)))
+        start = self._turn % len(jobs) if jobs else 0
+        for work in jobs[start:] + jobs[:start]:
+            if isinstance(work, ExportChunks):
+                exported.append(ExportedChunks(work.transfer_id, work.first, self._export(work, budget)))
             else:
-                replayed += self._advance(work, engine, budget, operations_max)
+                replayed += self._advance_shadow(work, engine, budget, operations_max)
         # A cycle that had no time for any step does not use up a turn.
-        self._turn += bool(budget.n_pieces)
+        self._turn += bool(budget.n_chunks)
         self._owed_s = budget.owed_s
-        images, self._taken = tuple(self._taken), []
-        return Moved(
-            images,
-            tuple(made),
-            tuple(self._state(copy, area) for copy, area in self._areas.items()),
+        snapshots, self._new_snapshots = tuple(self._new_snapshots), []
+        return TransferResult(
+            snapshots,
+            tuple(exported),
+            tuple(self._state(transfer_id, shadow) for transfer_id, shadow in self._shadows.items()),
             tuple(replayed),
-            any(not area.is_idle for area in self._areas.values()),
-            sum(map(_bytes_of, self._areas.values())) if weighs else 0,
+            any(not shadow.is_idle for shadow in self._shadows.values()),
+            sum(map(_bytes_of, self._shadows.values())) if measures else 0,
         )
 
-    def _make(self, make: Make, budget: Budget) -> tuple[Piece, ...]:
-        image = self._images.get(make.copy)
-        pieces: list[Piece] = []
-        if image is not None:
-            n_bytes, history = 0, self._histories[make.copy]
-            while (at := make.first + len(pieces)) < image.n_pieces + len(
+    def _export(self, request: ExportChunks, budget: TimeBudget) -> tuple[TransferChunk, ...]:
+        snapshot = self._snapshots.get(request.transfer_id)
+        chunks: list[TransferChunk] = []
+        if snapshot is not None:
+            n_bytes, history = 0, self._histories[request.transfer_id]
+            while (at := request.first + len(chunks)) < snapshot.n_chunks + len(
                 history
-            ) and n_bytes < make.bytes_max:
-                if not budget.allows(is_first=not pieces):
+            ) and n_bytes < request.bytes_max:
+                if not budget.allows(is_first=not chunks):
                     break
-                is_rows = at < image.n_pieces
-                pieces.append(
-                    budget.spend(partial(image.piece, at)) if is_rows else history[at - image.n_pieces]
+                is_rows = at < snapshot.n_chunks
+                chunks.append(
+                    budget.spend(partial(snapshot.chunk, at)) if is_rows else history[at - snapshot.n_chunks]
                 )
-                n_bytes += pieces[-1].n_bytes
-        return tuple(pieces)
+                n_bytes += chunks[-1].n_bytes
+        return tuple(chunks)
 
-    def _advance(self, area: _Area, engine: Engine, budget: Budget, operations_max: int) -> Iterable[Results]:
+    def _advance_shadow(
+        self, shadow: _Shadow, engine: Engine, budget: TimeBudget, operations_max: int
+    ) -> Iterable[Results]:
         """Import pending chunks, then replay the log, and adopt the rows once it is empty."""
-        beside = area.engine
-        assert beside is not None
+        target = shadow.engine
+        assert target is not None
         is_first = True
-        while area.pieces and budget.allows(is_first=is_first):
-            piece = area.pieces.popleft()
+        while shadow.chunks and budget.allows(is_first=is_first):
+            chunk = shadow.chunks.popleft()
             budget.spend(
-                partial(self.feeds.take_in, piece, engine)
-                if piece.history
-                else partial(beside.take_in, piece)
+                partial(self.feeds.import_chunk, chunk, engine)
+                if chunk.history
+                else partial(target.import_chunk, chunk)
             )
-            area.n_taken += 1
-            area.n_rows += len(piece.position)
+            shadow.n_imported += 1
+            shadow.n_rows += len(chunk.position)
             is_first = False
-        if area.pieces or not area.is_whole:
+        if shadow.chunks or not shadow.has_all_chunks:
             return ()
         replayed: list[Results] = []
-        while area.late:
+        while shadow.late:
             # These belong in the snapshot, so they precede the replay log.
-            replayed += beside.execute((area.late.popleft(),))
+            replayed += target.execute((shadow.late.popleft(),))
         n_batches = 0
-        while area.log and (n_batches < REPLAYS_MIN or budget.is_left):
+        while shadow.log and (n_batches < REPLAYS_MIN or budget.has_time_left):
             is_followed = bool(self.feeds.followed)
             if is_followed:
-                self.feeds.watch(beside)
-            replayed += _replay(area, beside, operations_max)
+                self.feeds.capture(target)
+            replayed += _replay(shadow, target, operations_max)
             if is_followed:
-                self.feeds.collect(beside)
+                self.feeds.collect(target)
             n_batches += 1
-        if not area.log:
-            engine.adopt(beside)
-            area.engine = None
-            self._held = merged((*self._held, *area.missing))
+        if not shadow.log:
+            engine.adopt(target)
+            shadow.engine = None
+            self._held = merged((*self._held, *shadow.missing))
         return replayed
 
-    def _state(self, copy: CopyId, area: _Area) -> AreaState:
-        is_held = area.engine is None and covers(self._held, area.scope)
-        return AreaState(
-            copy, area.n_taken, area.n_rows, area.log_bytes, len(area.log), is_held, area.refusal
+    def _state(self, transfer_id: TransferId, shadow: _Shadow) -> ShadowState:
+        is_held = shadow.engine is None and covers(self._held, shadow.scope)
+        return ShadowState(
+            transfer_id,
+            shadow.n_imported,
+            shadow.n_rows,
+            shadow.log_bytes,
+            len(shadow.log),
+            is_held,
+            shadow.refusal,
         )
 
 
-def _bytes_of(area: _Area) -> int:
-    rows = 0 if area.engine is None else area.engine.statistics()["bytes"]
-    return rows + area.log_bytes + sum(piece.n_bytes for piece in area.pieces)
+def _bytes_of(shadow: _Shadow) -> int:
+    rows = 0 if shadow.engine is None else shadow.engine.statistics()["bytes"]
+    return rows + shadow.log_bytes + sum(chunk.n_bytes for chunk in shadow.chunks)
 
 
-def _replay(area: _Area, engine: Engine, operations_max: int) -> list[Results]:
+def _replay(shadow: _Shadow, engine: Engine, operations_max: int) -> list[Results]:
     """Replay the next batch of writes, and any changes of tables or ranges before it."""
     batch: list[Entry] = []
     n_operations = 0
-    while area.log:
-        first = area.log[0]
+    while shadow.log:
+        first = shadow.log[0]
         if isinstance(first.work, tuple):
             if batch and n_operations + first.n_operations > operations_max:
                 break
@@ -482,12 +495,12 @@ def _replay(area: _Area, engine: Engine, operations_max: int) -> list[Results]:
             n_operations += first.n_operations
         elif batch:
             break
-        elif isinstance(first.work, Recut):
-            engine.set_arcs(cut(area.missing, first.work.borders))
+        elif isinstance(first.work, SetRanges):
+            engine.set_ranges(cut(shadow.missing, first.work.borders))
         else:
-            first.work.carry_out(engine)
-        area.log_bytes -= first.n_bytes
-        area.log.popleft()
+            first.work.apply(engine)
+        shadow.log_bytes -= first.n_bytes
+        shadow.log.popleft()
     return engine.execute(batch) if batch else []
 
 

@@ -16,11 +16,11 @@ from dataclasses import dataclass, field
 from crescando.engine.base import CapabilityError, Engine, PinnedRead, PinnedTables, Strips
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
-from crescando.protocol.pins import Fetch, Fetched, Holding, PinAnswer, PinFault, PinId
-from crescando.roles.storage.bulk.migration_worker import Budget
+from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
+from crescando.roles.storage.bulk.migration_worker import TimeBudget
 from crescando.types import ProcessId, Scope
 
-PIECE_BYTES = 4 << 20
+PAGE_BYTES = 4 << 20
 """Approximate size of one reply."""
 
 READS_MAX = 64
@@ -45,18 +45,18 @@ class TakePin:
 
 
 @dataclass(frozen=True, slots=True)
-class Fetching:
+class FetchJob:
     """A client's request for a page of a pinned table, with its decoded shape and parameters."""
 
-    asker: ProcessId
+    client: ProcessId
     request: int
-    fetch: Fetch
+    fetch: FetchPinned
     shape: Shape
     parameters: tuple[object, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class PinsDone:
+class PinResult:
     """The result of one cycle's work on pins.
 
     Attributes
@@ -67,51 +67,51 @@ class PinsDone:
         The memory of the reads in progress.
     """
 
-    taken: tuple[tuple[PinId, Holding | PinFault], ...] = ()
-    given: tuple[tuple[Fetching, PinAnswer], ...] = ()
+    taken: tuple[tuple[PinId, PinHolding | PinFault], ...] = ()
+    replies: tuple[tuple[FetchJob, PinResponse], ...] = ()
     is_behind: bool = False
     n_bytes: int = 0
 
 
-_NOTHING_DONE = PinsDone()
+_EMPTY_RESULT = PinResult()
 
-_Key = tuple[PinId, bytes, bytes, tuple[int, int], int]
+_ReadKey = tuple[PinId, bytes, bytes, tuple[int, int], int]
 
 
-class PinnedImages:
+class PinWorker:
     """The pinned tables of one engine and the reads in progress on them."""
 
     def __init__(self) -> None:
         self._pins: dict[PinId, PinnedTables] = {}
-        self._reads: OrderedDict[_Key, PinnedRead] = OrderedDict()
-        self._jobs: deque[Fetching] = deque()
-        self._taken: list[tuple[PinId, Holding | PinFault]] = []
+        self._reads: OrderedDict[_ReadKey, PinnedRead] = OrderedDict()
+        self._jobs: deque[FetchJob] = deque()
+        self._taken: list[tuple[PinId, PinHolding | PinFault]] = []
         self._owed_s = 0.0
 
     # Steps in log order.
 
     def take(self, step: TakePin, engine: Engine) -> None:
         """Take a snapshot of the tables, and record their sizes or the refusal."""
-        held = engine.statistics()["pinned_bytes"] if self._pins else 0
-        if held > step.bytes_max:
-            text = (
-                f"pinned snapshots already use {held:,} bytes, and the limit is {step.bytes_max:,} "
+        pinned_bytes = engine.statistics()["pinned_bytes"] if self._pins else 0
+        if pinned_bytes > step.bytes_max:
+            reason = (
+                f"pinned snapshots already use {pinned_bytes:,} bytes, and the limit is {step.bytes_max:,} "
                 "(storage.pinned_bytes); close unused snapshots"
             )
-            self._taken.append((step.pin, PinFault("over", text)))
+            self._taken.append((step.pin, PinFault("over", reason)))
             return
         try:
             pin = self._pins[step.pin] = engine.pin(step.tables)
         except CapabilityError as refusal:
             self._taken.append((step.pin, PinFault("over", str(refusal))))
             return
-        weights = [[pin.weigh(schema.id, (arc,)) for arc in step.owned] for schema in pin.schemas]
-        holding = Holding(
+        sizes = [[pin.weigh(schema.id, (key_range,)) for key_range in step.owned] for schema in pin.schemas]
+        holding = PinHolding(
             step.at,
             step.owned,
             pin.schemas,
-            tuple(tuple(n_rows for n_rows, _ in of_table) for of_table in weights),
-            tuple(tuple(n_bytes for _, n_bytes in of_table) for of_table in weights),
+            tuple(tuple(n_rows for n_rows, _ in of_table) for of_table in sizes),
+            tuple(tuple(n_bytes for _, n_bytes in of_table) for of_table in sizes),
         )
         self._taken.append((step.pin, holding))
 
@@ -127,29 +127,29 @@ class PinnedImages:
 
     def advance(
         self,
-        fetches: tuple[Fetching, ...],
+        fetches: tuple[FetchJob, ...],
         clock: Callable[[], float] | None,
         seconds: float,
         *,
         is_shared: bool,
-    ) -> tuple[tuple[Fetching, PinAnswer], ...]:
+    ) -> tuple[tuple[FetchJob, PinResponse], ...]:
         """Advance the fetches in turn for about `seconds`, and return the completed ones."""
         self._jobs.extend(fetches)
-        budget = Budget(clock, seconds, self._owed_s if is_shared else 0.0)
-        given: list[tuple[Fetching, PinAnswer]] = []
+        budget = TimeBudget(clock, seconds, self._owed_s if is_shared else 0.0)
+        replies: list[tuple[FetchJob, PinResponse]] = []
         for _ in range(len(self._jobs)):
             if not budget.allows(is_first=True):
                 break
             job = self._jobs.popleft()
-            answer = self._work_on(job, budget)
+            answer = self._advance_job(job, budget)
             if answer is None:
                 self._jobs.insert(TURNS_MAX, job)
             else:
-                given.append((job, answer))
+                replies.append((job, answer))
         self._owed_s = budget.owed_s
-        return tuple(given)
+        return tuple(replies)
 
-    def _work_on(self, job: Fetching, budget: Budget) -> PinAnswer | None:
+    def _advance_job(self, job: FetchJob, budget: TimeBudget) -> PinResponse | None:
         """Advance one fetch; return its reply, or None if the budget ran out first."""
         fetch = job.fetch
         key = fetch.pin, fetch.shape, fetch.parameters, fetch.key_range, fetch.n_strips
@@ -163,16 +163,16 @@ class PinnedImages:
         while budget.allows(is_first=is_first):
             is_first = False
             if budget.spend(read.look):
-                given = budget.spend(lambda: read.give(fetch.strip, fetch.offset, PIECE_BYTES))
-                if not isinstance(given, Strips):
+                page = budget.spend(lambda: read.give(fetch.strip, fetch.offset, PAGE_BYTES))
+                if not isinstance(page, Strips):
                     del self._reads[key]
-                    return PinFault("read", given.text, given.key)
-                if given.strip >= fetch.n_strips:
+                    return PinFault("read", page.text, page.key)
+                if page.strip >= fetch.n_strips:
                     del self._reads[key]
-                return Fetched(*given)
+                return PinnedRows(*page)
         return None
 
-    def _read(self, key: _Key, job: Fetching) -> PinnedRead:
+    def _read(self, key: _ReadKey, job: FetchJob) -> PinnedRead:
         read = self._reads.pop(key, None)
         if read is None:
             fetch = job.fetch
@@ -182,7 +182,7 @@ class PinnedImages:
             self._reads.popitem(last=False)
         return read
 
-    def take_taken(self) -> tuple[tuple[PinId, Holding | PinFault], ...]:
+    def take_new_pins(self) -> tuple[tuple[PinId, PinHolding | PinFault], ...]:
         """Return the results of `take` since the last call."""
         taken, self._taken = self._taken, []
         return tuple(taken)
@@ -207,18 +207,18 @@ class PinnedImages:
 class PinWork:
     """A cycle's work on pins: releases, then fetches for at most `target_s`."""
 
-    images: PinnedImages = field(default_factory=PinnedImages)
+    worker: PinWorker = field(default_factory=PinWorker)
     ends: tuple[PinId, ...] = ()
-    fetches: tuple[Fetching, ...] = ()
+    fetches: tuple[FetchJob, ...] = ()
     target_s: float = 0.0
 
-    def run(self, clock: Callable[[], float] | None, allowed_s: float | None) -> PinsDone:
+    def run(self, clock: Callable[[], float] | None, allowed_s: float | None) -> PinResult:
         """Do the work. `allowed_s` further limits its time; it is None if the cycle had no operations."""
-        images = self.images
-        if images.is_idle and not self.fetches:
-            return _NOTHING_DONE
+        worker = self.worker
+        if worker.is_idle and not self.fetches:
+            return _EMPTY_RESULT
         for pin in self.ends:
-            images.end(pin)
+            worker.end(pin)
         seconds = self.target_s if allowed_s is None else min(self.target_s, allowed_s)
-        given = images.advance(self.fetches, clock, seconds, is_shared=allowed_s is not None)
-        return PinsDone(images.take_taken(), given, images.is_behind, images.n_bytes)
+        replies = worker.advance(self.fetches, clock, seconds, is_shared=allowed_s is not None)
+        return PinResult(worker.take_new_pins(), replies, worker.is_behind, worker.n_bytes)

@@ -22,24 +22,24 @@ import msgspec
 
 from crescando.engine.statement.shape import decode_parameters
 from crescando.process import earliest
-from crescando.protocol.messages import AskPinned, PinAnswered
+from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     LEASE_S_MAX,
     STRIPS_MAX,
-    Fetch,
-    Hold,
-    Holding,
-    Kept,
-    PinAnswer,
+    FetchPinned,
+    HoldingRequest,
+    PinCommand,
     PinFault,
+    PinHeld,
+    PinHolding,
     PinId,
-    PinQuestion,
-    Release,
-    Renew,
+    PinResponse,
+    ReleasePin,
+    RenewPin,
 )
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.bulk.pin_worker import Fetching, PinnedImages, PinsDone, PinWork, TakePin
-from crescando.roles.storage.scheduler.decoding import KnownShape
+from crescando.roles.storage.bulk.pin_worker import FetchJob, PinResult, PinWork, PinWorker, TakePin
+from crescando.roles.storage.scheduler.decoding import DecodedShape
 from crescando.routing.batch import Message
 from crescando.routing.control import Pin, decode_control
 from crescando.routing.store import StoreConfig
@@ -49,7 +49,7 @@ from crescando.types import ProcessId
 ENDED_MAX = 1024
 """Number of ended pins for which the reason is remembered."""
 
-FETCHES_MAX, FETCHES_OF_ONE_MAX = 256, 8
+FETCHES_MAX, FETCHES_PER_CLIENT_MAX = 256, 8
 """Limits on queued fetches, in total and per client. One client's replies must fit its connection's buffer.
 """
 
@@ -78,11 +78,11 @@ class _Pin:
     until_s: float
     lease_s: float
     absent: tuple[int, ...]
-    holding: Holding | None = None
-    waiting: list[tuple[ProcessId, int, PinQuestion]] = field(default_factory=list)
+    holding: PinHolding | None = None
+    waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
 
 
-class Pins:
+class PinManager:
     """The pins of one storage process.
 
     Parameters
@@ -99,24 +99,24 @@ class Pins:
         limits: StorageLimits,
         *,
         put: Callable[[TakePin, int], None],
-        shape_of: Callable[[bytes], KnownShape | None],
+        shape_of: Callable[[bytes], DecodedShape | None],
     ) -> None:
         self.me = me
         self._limits = limits
         self._put = put
         self._shape_of = shape_of
-        self._images = PinnedImages()
+        self._worker = PinWorker()
         self._pins: dict[PinId, _Pin] = {}
         """Oldest first."""
         self._ended: OrderedDict[PinId, str] = OrderedDict()
-        self._ends: list[PinId] = []
+        self._to_release: list[PinId] = []
         """The pins that the scan thread has yet to release."""
-        self._fetches: list[Fetching] = []
+        self._fetches: list[FetchJob] = []
         self._n_open: dict[ProcessId, int] = {}
         """The number of unanswered fetches per client."""
-        self._to_send: list[tuple[ProcessId, PinAnswered]] = []
+        self._to_send: list[tuple[ProcessId, PinReply]] = []
         self._is_behind = False
-        self._keeps_bytes = True
+        self._retains_memory = True
         """Whether pins retained any memory at the last measurement."""
 
     def __len__(self) -> int:
@@ -124,14 +124,14 @@ class Pins:
 
     # Log messages.
 
-    def follow(self, message: Message, config: StoreConfig, at: int, now_s: float) -> None:
+    def on_config(self, message: Message, config: StoreConfig, at: int, now_s: float) -> None:
         """Queue a new pin if the configuration message at log position `at` requests one."""
         body = decode_control(message.payload)
         pin = PinId(message.sender, message.number)
         if not isinstance(body, Pin) or pin in self._ended:
             return
         if len(self._pins) >= self._limits.pins:
-            self._note_end(
+            self._record_end(
                 pin,
                 f"the limit of {len(self._pins)} pinned snapshots is reached (storage.pins); close unused "
                 "snapshots",
@@ -145,80 +145,78 @@ class Pins:
 
     # Client requests.
 
-    def on_message(self, peer: ProcessId, message: AskPinned, now_s: float) -> None:
+    def on_message(self, peer: ProcessId, message: PinRequest, now_s: float) -> None:
         """Handle a request; each gets one reply."""
         self._expire(now_s)
-        question, pin = message.question, message.question.pin
-        known = self._pins.get(pin)
-        if isinstance(question, Release):
+        body, pin = message.question, message.question.pin
+        state = self._pins.get(pin)
+        if isinstance(body, ReleasePin):
             self._end(pin, CLOSED)
-        elif known is not None and known.holding is None:
+        elif state is not None and state.holding is None:
             # The scan thread has not reached the pin's log position yet.
-            if len(known.waiting) < WAITING_MAX:
-                known.waiting.append((peer, message.request, question))
+            if len(state.waiting) < WAITING_MAX:
+                state.waiting.append((peer, message.request, body))
             else:
-                self._answer(
-                    peer, message.request, PinFault("busy", f"{self.me} has not created the pin yet")
-                )
+                self._reply(peer, message.request, PinFault("busy", f"{self.me} has not created the pin yet"))
             return
-        if known is None or known.holding is None or isinstance(question, Release):
-            self._answer(peer, message.request, self._fault(pin))
+        if state is None or state.holding is None or isinstance(body, ReleasePin):
+            self._reply(peer, message.request, self._fault(pin))
             return
-        match question:
-            case Renew() if not 0 < question.lease_s <= LEASE_S_MAX:
-                told = f"the lease must be greater than 0 and at most {LEASE_S_MAX:.0f} s"
-                self._answer(peer, message.request, PinFault("invalid", told))
-            case Renew():
-                if now_s + question.lease_s > known.until_s:
-                    known.lease_s, known.until_s = question.lease_s, now_s + question.lease_s
-                self._answer(peer, message.request, Kept(known.holding))
-            case Hold():
-                self._answer(peer, message.request, Kept(known.holding))
-            case Fetch():
-                self._fetch(peer, message.request, question, known.holding)
+        match body:
+            case RenewPin() if not 0 < body.lease_s <= LEASE_S_MAX:
+                reason = f"the lease must be greater than 0 and at most {LEASE_S_MAX:.0f} s"
+                self._reply(peer, message.request, PinFault("invalid", reason))
+            case RenewPin():
+                if now_s + body.lease_s > state.until_s:
+                    state.lease_s, state.until_s = body.lease_s, now_s + body.lease_s
+                self._reply(peer, message.request, PinHeld(state.holding))
+            case HoldingRequest():
+                self._reply(peer, message.request, PinHeld(state.holding))
+            case FetchPinned():
+                self._fetch(peer, message.request, body, state.holding)
 
-    def _fetch(self, peer: ProcessId, request: int, fetch: Fetch, holding: Holding) -> None:
+    def _fetch(self, peer: ProcessId, request: int, fetch: FetchPinned, holding: PinHolding) -> None:
         """Validate a fetch and queue it for the scan thread."""
-        if not covers(merged(holding.arcs), (fetch.key_range,)):
+        if not covers(merged(holding.ranges), (fetch.key_range,)):
             fault = PinFault(
                 "unknown", f"{self.me} did not own {fetch.key_range} at position {holding.position}"
             )
-            self._answer(peer, request, fault)
+            self._reply(peer, request, fault)
             return
         n_open = self._n_open.get(peer, 0)
-        if n_open >= FETCHES_OF_ONE_MAX or sum(self._n_open.values()) >= FETCHES_MAX:
-            self._answer(peer, request, PinFault("busy", f"{self.me} has too many pinned reads queued"))
+        if n_open >= FETCHES_PER_CLIENT_MAX or sum(self._n_open.values()) >= FETCHES_MAX:
+            self._reply(peer, request, PinFault("busy", f"{self.me} has too many pinned reads queued"))
             return
-        known = self._shape_of(fetch.shape)
+        decoded = self._shape_of(fetch.shape)
         try:
-            if known is None or not 0 <= fetch.strip <= fetch.n_strips <= STRIPS_MAX or fetch.offset < 0:
+            if decoded is None or not 0 <= fetch.strip <= fetch.n_strips <= STRIPS_MAX or fetch.offset < 0:
                 raise ValueError("the pinned read request is invalid")
-            parameters = decode_parameters(known.shape, fetch.parameters)
+            parameters = decode_parameters(decoded.shape, fetch.parameters)
         except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
-            self._answer(peer, request, PinFault("invalid", "the read is malformed"))
+            self._reply(peer, request, PinFault("invalid", "the read is malformed"))
             return
-        if known.shape.table in holding.absent:
-            self._answer(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
+        if decoded.shape.table in holding.absent:
+            self._reply(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
             return
         self._count(peer, 1)
-        self._fetches.append(Fetching(peer, request, fetch, known.shape, parameters))
+        self._fetches.append(FetchJob(peer, request, fetch, decoded.shape, parameters))
 
     def _count(self, client: ProcessId, change: int) -> None:
         n_open = self._n_open.pop(client, 0) + change
         if n_open:
             self._n_open[client] = n_open
 
-    def end_session(self, peer: ProcessId) -> None:
+    def on_disconnected(self, peer: ProcessId) -> None:
         """Drop a disconnected client's requests; it will repeat them."""
         n_fetches = len(self._fetches)
-        self._fetches = [each for each in self._fetches if each.asker != peer]
+        self._fetches = [each for each in self._fetches if each.client != peer]
         self._count(peer, len(self._fetches) - n_fetches)
-        for known in self._pins.values():
-            known.waiting = [each for each in known.waiting if each[0] != peer]
+        for state in self._pins.values():
+            state.waiting = [each for each in state.waiting if each[0] != peer]
         self._to_send = [each for each in self._to_send if each[0] != peer]
 
-    def _answer(self, peer: ProcessId, request: int, answer: PinAnswer) -> None:
-        self._to_send.append((peer, PinAnswered(request, answer)))
+    def _reply(self, peer: ProcessId, request: int, reply: PinResponse) -> None:
+        self._to_send.append((peer, PinReply(request, reply)))
 
     def _fault(self, pin: PinId) -> PinFault:
         """Return the error for a pin that has ended or is unknown."""
@@ -232,31 +230,31 @@ class Pins:
 
     # Ending pins.
 
-    def _end(self, pin: PinId, why: str) -> None:
+    def _end(self, pin: PinId, reason: str) -> None:
         """Release a pin, or prevent it from being taken if it has not been delivered yet."""
-        known = self._pins.pop(pin, None)
-        if known is not None:
-            self._ends.append(pin)
+        state = self._pins.pop(pin, None)
+        if state is not None:
+            self._to_release.append(pin)
         if pin not in self._ended:
-            self._note_end(pin, why)
-        if known is not None:
-            for peer, request, _ in known.waiting:
-                self._answer(peer, request, self._fault(pin))
+            self._record_end(pin, reason)
+        if state is not None:
+            for peer, request, _ in state.waiting:
+                self._reply(peer, request, self._fault(pin))
 
-    def _note_end(self, pin: PinId, why: str) -> None:
-        self._ended[pin] = why
+    def _record_end(self, pin: PinId, reason: str) -> None:
+        self._ended[pin] = reason
         if len(self._ended) > ENDED_MAX:
             self._ended.popitem(last=False)
 
     def _expire(self, now_s: float) -> None:
-        for pin in [pin for pin, known in self._pins.items() if now_s >= known.until_s]:
+        for pin in [pin for pin, state in self._pins.items() if now_s >= state.until_s]:
             self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s expired")
 
-    def relieve(self, *, all_of_them: bool = False) -> bool:
+    def evict(self, *, evict_all: bool = False) -> bool:
         """End the oldest pin, or all, if pins retain memory. Return whether any ended."""
-        if not self._pins or not self._keeps_bytes:
+        if not self._pins or not self._retains_memory:
             return False
-        for pin in list(self._pins) if all_of_them else [next(iter(self._pins))]:
+        for pin in list(self._pins) if evict_all else [next(iter(self._pins))]:
             self._end(pin, "it was released to free memory")
         return True
 
@@ -270,42 +268,42 @@ class Pins:
     @property
     def has_work(self) -> bool:
         """Whether the pins need a cycle."""
-        return self._is_behind or bool(self._fetches or self._ends)
+        return self._is_behind or bool(self._fetches or self._to_release)
 
     def take_work(self) -> PinWork:
         """Return the work for the next cycle."""
         fetches, self._fetches = tuple(self._fetches), []
-        ends, self._ends = tuple(self._ends), []
-        return PinWork(self._images, ends, fetches, self._limits.pinned_s)
+        ends, self._to_release = tuple(self._to_release), []
+        return PinWork(self._worker, ends, fetches, self._limits.pinned_s)
 
-    def on_executed(self, done: PinsDone, pinned_bytes: int | None, now_s: float) -> None:
+    def on_executed(self, result: PinResult, pinned_bytes: int | None, now_s: float) -> None:
         """Process a cycle's results. `pinned_bytes` is the memory that only pins retain, if measured."""
-        self._is_behind = done.is_behind
+        self._is_behind = result.is_behind
         if pinned_bytes is not None:
-            self._keeps_bytes = pinned_bytes > 0
+            self._retains_memory = pinned_bytes > 0
         if self._pins:
             self._expire(now_s)
-        for pin, taken in done.taken:
+        for pin, taken in result.taken:
             self._on_taken(pin, taken, now_s)
-        for job, answer in done.given:
-            self._count(job.asker, -1)
+        for job, reply in result.replies:
+            self._count(job.client, -1)
             # The pin may have ended while the cycle ran.
             is_over = job.fetch.pin not in self._pins
-            self._answer(job.asker, job.request, self._fault(job.fetch.pin) if is_over else answer)
+            self._reply(job.client, job.request, self._fault(job.fetch.pin) if is_over else reply)
 
-    def _on_taken(self, pin: PinId, taken: Holding | PinFault, now_s: float) -> None:
-        known = self._pins.get(pin)
-        if known is None:
+    def _on_taken(self, pin: PinId, taken: PinHolding | PinFault, now_s: float) -> None:
+        state = self._pins.get(pin)
+        if state is None:
             # The pin ended before the scan thread took it, so it must be released again.
-            self._ends.append(pin)
+            self._to_release.append(pin)
             return
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        known.holding = msgspec.structs.replace(taken, absent=known.absent)
-        waiting, known.waiting = known.waiting, []
-        for peer, request, question in waiting:
-            self.on_message(peer, AskPinned(request, question), now_s)
+        state.holding = msgspec.structs.replace(taken, absent=state.absent)
+        waiting, state.waiting = state.waiting, []
+        for peer, request, body in waiting:
+            self.on_message(peer, PinRequest(request, body), now_s)
 
     # Output at the end of an event loop turn.
 
@@ -318,4 +316,4 @@ class Pins:
     @property
     def wake_at_s(self) -> float | None:
         """When the first lease expires."""
-        return earliest(*(known.until_s for known in self._pins.values()))
+        return earliest(*(state.until_s for state in self._pins.values()))

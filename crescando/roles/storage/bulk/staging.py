@@ -41,14 +41,14 @@ from crescando.process import earliest
 from crescando.protocol.loads import (
     CHUNK_BYTES_MAX,
     RESTORE_JOB,
-    AskStaged,
-    Bring,
-    Brought,
-    ChunkOrder,
-    Lack,
+    ChunkAck,
+    ChunkData,
+    ChunkEntry,
+    ChunkUnknown,
+    FetchChunk,
     LateChunk,
-    StagedTold,
-    Unknown,
+    StagingReply,
+    StagingRequest,
 )
 from crescando.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.limits import StorageLimits
@@ -61,13 +61,13 @@ from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 FETCH_S = 0.5
 """Time that a source has to send a requested chunk before the next source is tried."""
 
-VAIN_MAX = 3
+FAILED_ROUNDS_MAX = 3
 """Failed rounds over all sources after which a chunk is lost. A source may receive it between rounds."""
 
-AGAIN_S = 2.0
+RETRY_S = 2.0
 """Delay between rounds once a chunk is lost; earlier rounds follow sooner."""
 
-SAID_MAX = 8
+HAVE_LOADS_MAX = 8
 """Limit on the distinct sets of attempts for which a process logs `HaveLoad`, per load."""
 
 WHOLE: Scope = (FULL_RING,)
@@ -76,7 +76,7 @@ _ROWS = Shape(Kind.INSERT, -1, 0)
 """The shape with which a chunk's columns are encoded."""
 
 STAGING = Shape(Kind.UPSERT, -1, 0)
-SHOWING = Shape(Kind.UPSERT, -1, 1)
+LOAD_CONTROL = Shape(Kind.UPSERT, -1, 1)
 """Placeholder shapes under which the scheduler learns the cost of staging and of the other load steps."""
 
 
@@ -89,7 +89,7 @@ Attempt = tuple[int, int]
 
 
 @dataclass(slots=True)
-class _Kept:
+class _Buffered:
     """A chunk's data, buffered until `until_s`."""
 
     payload: bytes
@@ -98,10 +98,10 @@ class _Kept:
 
 
 @dataclass(slots=True, eq=False)
-class _Order:
+class _OrderedChunk:
     """The log entry of a chunk."""
 
-    chunk: ChunkOrder
+    chunk: ChunkEntry
     sender: ProcessId
     number: int
     position: int
@@ -109,23 +109,23 @@ class _Order:
 
 
 @dataclass(slots=True, eq=False)
-class _Lacking:
+class _MissingChunk:
     """The fetch of missing chunk data: the log entries that need it, and the sources left in this round."""
 
-    orders: list[_Order]
+    orders: list[_OrderedChunk]
     sources: deque[ProcessId]
-    asked: ProcessId | None = None
-    ask_at_s: float = 0.0
-    unknown: set[ProcessId] = field(default_factory=set)
-    n_vain: int = 0
+    source: ProcessId | None = None
+    retry_at_s: float = 0.0
+    declined: set[ProcessId] = field(default_factory=set)
+    n_failed_rounds: int = 0
     """The number of rounds in which every source replied that it lacks the data."""
 
     @property
     def is_lost(self) -> bool:
-        return self.n_vain >= VAIN_MAX
+        return self.n_failed_rounds >= FAILED_ROUNDS_MAX
 
 
-class Late:
+class PendingChunk:
     """A load chunk that belongs in a range snapshot, but whose data had not arrived when that was taken.
 
     `content` is set when the data arrives or the load ends; the range transfer then forwards it.
@@ -136,7 +136,7 @@ class Late:
         self.content: LateChunk | None = None
 
 
-class Staging:
+class LoadStaging:
     """The load chunks of one storage process.
 
     `fail` reports a failed operation to its client. `n_late` counts chunks that arrived after their log
@@ -156,17 +156,17 @@ class Staging:
         self._put = put
         self._fail = fail
         self._loads = Loads()
-        self._layout: StoreConfig | None = None
-        self._kept: OrderedDict[bytes, _Kept] = OrderedDict()
+        self._config: StoreConfig | None = None
+        self._buffered: OrderedDict[bytes, _Buffered] = OrderedDict()
         """Chunk data by digest, the earliest to expire first."""
         self._unordered_bytes = self._ordered_bytes = 0
-        self._lacking: dict[bytes, _Lacking] = {}
-        self._late: list[tuple[_Order, Late]] = []
-        self._asked: dict[tuple[ProcessId, LoadId], AskStaged] = {}
-        self._said: dict[LoadId, set[bytes]] = {}
+        self._missing: dict[bytes, _MissingChunk] = {}
+        self._late: list[tuple[_OrderedChunk, PendingChunk]] = []
+        self._status_requests: dict[tuple[ProcessId, LoadId], StagingRequest] = {}
+        self._submitted: dict[LoadId, set[bytes]] = {}
         """For each load, the digests of the sets of attempts for which `HaveLoad` has been queued."""
-        self._to_say: list[HaveLoad] = []
-        self._sessions: set[ProcessId] = set()
+        self._to_submit: list[HaveLoad] = []
+        self._connected: set[ProcessId] = set()
         self._clients: set[ProcessId] = set()
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._now_s = 0.0
@@ -178,9 +178,9 @@ class Staging:
         return self._unordered_bytes + self._ordered_bytes
 
     @property
-    def n_lacking(self) -> int:
+    def n_missing(self) -> int:
         """The number of ordered chunks whose data is missing."""
-        return len(self._lacking)
+        return len(self._missing)
 
     @property
     def is_restoring(self) -> bool:
@@ -190,73 +190,75 @@ class Staging:
     # Connections.
 
     def on_connected(self, peer: ProcessId) -> None:
-        (self._clients if peer.role == "client" else self._sessions).add(peer)
+        (self._clients if peer.role == "client" else self._connected).add(peer)
 
     def on_disconnected(self, peer: ProcessId) -> None:
         """Drop a peer's requests, and redirect the fetches that were sent to it."""
         self._clients.discard(peer)
-        self._sessions.discard(peer)
-        self._asked = {key: each for key, each in self._asked.items() if key[0] != peer}
-        for lacking in self._lacking.values():
-            if lacking.asked == peer:
-                lacking.asked, lacking.ask_at_s = None, 0.0
+        self._connected.discard(peer)
+        self._status_requests = {key: each for key, each in self._status_requests.items() if key[0] != peer}
+        for missing in self._missing.values():
+            if missing.source == peer:
+                missing.source, missing.retry_at_s = None, 0.0
 
     @property
     def is_idle(self) -> bool:
         """Whether no chunk is retained or missing, and there is nothing to send."""
-        return not (self._kept or self._lacking or self._to_say or self._to_send)
+        return not (self._buffered or self._missing or self._to_submit or self._to_send)
 
-    def needed(self) -> frozenset[ProcessId]:
+    def needed_peers(self) -> frozenset[ProcessId]:
         """Return the storage processes from which chunks are being fetched."""
         return frozenset(
-            each.asked
-            for each in self._lacking.values()
-            if each.asked is not None and each.asked.role == self.me.role
+            each.source
+            for each in self._missing.values()
+            if each.source is not None and each.source.role == self.me.role
         )
 
     # Chunk data.
 
-    def on_message(self, peer: ProcessId, message: Bring | Lack | Unknown | AskStaged, now_s: float) -> bool:
+    def on_message(
+        self, peer: ProcessId, message: ChunkData | FetchChunk | ChunkUnknown | StagingRequest, now_s: float
+    ) -> bool:
         """Handle a message; return False if it is malformed and the connection must be closed."""
         self._now_s = now_s
         match message:
-            case Bring(digest, payload):
+            case ChunkData(digest, payload):
                 if len(payload) > CHUNK_BYTES_MAX or load_digest(payload) != digest:
                     return False
-                refusal = self._take(digest, payload)
+                refusal = self._receive(digest, payload)
                 if peer.role == "client":
-                    self._to_send.append((peer, Brought(digest, refusal)))
-            case Lack(digest):
-                kept = self._kept.get(digest)
-                answer = Unknown(digest) if kept is None else Bring(digest, kept.payload)
+                    self._to_send.append((peer, ChunkAck(digest, refusal)))
+            case FetchChunk(digest):
+                buffered = self._buffered.get(digest)
+                answer = ChunkUnknown(digest) if buffered is None else ChunkData(digest, buffered.payload)
                 self._to_send.append((peer, answer))
-            case Unknown(digest):
-                lacking = self._lacking.get(digest)
-                if lacking is not None:
-                    lacking.unknown.add(peer)
-                    if lacking.asked == peer:
-                        lacking.asked, lacking.ask_at_s = None, 0.0
-            case AskStaged():
-                self._asked[peer, message.load] = message
+            case ChunkUnknown(digest):
+                missing = self._missing.get(digest)
+                if missing is not None:
+                    missing.declined.add(peer)
+                    if missing.source == peer:
+                        missing.source, missing.retry_at_s = None, 0.0
+            case StagingRequest():
+                self._status_requests[peer, message.load] = message
         return True
 
-    def _take(self, digest: bytes, payload: bytes) -> str:
+    def _receive(self, digest: bytes, payload: bytes) -> str:
         """Buffer a chunk's data and stage it if it is ordered. Return the reason for a refusal, or ""."""
-        lacking = self._lacking.pop(digest, None)
-        if lacking is not None:
+        missing = self._missing.pop(digest, None)
+        if missing is not None:
             self.n_late += 1
-            self._keep(digest, payload, is_ordered=True)
-            for order in lacking.orders:
-                self._arrive(order, payload)
+            self._buffer(digest, payload, is_ordered=True)
+            for on_ordered in missing.orders:
+                self._stage(on_ordered, payload)
             return ""
-        known = self._kept.get(digest)
+        known = self._buffered.get(digest)
         if known is not None:
             known.until_s = self._now_s + self._limits.stage_s
-            self._kept.move_to_end(digest)
+            self._buffered.move_to_end(digest)
             return ""
         if not self._make_room(digest, len(payload)):
             return f"{self.me}: {self._unordered_bytes:,} bytes of chunks are waiting to be ordered"
-        self._keep(digest, payload, is_ordered=False)
+        self._buffer(digest, payload, is_ordered=False)
         return ""
 
     def _make_room(self, digest: bytes, n_bytes: int) -> bool:
@@ -266,17 +268,17 @@ class Staging:
         chunk is fetched again when its client orders it.
         """
         while self._unordered_bytes and self._unordered_bytes + n_bytes > self._limits.stage_bytes:
-            last = max(known for known, kept in self._kept.items() if not kept.is_ordered)
+            last = max(known for known, buffered in self._buffered.items() if not buffered.is_ordered)
             if last < digest:
                 return False
             self._forget(last)
         return True
 
-    def _keep(self, digest: bytes, payload: bytes, *, is_ordered: bool) -> None:
+    def _buffer(self, digest: bytes, payload: bytes, *, is_ordered: bool) -> None:
         self._forget(digest)
-        self._kept[digest] = _Kept(payload, self._now_s + self._limits.stage_s, is_ordered)
+        self._buffered[digest] = _Buffered(payload, self._now_s + self._limits.stage_s, is_ordered)
         self._count(len(payload), is_ordered=is_ordered)
-        self._cut_down()
+        self._evict_ordered()
 
     def _count(self, n_bytes: int, *, is_ordered: bool) -> None:
         if is_ordered:
@@ -285,54 +287,54 @@ class Staging:
             self._unordered_bytes += n_bytes
 
     def _forget(self, digest: bytes) -> None:
-        kept = self._kept.pop(digest, None)
-        if kept is not None:
-            self._count(-len(kept.payload), is_ordered=kept.is_ordered)
+        buffered = self._buffered.pop(digest, None)
+        if buffered is not None:
+            self._count(-len(buffered.payload), is_ordered=buffered.is_ordered)
 
-    def _cut_down(self) -> None:
+    def _evict_ordered(self) -> None:
         """Evict the oldest ordered chunks above the limit. They are kept only for replicas that lack them."""
-        excess, gone = self._ordered_bytes - self._limits.stage_kept_bytes, []
-        for digest, kept in self._kept.items():
+        excess, dropped = self._ordered_bytes - self._limits.stage_kept_bytes, []
+        for digest, buffered in self._buffered.items():
             if excess <= 0:
                 break
-            if kept.is_ordered:
-                gone.append(digest)
-                excess -= len(kept.payload)
-        for digest in gone:
+            if buffered.is_ordered:
+                dropped.append(digest)
+                excess -= len(buffered.payload)
+        for digest in dropped:
             self._forget(digest)
 
     # Log messages.
 
-    def follow(self, layout: StoreConfig) -> None:
+    def begin(self, config: StoreConfig) -> None:
         """Set the initial Config."""
-        self._layout, self._loads = layout, layout.loads
+        self._config, self._loads = config, config.loads
 
-    def follow_orders(
-        self, orders: Iterable[LoadOrder], sender: ProcessId, number: int, at: int, layout: StoreConfig
+    def on_config(
+        self, orders: Iterable[LoadOrder], sender: ProcessId, number: int, at: int, config: StoreConfig
     ) -> bool:
         """Queue a configuration message's load steps, and return whether its sender awaits an outcome."""
-        self._layout, self._loads = layout, layout.loads
+        self._config, self._loads = config, config.loads
         is_awaited = False
-        for order in orders:
-            load = order.load
-            if order.kind == "repeat":
+        for on_ordered in orders:
+            load = on_ordered.load
+            if on_ordered.kind == "repeat":
                 failed = Failed(number, at, WHOLE, "repeat", (), LOAD_REPEAT)
                 self._fail(sender, failed)
                 continue
-            if order.kind in ("commit", "seal", "abort"):
+            if on_ordered.kind in ("commit", "seal", "abort"):
                 # The chunks that count are here, or the Config would have refused a commit or seal.
-                self._drop(load.id)
-            if order.kind in ("commit", "publish", "abort"):
-                self._said.pop(load.id, None)
-            ends = order.kind in ("commit", "seal", "publish")
+                self._stop_fetching(load.id)
+            if on_ordered.kind in ("commit", "publish", "abort"):
+                self._submitted.pop(load.id, None)
+            ends = on_ordered.kind in ("commit", "seal", "publish")
             is_awaited = is_awaited or ends
             scope = WHOLE if ends else ()
-            step = LoadStep(at, sender, number, scope, work_of(order))
-            self._put(step, SHOWING, 0)
+            step = LoadStep(at, sender, number, scope, work_of(on_ordered))
+            self._put(step, LOAD_CONTROL, 0)
         return is_awaited
 
-    def order(
-        self, chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope
+    def on_ordered(
+        self, chunk: ChunkEntry, sender: ProcessId, number: int, at: int, scope: Scope
     ) -> Failed | None:
         """Stage a chunk whose log entry was delivered, or start fetching its data.
 
@@ -341,72 +343,86 @@ class Staging:
         load = self._loads.find(chunk.load)
         if load is None or load.is_closed:
             return Failed(number, at, scope, "load", (), f"{LOAD_GONE}: {chunk.load}")
-        order = _Order(chunk, sender, number, at, scope)
-        kept = self._kept.get(chunk.digest)
-        if kept is not None:
-            if not kept.is_ordered:
+        order = _OrderedChunk(chunk, sender, number, at, scope)
+        buffered = self._buffered.get(chunk.digest)
+        if buffered is not None:
+            if not buffered.is_ordered:
                 self._forget(chunk.digest)
-                self._keep(chunk.digest, kept.payload, is_ordered=True)
-            self._arrive(order, kept.payload)
+                self._buffer(chunk.digest, buffered.payload, is_ordered=True)
+            self._stage(order, buffered.payload)
             return None
-        lacking = self._lacking.get(chunk.digest)
-        if lacking is None:
-            lacking = self._lacking[chunk.digest] = _Lacking([], deque())
-        lacking.orders.append(order)
-        lacking.n_vain = 0
-        self._name_sources(lacking)
+        missing = self._missing.get(chunk.digest)
+        if missing is None:
+            missing = self._missing[chunk.digest] = _MissingChunk([], deque())
+        missing.orders.append(order)
+        missing.n_failed_rounds = 0
+        self._list_sources(missing)
         return None
 
-    def _name_sources(self, lacking: _Lacking) -> None:
+    def _list_sources(self, missing: _MissingChunk) -> None:
         """List the sources: the holders named in the log entry, the current replicas, then the client."""
-        named: dict[ProcessId, None] = {}
-        storages = frozenset[ProcessId]() if self._layout is None else self._layout.storages
-        for order in lacking.orders:
-            named.update(dict.fromkeys(each for each in order.chunk.holders if each in storages))
-            if self._layout is not None:
-                named.update(dict.fromkeys(sorted(self._layout.holders(order.chunk.ranges) & storages)))
-            if order.sender in self._clients:
-                named[order.sender] = None
-        named.pop(self.me, None)
-        lacking.sources = deque(named)
+        sources: dict[ProcessId, None] = {}
+        storages = frozenset[ProcessId]() if self._config is None else self._config.storages
+        for on_ordered in missing.orders:
+            sources.update(dict.fromkeys(each for each in on_ordered.chunk.holders if each in storages))
+            if self._config is not None:
+                sources.update(
+                    dict.fromkeys(sorted(self._config.holders(on_ordered.chunk.ranges) & storages))
+                )
+            if on_ordered.sender in self._clients:
+                sources[on_ordered.sender] = None
+        sources.pop(self.me, None)
+        missing.sources = deque(sources)
 
-    def _arrive(self, order: _Order, payload: bytes) -> None:
+    def _stage(self, on_ordered: _OrderedChunk, payload: bytes) -> None:
         """Queue a chunk for the engine, and pass it to any range transfer that is waiting for it."""
-        for late in [each for each in self._late if each[0] is order]:
+        for late in [each for each in self._late if each[0] is on_ordered]:
             self._late.remove(late)
-            late[1].content = LateChunk(order.chunk, order.sender, order.number, order.position, payload)
-        step = step_of(order.chunk, order.sender, order.number, order.position, order.scope, payload)
+            late[1].content = LateChunk(
+                on_ordered.chunk, on_ordered.sender, on_ordered.number, on_ordered.position, payload
+            )
+        step = step_of(
+            on_ordered.chunk,
+            on_ordered.sender,
+            on_ordered.number,
+            on_ordered.position,
+            on_ordered.scope,
+            payload,
+        )
         if isinstance(step, Failed):
-            self._fail(order.sender, step)
+            self._fail(on_ordered.sender, step)
         else:
             self._put(step, STAGING, len(payload))
 
-    def _drop(self, load: LoadId) -> None:
+    def _stop_fetching(self, load: LoadId) -> None:
         """Stop fetching the chunks of a load that is committed, sealed or aborted."""
-        for digest, lacking in list(self._lacking.items()):
-            gone = [order for order in lacking.orders if order.chunk.load == load]
-            lacking.orders = [order for order in lacking.orders if order.chunk.load != load]
-            for order in gone:
-                for late in [each for each in self._late if each[0] is order]:
+        for digest, missing in list(self._missing.items()):
+            dropped = [on_ordered for on_ordered in missing.orders if on_ordered.chunk.load == load]
+            missing.orders = [on_ordered for on_ordered in missing.orders if on_ordered.chunk.load != load]
+            for on_ordered in dropped:
+                for late in [each for each in self._late if each[0] is on_ordered]:
                     self._late.remove(late)
-                    late[1].content = LateChunk(order.chunk, order.sender, order.number, order.position, b"")
+                    late[1].content = LateChunk(
+                        on_ordered.chunk, on_ordered.sender, on_ordered.number, on_ordered.position, b""
+                    )
                 reason = f"{LOAD_GONE}: {load}"
                 self._fail(
-                    order.sender, Failed(order.number, order.position, order.scope, "load", (), reason)
+                    on_ordered.sender,
+                    Failed(on_ordered.number, on_ordered.position, on_ordered.scope, "load", (), reason),
                 )
-            if not lacking.orders:
-                del self._lacking[digest]
+            if not missing.orders:
+                del self._missing[digest]
 
     # Range transfers.
 
-    def late(self, scope: Scope) -> list[Late]:
+    def late(self, scope: Scope) -> list[PendingChunk]:
         """Return the chunks that a snapshot of `scope` at the current log position would lack."""
         found = []
-        for lacking in self._lacking.values():
-            for order in lacking.orders:
-                if common(order.chunk.ranges, scope):
-                    late = Late(order.chunk.digest)
-                    self._late.append((order, late))
+        for missing in self._missing.values():
+            for on_ordered in missing.orders:
+                if common(on_ordered.chunk.ranges, scope):
+                    late = PendingChunk(on_ordered.chunk.digest)
+                    self._late.append((on_ordered, late))
                     found.append(late)
         return found
 
@@ -415,86 +431,89 @@ class Staging:
     def flush(self, now_s: float, *, delivered: int) -> None:
         """Request missing chunks, expire buffered data, and answer status requests."""
         self._now_s = now_s
-        if not (self._lacking or self._kept or self._asked):
+        if not (self._missing or self._buffered or self._status_requests):
             return
-        for digest, lacking in self._lacking.items():
-            if lacking.asked is None and now_s >= lacking.ask_at_s:
-                self._ask(digest, lacking)
-            elif lacking.asked is not None and now_s >= lacking.ask_at_s:
-                lacking.asked, lacking.ask_at_s = None, now_s
-                self._ask(digest, lacking)
-        while self._kept and now_s >= next(iter(self._kept.values())).until_s:
-            self._forget(next(iter(self._kept)))
-        for (client, load), question in list(self._asked.items()):
-            told = self._told(question, delivered)
-            if told is not None:
-                del self._asked[client, load]
-                self._to_send.append((client, told))
+        for digest, missing in self._missing.items():
+            if missing.source is None and now_s >= missing.retry_at_s:
+                self._request_chunk(digest, missing)
+            elif missing.source is not None and now_s >= missing.retry_at_s:
+                missing.source, missing.retry_at_s = None, now_s
+                self._request_chunk(digest, missing)
+        while self._buffered and now_s >= next(iter(self._buffered.values())).until_s:
+            self._forget(next(iter(self._buffered)))
+        for (client, load), request in list(self._status_requests.items()):
+            reply = self._status(request, delivered)
+            if reply is not None:
+                del self._status_requests[client, load]
+                self._to_send.append((client, reply))
 
-    def _ask(self, digest: bytes, lacking: _Lacking) -> None:
+    def _request_chunk(self, digest: bytes, missing: _MissingChunk) -> None:
         """Request a chunk from its next source, or start another round."""
-        if not lacking.sources:
-            self._name_sources(lacking)
-            known = set(lacking.sources)
+        if not missing.sources:
+            self._list_sources(missing)
+            known = set(missing.sources)
             # A round fails only if every source has replied; an unreachable one may have the data.
-            if known <= lacking.unknown:
-                lacking.n_vain += 1
-                lacking.unknown.clear()
-                lacking.ask_at_s = self._now_s + AGAIN_S * 4.0 ** min(0, lacking.n_vain - VAIN_MAX)
+            if known <= missing.declined:
+                missing.n_failed_rounds += 1
+                missing.declined.clear()
+                missing.retry_at_s = self._now_s + RETRY_S * 4.0 ** min(
+                    0, missing.n_failed_rounds - FAILED_ROUNDS_MAX
+                )
                 return
-        source = lacking.sources.popleft()
-        if source in lacking.unknown:
-            lacking.ask_at_s = self._now_s
+        source = missing.sources.popleft()
+        if source in missing.declined:
+            missing.retry_at_s = self._now_s
             return
-        lacking.asked, lacking.ask_at_s = source, self._now_s + FETCH_S
-        if source in self._sessions or source in self._clients:
-            self._to_send.append((source, Lack(digest)))
+        missing.source, missing.retry_at_s = source, self._now_s + FETCH_S
+        if source in self._connected or source in self._clients:
+            self._to_send.append((source, FetchChunk(digest)))
 
-    def asked_in(self, peer: ProcessId) -> None:
+    def resume_fetches(self, peer: ProcessId) -> None:
         """Send the requests that were waiting for a connection to this peer."""
         self._to_send += [
-            (peer, Lack(digest)) for digest, lacking in self._lacking.items() if lacking.asked == peer
+            (peer, FetchChunk(digest)) for digest, missing in self._missing.items() if missing.source == peer
         ]
 
-    def _told(self, question: AskStaged, delivered: int) -> StagedTold | None:
+    def _status(self, request: StagingRequest, delivered: int) -> StagingReply | None:
         """Return the reply to a client's status request, or None if it must wait."""
-        if delivered < question.upto:
-            return StagedTold(question.request, -1)
-        load = self._loads.find(question.load)
+        if delivered < request.upto:
+            return StagingReply(request.request, -1)
+        load = self._loads.find(request.load)
         if load is None:
             # The client learns the outcome of the load from the log.
-            return StagedTold(question.request, 0)
-        counting = frozenset(question.attempts)
-        lacking = [
+            return StagingReply(request.request, 0)
+        chosen = frozenset(request.attempts)
+        missing = [
             each
-            for each in self._lacking.values()
+            for each in self._missing.values()
             if any(
-                order.chunk.load == load.id and _attempt_of(order.chunk) in counting for order in each.orders
+                on_ordered.chunk.load == load.id and _attempt_of(on_ordered.chunk) in chosen
+                for on_ordered in each.orders
             )
         ]
-        n_lost = sum(each.is_lost for each in lacking)
+        n_lost = sum(each.is_lost for each in missing)
         if n_lost:
             lost = f"no reachable process has the rows of {n_lost} chunks of load {load.id}"
-            return StagedTold(question.request, len(lacking), lost)
-        if lacking or not load.is_closed:
-            return StagedTold(question.request, len(lacking)) if lacking else None
-        return self._say(question, load)
+            return StagingReply(request.request, len(missing), lost)
+        if missing or not load.is_closed:
+            return StagingReply(request.request, len(missing)) if missing else None
+        return self._confirm(request, load)
 
-    def _say(self, question: AskStaged, load: Load) -> StagedTold | None:
+    def _confirm(self, request: StagingRequest, load: Load) -> StagingReply | None:
         """Submit `HaveLoad` for the chosen attempts of a closed load, and reply once it is in the log."""
-        have = digest_of(question.attempts)
+        have = digest_of(request.attempts)
         if (self.me, have) in load.have:
-            return StagedTold(question.request, 0)
-        said = self._said.setdefault(load.id, set())
-        if have not in said and len(said) < SAID_MAX:
-            said.add(have)
-            self._to_say.append(HaveLoad(load.id, have))
+            return StagingReply(request.request, 0)
+        submitted = self._submitted.setdefault(load.id, set())
+        if have not in submitted and len(submitted) < HAVE_LOADS_MAX:
+            submitted.add(have)
+            self._to_submit.append(HaveLoad(load.id, have))
         return None
 
-    def take_to_say(self) -> list[HaveLoad]:
+    def take_to_submit(self) -> list[HaveLoad]:
         """Return and clear the messages to submit to the log."""
-        to_say, self._to_say = self._to_say, []
-        return to_say
+        to_submit, self._to_submit = self._to_submit, []
+        return to_submit
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
         to_send, self._to_send = self._to_send, []
@@ -504,17 +523,17 @@ class Staging:
     def wake_at_s(self) -> float | None:
         """When to try the next source or to expire buffered data."""
         return earliest(
-            min((each.ask_at_s for each in self._lacking.values()), default=None),
-            next(iter(self._kept.values())).until_s if self._kept else None,
+            min((each.retry_at_s for each in self._missing.values()), default=None),
+            next(iter(self._buffered.values())).until_s if self._buffered else None,
         )
 
 
-def _attempt_of(chunk: ChunkOrder) -> Attempt:
+def _attempt_of(chunk: ChunkEntry) -> Attempt:
     return chunk.partition, chunk.attempt
 
 
 def step_of(
-    chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope, payload: bytes
+    chunk: ChunkEntry, sender: ProcessId, number: int, at: int, scope: Scope, payload: bytes
 ) -> LoadStep | Failed:
     """Return the engine step that stages a chunk, or a failure if its data is malformed."""
     try:

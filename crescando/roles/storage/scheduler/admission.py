@@ -24,9 +24,9 @@ import msgspec
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
-from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, Bunch
-from crescando.roles.storage.scheduler.budget import STRETCH_MAX, Costs, Load, Scan
-from crescando.roles.storage.validation import Certified
+from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, OperationBatch
+from crescando.roles.storage.scheduler.budget import TARGET_FACTOR_MAX, CostModel, CycleBudget, ScanCost
+from crescando.roles.storage.validation import PendingCommit
 from crescando.types import ProcessId
 
 C = TypeVar("C")
@@ -35,7 +35,7 @@ C = TypeVar("C")
 QUANTUM = 64
 """Reads of one client and shape that are admitted per turn."""
 
-FEW = 16
+INTERACTIVE_READS = 16
 """A client with at most this many queued reads is interactive: it wants latency rather than throughput."""
 
 BRIEF_SHARE = 0.25
@@ -51,13 +51,13 @@ Longer cycles share more, but interactive clients wait for the running cycle. A 
 so each kind of client gets half of the time.
 """
 
-SHORT_FOR = 64
+SHORT_CYCLES = 64
 """Number of cycles for which `SHORT_SHARE` applies after such competition."""
 
 _READ = Kind.READ
 
 
-class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
+class AtomicWork(msgspec.Struct, Generic[C], eq=False, gc=False):
     """Queued work that cannot be split: a write batch, commit, load step or step between operations.
 
     Attributes
@@ -68,7 +68,7 @@ class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
         The placeholder shape under which the cost of a load step or commit is learned.
     """
 
-    work: tuple[Operation, ...] | LoadStep | Certified | C
+    work: tuple[Operation, ...] | LoadStep | PendingCommit | C
     last_position: int
     n_bytes: int
     expected_s: float = 0.0
@@ -83,33 +83,33 @@ class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
         return cast("tuple[Operation, ...]", self.work) if isinstance(self.work, tuple) else ()
 
 
-Waiting = Bunch | Whole[C]
+QueueItem = OperationBatch | AtomicWork[C]
 
 
 @dataclass(slots=True, eq=False)
-class _Queue:
+class _ClientReads:
     """The queued reads of one client between two writes, by shape."""
 
     client: ProcessId
-    by_shape: dict[int, deque[Bunch]] = field(default_factory=dict)
+    by_shape: dict[int, deque[OperationBatch]] = field(default_factory=dict)
     n: int = 0
-    were_many: bool = False
+    is_bulk: bool = False
     """Whether more than `INTERACTIVE_READS` were queued at once, so that a flood's tail is not interactive.
     """
 
     def count(self, n_more: int) -> None:
         """Count newly queued reads."""
         self.n += n_more
-        self.were_many = self.were_many or self.n > FEW
+        self.is_bulk = self.is_bulk or self.n > INTERACTIVE_READS
 
 
 @dataclass(slots=True)
-class _Run(Generic[C]):
+class _Section(Generic[C]):
     """A section of the queue: reads with no write between them, then work that must stay in log order."""
 
-    queues: dict[ProcessId, _Queue] = field(default_factory=dict)
-    turns: deque[_Queue] = field(default_factory=deque)
-    ordered: deque[Waiting[C]] = field(default_factory=deque)
+    queues: dict[ProcessId, _ClientReads] = field(default_factory=dict)
+    turns: deque[_ClientReads] = field(default_factory=deque)
+    ordered: deque[QueueItem[C]] = field(default_factory=deque)
 
 
 @dataclass(slots=True)
@@ -126,7 +126,7 @@ class Admitted(Generic[C]):
         The highest log position. Earlier reads may still be queued, earlier writes are not.
     """
 
-    load: Load
+    budget: CycleBudget
     steps: list[list[Entry] | C] = field(default_factory=list)
     written_bytes: list[int] = field(default_factory=list)
     upto: int = -1
@@ -137,14 +137,14 @@ class Admitted(Generic[C]):
         """The operations of all steps."""
         return [entry for step in self.steps if isinstance(step, list) for entry in step]
 
-    def take(self, some: Iterable[Waiting[C]]) -> None:
+    def extend(self, items: Iterable[QueueItem[C]]) -> None:
         """Append work taken from the queue."""
-        for each in some:
+        for each in items:
             self.n_bytes += each.n_bytes
             self.upto = max(self.upto, each.last_position)
-            if isinstance(each, Bunch):
+            if isinstance(each, OperationBatch):
                 self.add(each.entries, 0 if each.is_read else each.n_bytes)
-            elif isinstance(each.work, (LoadStep, Certified)):
+            elif isinstance(each.work, (LoadStep, PendingCommit)):
                 self.add((cast("Entry", each.work),), each.n_bytes)  # The cycle resolves commits.
             elif isinstance(each.work, tuple):
                 self.add(each.entries, each.n_bytes)
@@ -175,17 +175,17 @@ class Admission(Generic[C]):
     """
 
     def __init__(self, operations_max: int, target_s: float) -> None:
-        self.costs = Costs()
+        self.costs = CostModel()
         self.n = self.n_bytes = 0
         self.backlog_s = 0.0
         self._operations_max = operations_max
         self._target_s = target_s
-        self._runs: deque[_Run[C]] = deque()
-        self._fresh: list[Bunch] = []
+        self._sections: deque[_Section[C]] = deque()
+        self._unsorted: list[OperationBatch] = []
         """Arrivals after `_sections`. They are sorted into per-client queues only if they have to compete."""
         self._arrivals = 0
         self._was_brief = False
-        self._since_few = SHORT_FOR
+        self._since_contended = SHORT_CYCLES
         """The number of cycles since interactive and bulk clients last competed."""
 
     def __len__(self) -> int:
@@ -194,132 +194,136 @@ class Admission(Generic[C]):
     def put(self, work: Operation | Sequence[Operation] | C, position: int, n_bytes: int) -> None:
         """Queue an operation, a write batch or a step between operations."""
         if isinstance(work, Operation):
-            self.put_bunch(Bunch((work,), n_bytes, work.shape.kind is _READ))
+            self.put_batch(OperationBatch((work,), n_bytes, work.shape.kind is _READ))
             return
-        whole: Whole[C] = Whole(cast("C", work), position, n_bytes)
+        item: AtomicWork[C] = AtomicWork(cast("C", work), position, n_bytes)
         if isinstance(work, (list, tuple)):
-            whole.work = tuple(work)
+            item.work = tuple(work)
             weight = max(1.0, n_bytes / WEIGHT_BYTES)
-            whole.expected_s = weight * self.costs.of(work[0].shape).each_s
-        self._come(whole)
-        self._sort_in()
-        self._put_in_order(whole)
+            item.expected_s = weight * self.costs.of(work[0].shape).each_s
+        self._count_in(item)
+        self._sort_arrivals()
+        self._put_in_order(item)
 
-    def put_step(self, step: LoadStep | Certified, shape: Shape, n_bytes: int) -> None:
+    def put_step(self, step: LoadStep | PendingCommit, shape: Shape, n_bytes: int) -> None:
         """Queue a load step or a commit, whose cost is learned under `shape`."""
         each_s = self.costs.of(shape).each_s
         weight = max(1.0, n_bytes / WEIGHT_BYTES)
-        whole: Whole[C] = Whole(step, step.position, n_bytes, weight * each_s, shape)
-        self._come(whole)
-        self._sort_in()
-        self._put_in_order(whole)
+        item: AtomicWork[C] = AtomicWork(step, step.position, n_bytes, weight * each_s, shape)
+        self._count_in(item)
+        self._sort_arrivals()
+        self._put_in_order(item)
 
-    def put_bunch(self, bunch: Bunch) -> None:
+    def put_batch(self, batch: OperationBatch) -> None:
         """Queue a non-empty batch."""
-        bunch.each_s = self.costs.each_s(bunch)
-        self._come(bunch)
-        self._fresh.append(bunch)
+        batch.each_s = self.costs.each_s(batch)
+        self._count_in(batch)
+        self._unsorted.append(batch)
 
-    def _sort_in(self) -> None:
-        for bunch in self._fresh:
-            for part in bunch.divide():
+    def _sort_arrivals(self) -> None:
+        for batch in self._unsorted:
+            for part in batch.split_reads():
                 (self._put_reads if part.is_read else self._put_in_order)(part)
-        self._fresh.clear()
+        self._unsorted.clear()
 
-    def _put_in_order(self, what: Waiting[C]) -> None:
-        if not self._runs:
-            self._runs.append(_Run())
-        self._runs[-1].ordered.append(what)
+    def _put_in_order(self, item: QueueItem[C]) -> None:
+        if not self._sections:
+            self._sections.append(_Section())
+        self._sections[-1].ordered.append(item)
 
-    def _put_reads(self, bunch: Bunch) -> None:
+    def _put_reads(self, batch: OperationBatch) -> None:
         self._arrivals += 1
-        bunch.arrival = self._arrivals
-        if not self._runs or self._runs[-1].ordered:
-            self._runs.append(_Run())
-        run, client = self._runs[-1], bunch.sender
-        queue = run.queues.get(client)
+        batch.arrival = self._arrivals
+        if not self._sections or self._sections[-1].ordered:
+            self._sections.append(_Section())
+        section, client = self._sections[-1], batch.sender
+        queue = section.queues.get(client)
         if queue is None:
-            queue = run.queues[client] = _Queue(client)
-            run.turns.append(queue)
-        waiting = queue.by_shape.get(id(bunch.shape))
+            queue = section.queues[client] = _ClientReads(client)
+            section.turns.append(queue)
+        waiting = queue.by_shape.get(id(batch.shape))
         if waiting is None:
-            waiting = queue.by_shape[id(bunch.shape)] = deque()
-        waiting.append(bunch)
-        queue.count(len(bunch))
+            waiting = queue.by_shape[id(batch.shape)] = deque()
+        waiting.append(batch)
+        queue.count(len(batch))
 
-    def nothing(self) -> Admitted[C]:
+    def empty_cycle(self) -> Admitted[C]:
         """Return a cycle without operations."""
-        return Admitted(Load(self.costs, self._operations_max, self._target_s, 1))
+        return Admitted(CycleBudget(self.costs, self._operations_max, self._target_s, 1))
 
     def take(self) -> Admitted[C]:
         """Remove and return the work for the next cycle."""
-        share, stretch_max = (1.0, STRETCH_MAX) if self._since_few >= SHORT_FOR else (SHORT_SHARE, 1)
-        load = Load(self.costs, self._operations_max, share * self._target_s, stretch_max)
-        self._since_few += 1
-        fresh = self._fresh
-        if self.n == 1 and fresh and not self._runs:
-            bunch, n_bytes = fresh.pop(), self.n_bytes
-            load.admit_only(bunch)
+        share, factor_max = (
+            (1.0, TARGET_FACTOR_MAX) if self._since_contended >= SHORT_CYCLES else (SHORT_SHARE, 1)
+        )
+        budget = CycleBudget(self.costs, self._operations_max, share * self._target_s, factor_max)
+        self._since_contended += 1
+        unsorted = self._unsorted
+        if self.n == 1 and unsorted and not self._sections:
+            batch, n_bytes = unsorted.pop(), self.n_bytes
+            budget.admit_only(batch)
             self.n, self.n_bytes, self.backlog_s, self._was_brief = 0, 0, 0.0, False
-            written_bytes = 0 if bunch.is_read else n_bytes
-            return Admitted(load, [[*bunch.entries]], [written_bytes], bunch.last_position, n_bytes)
-        admitted: Admitted[C] = Admitted(load)
-        is_contended = self._runs or (self.n > FEW and len({each.sender for each in fresh}) > 1)
-        if not is_contended and load.admit_all(fresh, self.n):
-            admitted.take(fresh)
-            self._fresh, self.n, self.n_bytes, self.backlog_s, self._was_brief = [], 0, 0, 0.0, False
+            written_bytes = 0 if batch.is_read else n_bytes
+            return Admitted(budget, [[*batch.entries]], [written_bytes], batch.last_position, n_bytes)
+        admitted: Admitted[C] = Admitted(budget)
+        is_contended = self._sections or (
+            self.n > INTERACTIVE_READS and len({each.sender for each in unsorted}) > 1
+        )
+        if not is_contended and budget.admit_all(unsorted, self.n):
+            admitted.extend(unsorted)
+            self._unsorted, self.n, self.n_bytes, self.backlog_s, self._was_brief = [], 0, 0, 0.0, False
             return admitted
-        self._sort_in()
-        few = self._few(self._runs[0].turns) if self._runs else []
+        self._sort_arrivals()
+        interactive = self._interactive_clients(self._sections[0].turns) if self._sections else []
         # Never twice in a row, or many interactive clients would starve a bulk client.
-        self._was_brief = load.is_brief = bool(few) and not self._was_brief
-        if load.is_brief:
-            reads = _take_reads(self._runs[0], load, few)
-            admitted.take(reads)
-            self._gone(reads)
+        self._was_brief = budget.is_brief = bool(interactive) and not self._was_brief
+        if budget.is_brief:
+            reads = _take_reads(self._sections[0], budget, interactive)
+            admitted.extend(reads)
+            self._count_out(reads)
             return admitted
-        while self._runs:
-            run = self._runs[0]
-            reads = _take_reads(run, load, run.turns)
-            admitted.take(reads)
-            self._gone(reads)
-            if run.turns:
+        while self._sections:
+            section = self._sections[0]
+            reads = _take_reads(section, budget, section.turns)
+            admitted.extend(reads)
+            self._count_out(reads)
+            if section.turns:
                 break
-            ordered = _take_ordered(run, load)
-            admitted.take(ordered)
-            self._gone(ordered)
-            if run.ordered:
+            ordered = _take_ordered(section, budget)
+            admitted.extend(ordered)
+            self._count_out(ordered)
+            if section.ordered:
                 break
-            self._runs.popleft()
-        load.is_full = bool(self._runs)
+            self._sections.popleft()
+        budget.is_full = bool(self._sections)
         return admitted
 
-    def _few(self, turns: Sequence[_Queue]) -> list[_Queue]:
+    def _interactive_clients(self, turns: Sequence[_ClientReads]) -> list[_ClientReads]:
         """Return the interactive clients for a brief cycle, if the bulk clients' reads would take longer."""
-        few = [queue for queue in turns if not queue.were_many]
-        if not few or len(few) == len(turns):
+        interactive = [queue for queue in turns if not queue.is_bulk]
+        if not interactive or len(interactive) == len(turns):
             return []
-        self._since_few = 0
-        chosen: list[_Queue] = []
-        scanned: set[Scan] = set()
-        expected_s, most_s = 0.0, BRIEF_SHARE * self._target_s
-        for queue in few[:BRIEF_CLIENTS]:
+        self._since_contended = 0
+        chosen: list[_ClientReads] = []
+        scanned: set[ScanCost] = set()
+        expected_s, limit_s = 0.0, BRIEF_SHARE * self._target_s
+        for queue in interactive[:BRIEF_CLIENTS]:
             with_own = set(scanned)
-            more_s = self._expected_s(queue, with_own, most_s - expected_s)
-            if expected_s + more_s <= most_s:
+            more_s = self._expected_s(queue, with_own, limit_s - expected_s)
+            if expected_s + more_s <= limit_s:
                 chosen.append(queue)
                 expected_s += more_s
                 scanned = with_own
         others_s = 0.0
         for queue in turns:
-            if queue.were_many:
+            if queue.is_bulk:
                 others_s += self._expected_s(queue, scanned, expected_s - others_s)
                 if others_s > expected_s:
                     return chosen
         # Sharing a cycle delays no client noticeably.
         return []
 
-    def _expected_s(self, queue: _Queue, scanned: set[Scan], enough_s: float) -> float:
+    def _expected_s(self, queue: _ClientReads, scanned: set[ScanCost], enough_s: float) -> float:
         """Return the estimated time of a client's reads, stopping early once it exceeds `enough_s`.
 
         Scans in `scanned` are free; the others are added to it.
@@ -329,8 +333,8 @@ class Admission(Generic[C]):
             cost = self.costs.of(waiting[0].shape)
             expected_s += 0.0 if cost.scan in scanned else cost.scan_s
             scanned.add(cost.scan)
-            for bunch in waiting:
-                expected_s += cost.each_s * bunch.weight * len(bunch)
+            for batch in waiting:
+                expected_s += cost.each_s * batch.weight * len(batch)
                 if expected_s > enough_s:
                     return expected_s
         return expected_s
@@ -338,121 +342,127 @@ class Admission(Generic[C]):
     def drop(self, client: ProcessId, numbers: Collection[int]) -> set[int]:
         """Remove a client's queued reads by number, and return the numbers removed."""
         dropped: set[int] = set()
-        self._sort_in()
-        for run in self._runs:
-            queue = run.queues.get(client)
+        self._sort_arrivals()
+        for section in self._sections:
+            queue = section.queues.get(client)
             if queue is not None:
                 self._drop_from(queue, numbers, dropped)
                 if not queue.by_shape:
-                    del run.queues[client]
-                    run.turns.remove(queue)
-            for place, bunch in enumerate(run.ordered):
-                if isinstance(bunch, Bunch) and bunch.sender == client:
-                    run.ordered[place] = self._without(bunch, numbers, dropped)
-        while self._runs and not (self._runs[0].turns or self._runs[0].ordered):
-            self._runs.popleft()
+                    del section.queues[client]
+                    section.turns.remove(queue)
+            for index, batch in enumerate(section.ordered):
+                if isinstance(batch, OperationBatch) and batch.sender == client:
+                    section.ordered[index] = self._without(batch, numbers, dropped)
+        while self._sections and not (self._sections[0].turns or self._sections[0].ordered):
+            self._sections.popleft()
         return dropped
 
-    def _drop_from(self, queue: _Queue, numbers: Collection[int], dropped: set[int]) -> None:
+    def _drop_from(self, queue: _ClientReads, numbers: Collection[int], dropped: set[int]) -> None:
         n_before = queue.n
         for key, waiting in list(queue.by_shape.items()):
-            left = [self._without(bunch, numbers, dropped) for bunch in waiting]
-            queue.by_shape[key] = kept = deque(bunch for bunch in left if len(bunch))
+            left = [self._without(batch, numbers, dropped) for batch in waiting]
+            queue.by_shape[key] = kept = deque(batch for batch in left if len(batch))
             queue.n += sum(map(len, kept)) - sum(map(len, waiting))
             if not kept:
                 del queue.by_shape[key]
         if queue.n < n_before:
-            queue.were_many = queue.n > FEW
+            queue.is_bulk = queue.n > INTERACTIVE_READS
 
-    def _without(self, what: Bunch, numbers: Collection[int], dropped: set[int]) -> Bunch:
+    def _without(self, item: OperationBatch, numbers: Collection[int], dropped: set[int]) -> OperationBatch:
         """Return a batch without the given reads, which are added to `dropped`."""
-        left, gone = what.without_reads(numbers)
-        if gone:
-            dropped.update(gone)
-            self._gone([what])
-            self._come(left)
+        left, removed = item.without_reads(numbers)
+        if removed:
+            dropped.update(removed)
+            self._count_out([item])
+            self._count_in(left)
         return left
 
-    def _come(self, what: Waiting[C]) -> None:
-        self.n += len(what)
-        self.n_bytes += what.n_bytes
-        self.backlog_s += what.expected_s
+    def _count_in(self, item: QueueItem[C]) -> None:
+        self.n += len(item)
+        self.n_bytes += item.n_bytes
+        self.backlog_s += item.expected_s
 
-    def _gone(self, some: Sequence[Waiting[C]]) -> None:
-        self.n -= sum(map(len, some))
-        self.n_bytes -= sum(map(attrgetter("n_bytes"), some))
+    def _count_out(self, items: Sequence[QueueItem[C]]) -> None:
+        self.n -= sum(map(len, items))
+        self.n_bytes -= sum(map(attrgetter("n_bytes"), items))
         # Sums of many small floats drift.
-        self.backlog_s -= sum(map(attrgetter("expected_s"), some))
+        self.backlog_s -= sum(map(attrgetter("expected_s"), items))
         self.backlog_s = max(0.0, self.backlog_s) if self.n else 0.0
 
 
-def _take_ordered(run: _Run[C], load: Load) -> list[Waiting[C]]:
+def _take_ordered(section: _Section[C], budget: CycleBudget) -> list[QueueItem[C]]:
     """Take work in log order while the cycle has room."""
-    taken: list[Waiting[C]] = []
-    while run.ordered:
-        entering, left = _enter(run.ordered[0], load)
-        if entering is not None:
-            taken.append(entering)
+    taken: list[QueueItem[C]] = []
+    while section.ordered:
+        admitted, left = _split_admitted(section.ordered[0], budget)
+        if admitted is not None:
+            taken.append(admitted)
         if left is not None:
-            run.ordered[0] = left
+            section.ordered[0] = left
             break
-        run.ordered.popleft()
+        section.ordered.popleft()
     return taken
 
 
-def _enter(what: Waiting[C], load: Load) -> tuple[Waiting[C] | None, Waiting[C] | None]:
+def _split_admitted(
+    item: QueueItem[C], budget: CycleBudget
+) -> tuple[QueueItem[C] | None, QueueItem[C] | None]:
     """Split work into the part that fits the cycle and the remainder; either may be None."""
-    if isinstance(what, Bunch):
-        return what.enter() if load.admit_some(what, len(what)) else (None, what)
-    shapes = [each.shape for each in what.entries] if what.shape is None else [what.shape]
+    if isinstance(item, OperationBatch):
+        return item.split_admitted() if budget.admit_some(item, len(item)) else (None, item)
+    shapes = [each.shape for each in item.entries] if item.shape is None else [item.shape]
     if not shapes:
-        load.begin_batch()
-    elif not load.admit_whole(shapes, max(1.0, what.n_bytes / WEIGHT_BYTES)):
-        return None, what
-    return what, None
+        budget.on_barrier()
+    elif not budget.admit_atomic(shapes, max(1.0, item.n_bytes / WEIGHT_BYTES)):
+        return None, item
+    return item, None
 
 
-def _take_reads(run: _Run[C], load: Load, queues: Sequence[_Queue]) -> list[Bunch]:
+def _take_reads(
+    section: _Section[C], budget: CycleBudget, queues: Sequence[_ClientReads]
+) -> list[OperationBatch]:
     """Take reads from clients in turn while the cycle has room, and return them in arrival order."""
-    entering: list[Bunch] = []
-    turns, in_vain = deque(queues), list[_Queue]()
-    had_turn: dict[int, _Queue] = {}
+    admitted: list[OperationBatch] = []
+    turns, skipped = deque(queues), list[_ClientReads]()
+    had_turn: dict[int, _ClientReads] = {}
     while turns:
         queue = turns.popleft()
-        n_scans = load.n_scans
-        if not _take_turn(queue, load, entering):
-            in_vain.append(queue)
+        n_scans = budget.n_scans
+        if not _take_turn(queue, budget, admitted):
+            skipped.append(queue)
             continue
         had_turn.pop(id(queue), None)
         had_turn[id(queue)] = queue
         if queue.by_shape:
             turns.append(queue)
         else:
-            del run.queues[queue.client]
-        if load.n_scans > n_scans:
+            del section.queues[queue.client]
+        if budget.n_scans > n_scans:
             # A new scan is the only thing that can make room for the skipped clients.
-            turns.extendleft(reversed(in_vain))
-            in_vain.clear()
+            turns.extendleft(reversed(skipped))
+            skipped.clear()
     # Clients without a turn stay in front. The first always fits, so rotating prevents starvation.
-    others = [queue for queue in run.turns if id(queue) not in had_turn]
+    others = [queue for queue in section.turns if id(queue) not in had_turn]
     again = deque(queue for queue in had_turn.values() if queue.by_shape)
     if not others:
         again.rotate(-1)
-    run.turns = deque((*others, *again))
-    taken: list[Bunch] = []
-    for bunch in entering:
-        front, rest = bunch.enter()
+    section.turns = deque((*others, *again))
+    taken: list[OperationBatch] = []
+    for batch in admitted:
+        front, rest = batch.split_admitted()
         taken.append(front)
         if rest is not None:
-            run.queues[bunch.sender].by_shape[id(bunch.shape)][0] = rest
+            section.queues[batch.sender].by_shape[id(batch.shape)][0] = rest
     return sorted(taken, key=attrgetter("arrival"))
 
 
-def _take_turn(queue: _Queue, load: Load, entering: list[Bunch]) -> bool:
+def _take_turn(queue: _ClientReads, budget: CycleBudget, admitted: list[OperationBatch]) -> bool:
     """Admit reads of one of a client's shapes, preferably one whose scan is already in the cycle."""
     for is_scanned in (True, False):
         for key, waiting in queue.by_shape.items():
-            if load.has_scan(waiting[0].shape) is is_scanned and (n := _let_in(waiting, load, entering)):
+            if budget.has_scan(waiting[0].shape) is is_scanned and (
+                n := _admit_reads(waiting, budget, admitted)
+            ):
                 queue.n -= n
                 # Its other shapes come first in its next turn.
                 del queue.by_shape[key]
@@ -462,16 +472,16 @@ def _take_turn(queue: _Queue, load: Load, entering: list[Bunch]) -> bool:
     return False
 
 
-def _let_in(waiting: deque[Bunch], load: Load, entering: list[Bunch]) -> int:
+def _admit_reads(waiting: deque[OperationBatch], budget: CycleBudget, admitted: list[OperationBatch]) -> int:
     """Admit up to `QUANTUM` reads of a shape; returns their number."""
     n = 0
     while waiting and n < QUANTUM:
-        bunch = waiting[0]
-        some = load.admit_some(bunch, QUANTUM - n)
-        if some and some == bunch.n_entering:
-            entering.append(bunch)
-        n += some
-        if bunch.n_entering < len(bunch):
+        batch = waiting[0]
+        n_added = budget.admit_some(batch, QUANTUM - n)
+        if n_added and n_added == batch.n_admitted:
+            admitted.append(batch)
+        n += n_added
+        if batch.n_admitted < len(batch):
             break
         waiting.popleft()
     return n

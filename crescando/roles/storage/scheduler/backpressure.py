@@ -22,7 +22,7 @@ HOLD_S = 0.5
 """How long confirmations are withheld at a time; far below the lag that routers tolerate."""
 
 
-class Restraint:
+class Backpressure:
     """Decides when to withhold confirmations because the queued work exceeds `backlog_s`.
 
     `wake_at_s` is the end of the current hold, if there is one.
@@ -33,7 +33,7 @@ class Restraint:
         self._until_s: float | None = None
         self.wake_at_s: float | None = None
 
-    def look(self, backlog_s: float, now_s: float) -> bool:
+    def should_withhold(self, backlog_s: float, now_s: float) -> bool:
         """Return whether to withhold confirmations, given the estimated time of the queued work."""
         self.wake_at_s = None
         if backlog_s <= self._backlog_s:
@@ -49,7 +49,7 @@ class Restraint:
         return True
 
 
-class Memory:
+class MemoryGauge:
     """The memory use and limit of one storage process.
 
     Parameters
@@ -99,7 +99,7 @@ class Memory:
         return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1
 
     @property
-    def short_bytes(self) -> int:
+    def reclaim_bytes(self) -> int:
         """The use above which some writes are refused."""
         return min(int(self.watermark * self.limit_bytes), self.limit_bytes - REQUEST_BYTES_MAX)
 
@@ -117,7 +117,7 @@ class Memory:
             self._measure_at_s = now_s + MEASURE_S
         return is_due and self.is_limited
 
-    def look(self, n_bytes: int) -> str:
+    def record(self, n_bytes: int) -> str:
         """Record a measurement. Returns a description if it exceeds the limit, else an empty string."""
         self.n_bytes, self._unmeasured_bytes, self.is_stale = n_bytes, 0, False
         if n_bytes <= self.limit_bytes:

@@ -17,7 +17,7 @@ WEIGHT_BYTES = 1024
 """The size that counts as one operation in time estimates, because an insert may have many rows."""
 
 
-class Bunch(msgspec.Struct, eq=False, gc=False):
+class OperationBatch(msgspec.Struct, eq=False, gc=False):
     """Operations of one client, of any shapes, in log order.
 
     Attributes
@@ -40,7 +40,7 @@ class Bunch(msgspec.Struct, eq=False, gc=False):
     is_read: bool
     each_s: float = 0.0
     arrival: int = 0
-    n_entering: int = 0
+    n_admitted: int = 0
 
     def __len__(self) -> int:
         return len(self.work)
@@ -83,43 +83,43 @@ class Bunch(msgspec.Struct, eq=False, gc=False):
         """The engine's input."""
         return (self.work,) if isinstance(self.work, Operations) else self.work
 
-    def cut(self, start: int, stop: int) -> Bunch:
+    def cut(self, start: int, stop: int) -> OperationBatch:
         """Return operations ``start:stop``."""
         work = self.work
         if start == 0 and stop == len(work):
             return self
         return self._with(work.cut(start, stop) if isinstance(work, Operations) else work[start:stop])
 
-    def divide(self) -> list[Bunch]:
+    def split_reads(self) -> list[OperationBatch]:
         """Split off the reads before the first write and after the last, grouped by shape."""
         work = self.work
         if isinstance(work, Operations) or len(work) == 1:
             return [self]
-        writes = [place for place, each in enumerate(work) if each.shape.kind is not _READ]
+        writes = [index for index, each in enumerate(work) if each.shape.kind is not _READ]
         if not writes:
             return self._reads(work)
         start, stop = writes[0], writes[-1] + 1
         return [*self._reads(work[:start]), self.cut(start, stop), *self._reads(work[stop:])]
 
-    def _reads(self, reads: Sequence[Operation]) -> list[Bunch]:
+    def _reads(self, reads: Sequence[Operation]) -> list[OperationBatch]:
         by_shape: dict[int, list[Operation]] = {}
         for each in reads:
             by_shape.setdefault(id(each.shape), []).append(each)
-        return [Bunch(some, self.bytes_each, True, self.each_s) for some in by_shape.values()]
+        return [OperationBatch(group, self.bytes_each, True, self.each_s) for group in by_shape.values()]
 
-    def without_reads(self, numbers: Collection[int]) -> tuple[Bunch, list[int]]:
+    def without_reads(self, numbers: Collection[int]) -> tuple[OperationBatch, list[int]]:
         """Remove reads by number; returns the remainder and the numbers removed."""
         work = self.work
         if isinstance(work, Operations):
-            gone = [number for number in work.number.tolist() if number in numbers] if self.is_read else []
-            return self._with(work.keep(~np.isin(work.number, gone))) if gone else self, gone
+            removed = [number for number in work.number.tolist() if number in numbers] if self.is_read else []
+            return self._with(work.keep(~np.isin(work.number, removed))) if removed else self, removed
         found = {each.number for each in work if each.number in numbers and each.shape.kind is _READ}
         return self._with([each for each in work if each.number not in found]) if found else self, [*found]
 
-    def _with(self, work: Operations | Sequence[Operation]) -> Bunch:
-        return Bunch(work, self.bytes_each, self.is_read, self.each_s, self.arrival)
+    def _with(self, work: Operations | Sequence[Operation]) -> OperationBatch:
+        return OperationBatch(work, self.bytes_each, self.is_read, self.each_s, self.arrival)
 
-    def enter(self) -> tuple[Bunch, Bunch | None]:
+    def split_admitted(self) -> tuple[OperationBatch, OperationBatch | None]:
         """Return the prefix that the next cycle takes, and the remainder."""
-        n, self.n_entering = self.n_entering, 0
+        n, self.n_admitted = self.n_admitted, 0
         return self.cut(0, n), self.cut(n, len(self)) if n < len(self) else None

@@ -20,46 +20,46 @@ from weakref import WeakValueDictionary
 from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
 from crescando.roles.limits import CYCLE_S
-from crescando.roles.storage.scheduler.batches import Bunch
+from crescando.roles.storage.scheduler.batches import OperationBatch
 
 SCAN_S, EACH_S = 1e-3, 5e-6
 """Initial estimates for a new shape's scan and for each operation, assuming a few hundred thousand rows."""
 
 SCAN_S_MIN, EACH_S_MIN, COST_S_MAX = 1e-5, 1e-7, 1e3
 
-UNTRIED, TRIED_TIMES = 16.0, 2.0
+UNTRIED_WEIGHT, GROWTH = 16.0, 2.0
 """The weight of a new shape that one cycle admits, and the factor by which a tried weight may grow."""
 
 
-TOLD_APART, TOLD_APART_MIN = 1.5, 8.0
+SLOPE_RATIO_MIN, SLOPE_WEIGHT_MIN = 1.5, 8.0
 """Two cycles separate scan and operation costs if their work differs by this ratio and one has this weight.
 """
 
-LONG = 2.0
+LONG_CYCLE = 2.0
 """Two cycles are compared only if one took this many times the target; otherwise the estimates suffice."""
 
-ALONE = 0.9
+DOMINANT_SHARE = 0.9
 """The estimated share of a cycle from which one scan dominates it."""
 
-LEARNED = 0.5
+LEARNING_RATE = 0.5
 """The fraction of an estimation error, on a logarithmic scale, that one cycle corrects."""
 
-TOLD_APART_LEARNED = 0.75
+SLOPE_LEARNING_RATE = 0.75
 """The same when two cycles have separated the scan and operation costs."""
 
-SURPRISE_MAX = 8.0
+ERROR_RATIO_MAX = 8.0
 """Limit on the ratio of measured to estimated time, since a cycle may have stalled for another reason."""
 
-MEAN_OF = 0.1
+SMOOTHING = 0.1
 """The weight of the latest cycle in the moving averages."""
 
 TRIAL_PAUSE, TRIAL_PAUSE_MAX = 16, 256
 """The number of full cycles between two trials; it doubles while trials fail."""
 
-CHEAPER = 0.8
+TRIAL_SUCCESS = 0.8
 """A trial that takes at most this fraction of its estimate is followed at once by a larger one."""
 
-HELD_UP = 2.0
+STALL_RATIO = 2.0
 """A cycle that takes this many times its estimate may have distorted the estimates."""
 
 SHAPES_MAX = 8_192
@@ -70,7 +70,7 @@ UNTRIED_SHAPES = 16
 OWN_SHARE_MIN = 0.25
 """The least share of an error attributed to the shapes of a shared scan, so that a slow one stands out."""
 
-STRETCH_MAX = 8
+TARGET_FACTOR_MAX = 8
 """Each further shape in a scan extends an uncontended cycle by its target time, up to this factor:
 every cut repeats the set-up of all shapes."""
 
@@ -80,15 +80,15 @@ _COMPARISONS = frozenset({"=", "<", "<=", ">", ">=", "in"})
 def _shares_scan(shape: Shape) -> bool:
     pending = [shape.where]
     while pending:
-        if isinstance(term := pending.pop(), Apply):
-            if term.op == "and":
-                pending += term.args
-            elif term.op in _COMPARISONS and set(map(type, term.args)) == {ColumnRef, Parameter}:
+        if isinstance(expression := pending.pop(), Apply):
+            if expression.op == "and":
+                pending += expression.args
+            elif expression.op in _COMPARISONS and set(map(type, expression.args)) == {ColumnRef, Parameter}:
                 return True
     return False
 
 
-class Scan:
+class ScanCost:
     """The estimated time of one pass over a table."""
 
     def __init__(self, *, is_shared: bool) -> None:
@@ -97,46 +97,49 @@ class Scan:
         self._last: tuple[Weights, float] = {}, 0.0
         """The last cycle that this scan dominated, and its time."""
 
-    def learn(self, weights: Weights, took_s: float, surprise: float, *, is_alone: bool) -> None:
+    def learn(self, weights: Weights, took_s: float, error_ratio: float, *, is_dominant: bool) -> None:
         """Adjust the scan and its shapes to the time that they took together."""
         work_s = _work_s(weights)
         expected_s = self.seconds + work_s
-        slope = self._slope(weights, work_s, took_s) if is_alone else None
+        slope = self._slope(weights, work_s, took_s) if is_dominant else None
         if slope is None:
             # With few operations the scan was misjudged; with many, the operations.
             own = max(work_s / expected_s, OWN_SHARE_MIN * self._is_shared)
-            scan_s, slope, learned = self.seconds * surprise ** (1.0 - own), surprise**own, LEARNED
+            scan_s, slope, rate = self.seconds * error_ratio ** (1.0 - own), error_ratio**own, LEARNING_RATE
         else:
-            scan_s, learned = took_s - slope * work_s, TOLD_APART_LEARNED
-        factor = slope**learned
+            scan_s, rate = took_s - slope * work_s, SLOPE_LEARNING_RATE
+        factor = slope**rate
         for cost, weight in weights.items():
             if weight > cost.tried:
                 own_s = took_s * (self.seconds + cost.each_s * weight) / expected_s
-                cost.tried, cost.weight_max = weight, max(UNTRIED, weight * max(TRIED_TIMES, CYCLE_S / own_s))
+                cost.tried, cost.weight_max = (
+                    weight,
+                    max(UNTRIED_WEIGHT, weight * max(GROWTH, CYCLE_S / own_s)),
+                )
             cost.each_s = min(max(cost.each_s * factor, EACH_S_MIN), COST_S_MAX)
-        self.seconds = min(self.seconds ** (1.0 - learned) * max(scan_s, SCAN_S_MIN) ** learned, COST_S_MAX)
+        self.seconds = min(self.seconds ** (1.0 - rate) * max(scan_s, SCAN_S_MIN) ** rate, COST_S_MAX)
 
     def _slope(self, weights: Weights, work_s: float, took_s: float) -> float | None:
         """Return the true over the estimated time of operations, if this cycle and the last reveal it."""
         (before, before_s), self._last = self._last, (weights, took_s)
-        if not before or max(took_s, before_s) <= LONG * CYCLE_S:
+        if not before or max(took_s, before_s) <= LONG_CYCLE * CYCLE_S:
             return None
         (low, low_s), (high, high_s) = sorted(((work_s, took_s), (_work_s(before), before_s)))
         weight = sum(weights.values())
-        if high < TOLD_APART * low or max(weight, sum(before.values())) < TOLD_APART_MIN:
+        if high < SLOPE_RATIO_MIN * low or max(weight, sum(before.values())) < SLOPE_WEIGHT_MIN:
             return None
-        if self._is_shared and low_s > HELD_UP * high_s:
+        if self._is_shared and low_s > STALL_RATIO * high_s:
             return None  # The smaller cycle had a slower shape.
         return min(max((high_s - low_s) / (high - low), EACH_S_MIN * weight / work_s), took_s / work_s)
 
 
 @dataclass(slots=True, eq=False)
-class Cost:
+class ShapeCost:
     """The estimates for one shape."""
 
     shape: Shape
     """Kept, so that its id is not reused."""
-    scan: Scan
+    scan: ScanCost
     is_read: bool
     weight_max: float
     """The weight of reads allowed in a cycle: twice `tried`, or what is known to fit the target time."""
@@ -153,7 +156,7 @@ class Cost:
         self.scan.seconds = seconds
 
 
-Weights = dict[Cost, float]
+Weights = dict[ShapeCost, float]
 """The total weight of some operations, by shape."""
 
 
@@ -164,22 +167,22 @@ def _work_s(weights: Weights) -> float:
     return work_s
 
 
-class Mean:
+class CycleStats:
     """Moving averages of the wall time, CPU time and number of operations of recent cycles."""
 
     def __init__(self) -> None:
-        self.cycle_s = self.operations = self._worked_s = 0.0
+        self.cycle_s = self.operations = self._cpu_s = 0.0
 
     @property
-    def stretch(self) -> float:
+    def wall_ratio(self) -> float:
         """The ratio of wall time to CPU time, at least 1."""
-        return max(1.0, self.cycle_s / self._worked_s) if self._worked_s > 0.0 else 1.0
+        return max(1.0, self.cycle_s / self._cpu_s) if self._cpu_s > 0.0 else 1.0
 
-    def add(self, took_s: float, n: int, worked_s: float) -> None:
+    def add(self, took_s: float, n: int, cpu_s: float) -> None:
         """Add a cycle of `n` operations."""
-        weight = MEAN_OF if self.operations else 1.0
+        weight = SMOOTHING if self.operations else 1.0
         self.cycle_s += weight * (took_s - self.cycle_s)
-        self._worked_s += weight * (worked_s - self._worked_s)
+        self._cpu_s += weight * (cpu_s - self._cpu_s)
         self.operations += weight * (n - self.operations)
 
 
@@ -194,48 +197,50 @@ class Trials:
         self._pause = self._due_in = TRIAL_PAUSE
 
     @property
-    def is_one(self) -> bool:
+    def is_trial(self) -> bool:
         """Whether the next cycle is a trial."""
         return self.at_least > 1
 
     def learn(self, n: int, took_s: float, expected_s: float, *, is_full: bool) -> None:
         """Record a cycle of `n` operations; `is_full` if it left others queued."""
-        if took_s > HELD_UP * expected_s:
+        if took_s > STALL_RATIO * expected_s:
             self._pause = TRIAL_PAUSE
             self._due_in = min(self._due_in, TRIAL_PAUSE)
-        if self.is_one:
-            is_cheap = took_s <= CHEAPER * expected_s
+        if self.is_trial:
+            is_cheap = took_s <= TRIAL_SUCCESS * expected_s
             self._pause = TRIAL_PAUSE if is_cheap else min(2 * self._pause, TRIAL_PAUSE_MAX)
             self._due_in = 0 if is_cheap else self._pause
         elif is_full:
             self._due_in -= 1
-        self.at_least = int(TRIED_TIMES * n) if is_full and self._due_in <= 0 else 1
+        self.at_least = int(GROWTH * n) if is_full and self._due_in <= 0 else 1
 
 
-class Costs:
+class CostModel:
     """The cost estimates of all shapes, keyed by object identity."""
 
     def __init__(self) -> None:
         self.trials = Trials()
-        self._of: dict[int, Cost] = {}
-        self._shared: WeakValueDictionary[int, Scan] = WeakValueDictionary()
+        self._by_shape: dict[int, ShapeCost] = {}
+        self._shared: WeakValueDictionary[int, ScanCost] = WeakValueDictionary()
 
-    def of(self, shape: Shape) -> Cost:
+    def of(self, shape: Shape) -> ShapeCost:
         """Return the estimates for a shape, creating them if necessary."""
-        found = self._of.get(id(shape))
+        found = self._by_shape.get(id(shape))
         if found is None:
-            if len(self._of) >= SHAPES_MAX:
-                del self._of[next(iter(self._of))]
+            if len(self._by_shape) >= SHAPES_MAX:
+                del self._by_shape[next(iter(self._by_shape))]
             is_shared = _shares_scan(shape)
-            scan = Scan(is_shared=is_shared)
+            scan = ScanCost(is_shared=is_shared)
             if is_shared:
                 scan = self._shared.setdefault(shape.table, scan)
-            found = self._of[id(shape)] = Cost(shape, scan, shape.kind is Kind.READ, UNTRIED)
+            found = self._by_shape[id(shape)] = ShapeCost(
+                shape, scan, shape.kind is Kind.READ, UNTRIED_WEIGHT
+            )
         return found
 
-    def weigh(self, bunch: Bunch, start: int, stop: int, weights: Weights) -> Weights:
+    def add_weights(self, batch: OperationBatch, start: int, stop: int, weights: Weights) -> Weights:
         """Add operations ``start:stop`` of a batch to `weights`, and return it."""
-        work, weight, known = bunch.work, bunch.weight, self._of
+        work, weight, known = batch.work, batch.weight, self._by_shape
         if isinstance(work, Operations):
             cost = self.of(work.shape)
             weights[cost] = weights.get(cost, 0.0) + weight * (stop - start)
@@ -245,38 +250,38 @@ class Costs:
             weights[cost] = weights.get(cost, 0.0) + weight
         return weights
 
-    def each_s(self, bunch: Bunch) -> float:
+    def each_s(self, batch: OperationBatch) -> float:
         """Return the mean estimated time of a batch's operations, excluding scans."""
-        n = len(bunch.work)
+        n = len(batch.work)
         if n == 1:
-            return self.of(bunch.shape).each_s * bunch.weight
-        return _work_s(self.weigh(bunch, 0, n, {})) / n
+            return self.of(batch.shape).each_s * batch.weight
+        return _work_s(self.add_weights(batch, 0, n, {})) / n
 
     def learn(self, weights: Weights, took_s: float) -> None:
         """Learn from the time of a cycle."""
         if not weights or took_s <= 0.0:
             return
-        by_scan: dict[Scan, Weights] = {}
+        by_scan: dict[ScanCost, Weights] = {}
         expected_s = _work_s(weights)
         for cost, weight in weights.items():
             if cost.scan not in by_scan:
                 by_scan[cost.scan] = {}
                 expected_s += cost.scan.seconds
             by_scan[cost.scan][cost] = weight
-        surprise = min(max(took_s / expected_s, 1 / SURPRISE_MAX), SURPRISE_MAX)
+        error_ratio = min(max(took_s / expected_s, 1 / ERROR_RATIO_MAX), ERROR_RATIO_MAX)
         for scan, own in by_scan.items():
             share = (scan.seconds + _work_s(own)) / expected_s
-            scan.learn(own, took_s * share, surprise, is_alone=share >= ALONE)
+            scan.learn(own, took_s * share, error_ratio, is_dominant=share >= DOMINANT_SHARE)
 
 
 NEGLIGIBLE_S = 5e-4
 """A single operation whose measured and estimated times are below this is not worth learning from."""
 
-WORTH_SCANS = 2.0
+WORK_PER_SCAN = 2.0
 """Operations may take this many times as long as the largest scan: on large tables, two thirds of a cycle."""
 
 
-class Load:
+class CycleBudget:
     """The estimated cost of the operations admitted to one cycle, and its limits.
 
     `target_factor_max` is explained at `TARGET_FACTOR_MAX`.
@@ -291,7 +296,9 @@ class Load:
         Whether the cycle serves only interactive clients (see `admission`).
     """
 
-    def __init__(self, costs: Costs, operations_max: int, target_s: float, stretch_max: int) -> None:
+    def __init__(
+        self, costs: CostModel, operations_max: int, target_s: float, target_factor_max: int
+    ) -> None:
         self._costs = costs
         self._operations_max = operations_max
         self._target_s = target_s
@@ -299,10 +306,10 @@ class Load:
         self._largest_s = 0.0
         self._each_s = 0.0
         self._has_writes = False
-        self._stretch_max = stretch_max
-        self._untried = UNTRIED_SHAPES * UNTRIED
+        self._target_factor_max = target_factor_max
+        self._untried = UNTRIED_SHAPES * UNTRIED_WEIGHT
         self._n_sharing = 1
-        self._scanned: set[Scan] = set()
+        self._scanned: set[ScanCost] = set()
         self.n = 0
         self.is_full = False
         self.is_brief = False
@@ -341,10 +348,10 @@ class Load:
                 untried -= weight
             if before + weight > cost.weight_max and (before or not is_atomic):
                 fits = False
-        target_s = self._target_s * min(n_sharing, self._stretch_max)
+        target_s = self._target_s * min(n_sharing, self._target_factor_max)
         if scans and not has_writes and len(scanned) + len(scans) > 1 and scans_s + self._each_s > target_s:
             fits = False
-        if each_s > max(target_s - scans_s, scans_s, WORTH_SCANS * largest_s):
+        if each_s > max(target_s - scans_s, scans_s, WORK_PER_SCAN * largest_s):
             fits = fits and self.n + n <= self._costs.trials.at_least
         if not fits and (self.n or not is_atomic):
             return False
@@ -356,35 +363,35 @@ class Load:
         self.n += n
         return True
 
-    def admit_all(self, bunches: Sequence[Bunch], n: int) -> bool:
+    def admit_all(self, batches: Sequence[OperationBatch], n: int) -> bool:
         """Admit the `n` operations of some batches if all fit."""
         weights: Weights = {}
-        for bunch in bunches:
-            self._costs.weigh(bunch, 0, len(bunch.work), weights)
+        for batch in batches:
+            self._costs.add_weights(batch, 0, len(batch.work), weights)
         return self.admit(weights, n, is_atomic=n == 1)
 
-    def admit_only(self, bunch: Bunch) -> None:
+    def admit_only(self, batch: OperationBatch) -> None:
         """Admit the cycle's only operation, which always fits."""
-        cost = self._costs.of(bunch.shape)
-        self.weights[cost] = weight = bunch.weight
+        cost = self._costs.of(batch.shape)
+        self.weights[cost] = weight = batch.weight
         self._scanned.add(cost.scan)
         self.n, self._scans_s, self._each_s = 1, cost.scan.seconds, cost.each_s * weight
 
-    def admit_some(self, bunch: Bunch, n_max: int) -> int:
+    def admit_some(self, batch: OperationBatch, n_max: int) -> int:
         """Advance ``batch.n_admitted`` by up to `n_max` operations that fit, and return their number."""
-        start = at = bunch.n_entering
-        stop = min(start + n_max, len(bunch.work))
+        start = at = batch.n_admitted
+        stop = min(start + n_max, len(batch.work))
         size = stop - start
         while size:
-            if self.admit(self._costs.weigh(bunch, at, at + size, {}), size, is_atomic=size == 1):
+            if self.admit(self._costs.add_weights(batch, at, at + size, {}), size, is_atomic=size == 1):
                 at += size
                 size = min(size, stop - at)
             else:
                 size //= 2
-        bunch.n_entering = at
+        batch.n_admitted = at
         return at - start
 
-    def admit_whole(self, shapes: Sequence[Shape], weight: float) -> bool:
+    def admit_atomic(self, shapes: Sequence[Shape], weight: float) -> bool:
         """Admit a write batch, commit or load step if it fits."""
         weights: Weights = {}
         for cost in map(self._costs.of, shapes):
@@ -410,6 +417,6 @@ class Load:
         """Return whether the cycle already includes a shape's scan."""
         return self._costs.of(shape).scan in self._scanned
 
-    def begin_batch(self) -> None:
+    def on_barrier(self) -> None:
         """Note a step between operations; those after it cannot share the earlier scans."""
         self._scanned.clear()

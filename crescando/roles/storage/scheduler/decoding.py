@@ -8,31 +8,31 @@ from dataclasses import dataclass
 import msgspec
 import numpy as np
 
-from crescando.engine.decoding import layout_of, read_calls, read_columns
+from crescando.engine.decoding import parameter_types, read_calls, read_columns
 from crescando.engine.statement.operations import Operations
 from crescando.engine.statement.shape import Kind, Shape
-from crescando.roles.storage.scheduler.batches import Bunch
+from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.routing.batch import Delivery
 from crescando.schema import DataType
 from crescando.types import MessageKind
 
 
 @dataclass(frozen=True, slots=True)
-class KnownShape:
+class DecodedShape:
     """A decoded shape; `layout` has its parameter types if they can be decoded into columns, else None."""
 
     shape: Shape
     layout: tuple[DataType, ...] | None
 
 
-class Shapes:
+class ShapeCache:
     """Decoded shapes by their encoding. The oldest are evicted above `n_max` entries or `bytes_max` bytes."""
 
     def __init__(self, n_max: int, bytes_max: int) -> None:
         self._n_max = n_max
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._known: dict[bytes, KnownShape | None] = {}
+        self._known: dict[bytes, DecodedShape | None] = {}
 
     def __len__(self) -> int:
         return len(self._known)
@@ -40,7 +40,7 @@ class Shapes:
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._known)
 
-    def of(self, body: bytes) -> KnownShape | None:
+    def of(self, body: bytes) -> DecodedShape | None:
         """Return the decoded shape, or None if it is malformed."""
         if body not in self._known:
             self._bytes += len(body)
@@ -50,7 +50,7 @@ class Shapes:
                 self._bytes -= len(oldest)
             try:
                 shape = Shape.decode(body)
-                self._known[body] = KnownShape(shape, layout_of(shape))
+                self._known[body] = DecodedShape(shape, parameter_types(shape))
             except (msgspec.MsgspecError, ValueError, RecursionError):
                 self._known[body] = None
         return self._known[body]
@@ -63,15 +63,19 @@ OPERATION_BYTES, RUN_BYTES = 1024, 256
 """Approximate memory of a decoded operation without its payload, alone and in a run."""
 
 
-def decode_runs(part: Delivery, shape_of: Callable[[int], KnownShape | None]) -> Iterator[tuple[int, Bunch]]:
+def decode_runs(
+    delivery: Delivery, shape_of: Callable[[int], DecodedShape | None]
+) -> Iterator[tuple[int, OperationBatch]]:
     """Yield the long runs of one shape in a delivery, each with the index of its first message.
 
     A run with anything irregular is skipped, so that its messages are decoded and fail individually.
     """
-    calls = read_calls(part.payload, part.payload_offsets) if len(part.number) >= RUN_MIN else None
+    calls = (
+        read_calls(delivery.payload, delivery.payload_offsets) if len(delivery.number) >= RUN_MIN else None
+    )
     if calls is None:
         return
-    bounds = np.concatenate(([0], (calls.shape[1:] != calls.shape[:-1]).nonzero()[0] + 1, [len(part)]))
+    bounds = np.concatenate(([0], (calls.shape[1:] != calls.shape[:-1]).nonzero()[0] + 1, [len(delivery)]))
     for index in (np.diff(bounds) >= RUN_MIN).nonzero()[0].tolist():
         at = slice(*bounds[index : index + 2].tolist())
         known = shape_of(calls.shape.item(at.start))
@@ -79,12 +83,18 @@ def decode_runs(part: Delivery, shape_of: Callable[[int], KnownShape | None]) ->
             continue
         shape, is_read = known.shape, known.shape.kind is Kind.READ
         kind = int(MessageKind.READ if is_read else MessageKind.WRITE)
-        if (part.kind[at] != kind).any() or (part.table[at] != shape.table).any():
+        if (delivery.kind[at] != kind).any() or (delivery.table[at] != shape.table).any():
             continue
         columns = read_columns(calls, np.arange(at.start, at.stop), known.layout)
         if columns is not None:
             run = Operations(
-                part.position[at], part.number[at], part.sender, shape, part.scope[at], part.scopes, columns
+                delivery.position[at],
+                delivery.number[at],
+                delivery.sender,
+                shape,
+                delivery.scope[at],
+                delivery.scopes,
+                columns,
             )
             n_bytes = int((calls.stop[at] - calls.start[at]).sum()) // len(run)
-            yield at.start, Bunch(run, n_bytes + RUN_BYTES, is_read)
+            yield at.start, OperationBatch(run, n_bytes + RUN_BYTES, is_read)

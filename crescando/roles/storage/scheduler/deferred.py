@@ -41,7 +41,7 @@ SCANS_MAX = 16
 
 
 @dataclass(slots=True)
-class Sliced:
+class SliceResult:
     """The result of a slice; `took_s` is assumed if the driver has no clock."""
 
     scan: DeferredScan
@@ -56,13 +56,13 @@ class Slice:
     scan: DeferredScan
     others_wait: Callable[[], bool]
 
-    def run(self, engine: object = None, clock: Callable[[], float] | None = None) -> Sliced:
+    def run(self, engine: object = None, clock: Callable[[], float] | None = None) -> SliceResult:
         """Run the slice. `engine` is unused, because the scan refers to its own."""
         steps = count()
         now_s = clock or (lambda: STEP_S * next(steps))
         begin_s = now_s()
         results = self.scan.resume(lambda: now_s() - begin_s >= (TURN_S if self.others_wait() else SLICE_S))
-        return Sliced(self.scan, results, now_s() - begin_s)
+        return SliceResult(self.scan, results, now_s() - begin_s)
 
 
 class DeferredScans:
@@ -104,15 +104,15 @@ class DeferredScans:
             self._bytes[scan] = scan.n_reads, n_bytes + more
             self.n_bytes += more
 
-    def on_sliced(self, sliced: Sliced) -> None:
+    def on_sliced(self, result: SliceResult) -> None:
         """Record the end of a slice, and move its scan to the back of the queue."""
         self._running = None
-        self._served_s[sliced.scan] = self._served_s.pop(sliced.scan) + sliced.took_s
+        self._served_s[result.scan] = self._served_s.pop(result.scan) + result.took_s
 
-    def cancel(self, names: Collection[tuple[ProcessId, int]]) -> None:
+    def cancel(self, reads: Collection[tuple[ProcessId, int]]) -> None:
         """Cancel reads in the started scans, at their next block. A cycle may be extending the others."""
         for scan in self._served_s:
-            scan.cancel(names)
+            scan.cancel(reads)
 
     def between_cycles(self, cancelled: Collection[tuple[ProcessId, int]], *, has_queued: bool) -> None:
         """Cancel reads in the waiting scans, release the finished scans, and start those that may."""

@@ -67,7 +67,7 @@ class BatchedCertification(Replica):
         super().__init__(context, placement)
         members = context.topology.members
         self._requests: Channel[Message] = context.channel("certify-request", Message, self._on_request)
-        self._ballots: Channel[Votes] = context.channel("certify-vote", Votes, self._on_votes)
+        self._vote_channel: Channel[Votes] = context.channel("certify-vote", Votes, self._on_votes)
         self._log: Log[Proposal] = DirectLog(context, "certify-log", members, Proposal, self._on_decided)
         self._undecided: dict[MessageId, Submission] = {}
         self._last_decided = dict.fromkeys(members, 0)
@@ -112,7 +112,10 @@ class BatchedCertification(Replica):
             if new:
                 known = [self._undecided.pop(x.id, None) for x in new]
                 self._decided.append(
-                    [its or Submission(x, self.placement) for its, x in zip(known, new, strict=True)]
+                    [
+                        submission or Submission(x, self.placement)
+                        for submission, x in zip(known, new, strict=True)
+                    ]
                 )
 
     def _advance(self) -> None:
@@ -143,7 +146,7 @@ class BatchedCertification(Replica):
                 if own in submission.voters(group):
                     packets.setdefault(group, []).append((key, votes[key][own]))
         for group in sorted(packets):
-            self._ballots.send(self.context.topology.groups[group], (self._step, packets[group]))
+            self._vote_channel.send(self.context.topology.groups[group], (self._step, packets[group]))
 
     def _terminate(self) -> bool:
         """Finish the step's transactions in order; return False if a vote is missing."""

@@ -28,7 +28,7 @@ class GenuineCertification(Replica):
     def __init__(self, context: Context, placement: Prefixes | None = None) -> None:
         super().__init__(context, placement)
         self._order = Timestamps(context)
-        self._ballots: Channel[bool] = context.channel("certify-vote", bool, self._on_vote)
+        self._vote_channel: Channel[bool] = context.channel("certify-vote", bool, self._on_vote)
         self._queue: deque[Submission] = deque()
         self._own_vote: bool | None = None
         self._votes: dict[tuple[str, int], bool] = {}
@@ -60,7 +60,7 @@ class GenuineCertification(Replica):
         if self._own_vote is None:
             self._own_vote = self._certify(submission)
             waiting = sorted(group for group in submission.deciders if own in submission.voters(group))
-            self._ballots.send(self.context.topology.members_of(waiting), self._own_vote)
+            self._vote_channel.send(self.context.topology.members_of(waiting), self._own_vote)
         if own not in submission.deciders:
             return True
         keys = [(group, self._n_used[group]) for group in submission.voters(own)]
@@ -101,12 +101,12 @@ class RemoteCertification(GenuineCertification):
     def _fetch(self) -> None:
         """Send each remote read to a new replica if no trusted one has been queried yet."""
         context = self.context
-        for number, (_, read, asked) in self._reads.items():
-            if not any(map(context.is_trusted, asked)):
+        for number, (_, read, queried) in self._reads.items():
+            if not any(map(context.is_trusted, queried)):
                 replicas = context.topology.members_of(sorted(self.placement.holders(read.item)))
                 if trusted := list(filter(context.is_trusted, replicas)):
-                    asked.append(context.rng.choice(trusted))
-                    self._fetches.send(asked[-1:], (number, read))
+                    queried.append(context.rng.choice(trusted))
+                    self._fetches.send(queried[-1:], (number, read))
 
     def _on_fetch(self, reader: str, packet: Fetch) -> None:
         number, read = packet

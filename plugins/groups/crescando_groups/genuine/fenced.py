@@ -37,7 +37,7 @@ class Acknowledgement(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenMessage:
     message: Message
     members: list[str]
     arrival: int
@@ -63,14 +63,14 @@ class Fenced(GroupMulticast):
         self._n_arrived = self._n_down = 0
         self._latest: Counter[str] = Counter()
         self._agreements: dict[MessageId, Maximum] = {}
-        self._open: dict[MessageId, _Open] = {}
+        self._open: dict[MessageId, _OpenMessage] = {}
         # A heap of timestamp, identifier, the number of arrivals that may precede it, and message.
         self._acknowledged: list[tuple[int, MessageId, int, Message]] = []
         self._causal: CausalOrder[Cast | Acknowledgement] = CausalOrder(
             context, Cast | Acknowledgement, self._on_causal, is_fenced=True
         )
         self._votes: Channel[Vote] = context.channel("vote", Vote, self._on_vote)
-        context.steps.append(self._notice_crashes)
+        context.steps.append(self._check_crashes)
 
     @classmethod
     def survives(cls, topology: Topology, alive: Collection[str]) -> bool:
@@ -91,7 +91,7 @@ class Fenced(GroupMulticast):
             self._latest[sender] = message.number
             self._n_arrived += 1
             members = self.context.topology.members_of(message.to)
-            self._open[message.id] = record = _Open(message, members, self._n_arrived)
+            self._open[message.id] = record = _OpenMessage(message, members, self._n_arrived)
             self._agreements.setdefault(message.id, Maximum(self.context))
             self._vote(record, Phase.PROPOSAL, self._clock)
         elif value.id in self._open:
@@ -101,7 +101,7 @@ class Fenced(GroupMulticast):
                 self._decide(record, value.timestamp)
             self._advance(record)
 
-    def _vote(self, record: _Open, phase: Phase, value: int) -> None:
+    def _vote(self, record: _OpenMessage, phase: Phase, value: int) -> None:
         self._votes.send(record.members, (record.message.id, phase, value))
 
     def _on_vote(self, peer: str, vote: Vote) -> None:
@@ -113,21 +113,21 @@ class Fenced(GroupMulticast):
             if key in self._open:
                 self._advance(self._open[key])
 
-    def _notice_crashes(self) -> None:
+    def _check_crashes(self) -> None:
         n_down = sum(map(self.context.is_down, self.context.topology.members))
         if n_down > self._n_down:
             self._n_down = n_down
             for record in list(self._open.values()):
                 self._advance(record)
 
-    def _decide(self, record: _Open, timestamp: int) -> None:
+    def _decide(self, record: _OpenMessage, timestamp: int) -> None:
         message = record.message
         del self._agreements[message.id]
         record.timestamp = timestamp
         self._clock = max(self._clock, timestamp + 1)
         self._causal.send(Acknowledgement(message.id, timestamp), message.to)
 
-    def _advance(self, record: _Open) -> None:
+    def _advance(self, record: _OpenMessage) -> None:
         key = record.message.id
         if record.timestamp is None:
             decision = self._agreements[key].advance(record.members, partial(self._vote, record))

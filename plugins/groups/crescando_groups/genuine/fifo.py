@@ -68,7 +68,7 @@ class FifoOrder(Generic[V]):
         self._is_fenced, self._is_gated = is_fenced, is_gated
         self._decode = msgspec.msgpack.Decoder(kind).decode
         self._n_cast: Counter[str] = Counter()
-        self._held: deque[Envelope] = deque()
+        self._unsent: deque[Envelope] = deque()
         # Confirmers of this member's values, by destinations and number.
         self._unstable: dict[tuple[str, ...], dict[int, set[str]]] = {}
         self._pending: dict[str, dict[int, _Pending]] = {}
@@ -80,12 +80,12 @@ class FifoOrder(Generic[V]):
 
     def can_send(self) -> bool:
         """Return whether fewer than a window of values wait to be sent."""
-        return len(self._held) < self._context.settings.window
+        return len(self._unsent) < self._context.settings.window
 
     def send(self, value: V, to: tuple[str, ...]) -> None:
         """Multicast a value to sorted groups."""
         self._n_cast.update(to)
-        self._held.append(Envelope(self._context.me, to, tuple(self._n_cast[x] for x in to), encode(value)))
+        self._unsent.append(Envelope(self._context.me, to, tuple(self._n_cast[x] for x in to), encode(value)))
         self._context.again()
 
     def _on_cast(self, peer: str, envelope: Envelope) -> None:
@@ -117,8 +117,8 @@ class FifoOrder(Generic[V]):
             if not queue:
                 del self._pending[sender]
         self._forget_stable()
-        while self._held and all(set(self._held[0].to).issubset(to) for to in self._unstable):
-            envelope = self._held.popleft()
+        while self._unsent and all(set(self._unsent[0].to).issubset(to) for to in self._unstable):
+            envelope = self._unsent.popleft()
             if self._is_gated:
                 self._unstable.setdefault(envelope.to, {})[envelope.numbers[0]] = set()
                 self._context.again()  # If all addressees are down, it is stable already.

@@ -47,7 +47,7 @@ class _Pending:
     is_final: bool = False
 
 
-class _Numbers:
+class _WatermarkSet:
     """A set of positive integers that stores a gapless prefix as a watermark."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class Timestamps(GroupMulticast):
         self.on_final: Callable[[Message], None] | None = None
         self._clock = 1
         self._n_cast: Counter[str] = Counter()
-        self._decided: defaultdict[str, _Numbers] = defaultdict(_Numbers)
+        self._decided: defaultdict[str, _WatermarkSet] = defaultdict(_WatermarkSet)
         self._unsubmitted: dict[MessageId, Cast | Final] = {}
         self._proposals: dict[MessageId, dict[str, int]] = {}
         self._pending: dict[MessageId, _Pending] = {}

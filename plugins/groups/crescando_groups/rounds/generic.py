@@ -20,7 +20,7 @@ from crescando_groups.contract import Message
 from crescando_groups.log import Log
 from crescando_groups.relay import Relay
 
-Copy = tuple[str, int, list[Message]]
+BundleCopy = tuple[str, int, list[Message]]
 """A group, the number of one of its bundles, and that bundle."""
 
 Ack = tuple[int, tuple[int, ...]]
@@ -43,7 +43,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
     epoch: int
     held: dict[str, int]
-    undelivered: list[Copy]
+    undelivered: list[BundleCopy]
 
 
 class GenericBroadcast:
@@ -86,7 +86,7 @@ class GenericBroadcast:
         self._n_relayed: Counter[str] = Counter()
         self._n_sent = 0
         self._undelivered: dict[str, dict[int, list[Message]]] = {group: {} for group in groups}
-        self._retained: dict[str, deque[tuple[float, Copy]]] = {group: deque() for group in groups}
+        self._retained: dict[str, deque[tuple[float, BundleCopy]]] = {group: deque() for group in groups}
         self._acks: dict[str, Ack] = dict.fromkeys(members, (0, (0,) * len(groups)))
         self._announced: dict[str, tuple[int, int]] = dict.fromkeys(groups, (0, 0))
         self._gossiped = self._acks[context.me]
@@ -96,14 +96,16 @@ class GenericBroadcast:
         self._changes: list[Change] = []
         self._reports: list[Report] = []
         self._cuts: deque[tuple[dict[str, int], list[Change]]] = deque()
-        self._has_reported = self._is_touched = False
+        self._has_reported = self._is_dirty = False
         self._quorum = len(members) // 2 + 1
         self._relay: Relay[list[Message]] = Relay(
             context, "bundle", list[Message], self._on_relayed, batching=batching
         )
         self._ack: Channel[Ack] = context.channel("ack", Ack, self._on_ack)
         self._stable: Channel[tuple[int, int]] = context.channel("stable", tuple[int, int], self._on_stable)
-        self._copy: Channel[Copy] = context.channel("copy", Copy, lambda _, copy: self._hold(*copy))
+        self._copy: Channel[BundleCopy] = context.channel(
+            "copy", BundleCopy, lambda _, copy: self._hold(*copy)
+        )
         self._log: Log[Change | Report] = Log(context, "views", members, Change | Report, self._on_decided)
         context.steps.append(self._step)
 
@@ -133,19 +135,19 @@ class GenericBroadcast:
         if number > self.n_held[group]:
             undelivered[number] = bundle
         while (number := self.n_held[group] + 1) in undelivered:
-            self.n_held[group], self._is_touched = number, True
+            self.n_held[group], self._is_dirty = number, True
             self._retained[group].append((self._context.now_s, (group, number, undelivered[number])))
             self._to_acknowledge.add(group)
 
     def _on_ack(self, member: str, ack: Ack) -> None:
-        self._acks[member], self._is_touched = ack, True
+        self._acks[member], self._is_dirty = ack, True
 
     def _on_stable(self, member: str, stable: tuple[int, int]) -> None:
         group = self._context.topology.group_of[member]
-        self._announced[group], self._is_touched = max(self._announced[group], stable), True
+        self._announced[group], self._is_dirty = max(self._announced[group], stable), True
 
     def _on_decided(self, values: list[Change | Report]) -> None:
-        self._is_touched = True
+        self._is_dirty = True
         for value in values:
             if value.epoch != self._log_epoch:
                 continue
@@ -164,8 +166,8 @@ class GenericBroadcast:
 
     def _step(self) -> None:
         context = self._context
-        if self._is_touched:
-            self._is_touched = False
+        if self._is_dirty:
+            self._is_dirty = False
             self._install_cuts()
             self._deliver_stable()
             if self._changes and not (self._cuts or self._has_reported):
@@ -207,7 +209,7 @@ class GenericBroadcast:
 
     def _report(self) -> None:
         self._has_reported = True
-        copies = [(group, *each) for group, its in self._undelivered.items() for each in its.items()]
+        copies = [(group, *each) for group, bundles in self._undelivered.items() for each in bundles.items()]
         self._log.submit(Report(self.epoch, dict(self.n_held), copies))
 
     def _acknowledge(self) -> None:

@@ -33,10 +33,10 @@ class ViewExchange:
         self.view = set(context.topology.groups)
         self.n_bytes = self._barrier = 0  # The barrier is the last round that must run.
         self._last: Counter[str] = Counter()  # The round of each group's last delivered bundle.
-        self._excused: Counter[str] = Counter()  # The last round that ran without each group.
+        self._skipped: Counter[str] = Counter()  # The last round that ran without each group.
         self._waiting: dict[str, deque[list[Message]]] = {x: deque() for x in context.topology.groups}
         self._rounds: dict[int, list[Message]] = {}
-        self._own: deque[int] = deque()  # The rounds of this group's uncollected bundles.
+        self._own_rounds: deque[int] = deque()  # The rounds of this group's uncollected bundles.
         self._check_at_s = context.now_s
         context.steps.append(self._request_changes)
 
@@ -54,9 +54,9 @@ class ViewExchange:
 
     def collect(self) -> list[Message] | None:
         """Return the deliveries of this group's next round and of any that ran without it."""
-        if not self._own or any(self._passed(group) < self._own[0] for group in self.view):
+        if not self._own_rounds or any(self._passed(group) < self._own_rounds[0] for group in self.view):
             return None
-        last = self._own.popleft()
+        last = self._own_rounds.popleft()
         numbers = sorted(number for number in self._rounds if number <= last)
         messages = [each for number in numbers for each in in_delivery_order(self._rounds.pop(number))]
         self.n_bytes -= _size(messages)
@@ -64,7 +64,7 @@ class ViewExchange:
 
     def _passed(self, group: str) -> int:
         """Return the last round that does not wait for a group."""
-        return max(self._last[group], self._excused[group])
+        return max(self._last[group], self._skipped[group])
 
     def _begun(self, group: str) -> int:
         """Predict the round of a group's latest bundle, so that others need not wait for its delivery."""
@@ -78,7 +78,7 @@ class ViewExchange:
         self._last[group] = number = self._passed(group) + 1
         self._barrier = max(self._barrier, number + (self._idle_rounds if bundle else 0))
         if group == self._context.group:
-            self._own.append(number)
+            self._own_rounds.append(number)
         if messages := [each for each in bundle if self._context.group in each.to]:
             self._rounds.setdefault(number, []).extend(messages)
             self.n_bytes += _size(messages)
@@ -90,7 +90,7 @@ class ViewExchange:
         elif group not in self.view:
             self.view.add(group)
             # Some member may have completed any round that has a bundle.
-            self._excused[group] = max(self._last.values(), default=0)
+            self._skipped[group] = max(self._last.values(), default=0)
             while self._waiting[group]:
                 self._on_bundle(group, self._waiting[group].popleft())
 

@@ -163,7 +163,9 @@ def _schedule_faults(
         elif kind == "pause":
             simulation.at(at_s, partial(simulation.pause_reader, one, length_s))
         else:
-            some = [one] if kind == "cut" else group
-            others = [x for x in topology.members if x not in some and (kind != "cut" or rng.random() < 0.6)]
-            simulation.at(at_s, partial(simulation.cut, some, others, length_s))
+            isolated = [one] if kind == "cut" else group
+            others = [
+                x for x in topology.members if x not in isolated and (kind != "cut" or rng.random() < 0.6)
+            ]
+            simulation.at(at_s, partial(simulation.cut, isolated, others, length_s))
         covered[kind] += 1

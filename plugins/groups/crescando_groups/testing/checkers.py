@@ -31,7 +31,7 @@ class History:
                 self.sent[item.id] = item
             elif isinstance(item, Message):
                 self.delivered[member].append(item)
-        self.ids = {member: {each.id for each in its} for member, its in self.delivered.items()}
+        self.ids = {member: {each.id for each in messages} for member, messages in self.delivered.items()}
 
     def is_for(self, message: Message, member: str) -> bool:
         """Return whether a message addresses a member."""
@@ -64,7 +64,7 @@ def validity(history: History) -> Iterator[str]:
 
 def uniform(history: History) -> Iterator[str]:
     """Correct addressees deliver every message that any member delivered."""
-    for message in {each.id: each for its in history.delivered.values() for each in its}.values():
+    for message in {each.id: each for messages in history.delivered.values() for each in messages}.values():
         if missing := history.missing(message):
             yield f"{missing} did not deliver {message.id}, although another member did"
 

@@ -88,7 +88,7 @@ class Simulation(Generic[G]):
         self.unsent: dict[str, deque[tuple[bytes, tuple[str, ...], bytes]]] = {
             x: deque() for x in self.members
         }
-        self._agenda: list[tuple[float, int, Callable[[], None]]] = []
+        self._schedule: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self._connections: dict[tuple[str, str], int] = {}
         self._cuts: Counter[tuple[str, str]] = Counter()
@@ -103,13 +103,13 @@ class Simulation(Generic[G]):
 
     def at(self, at_s: float, action: Callable[[], None]) -> None:
         """Schedule an action."""
-        heapq.heappush(self._agenda, (max(at_s, self.now_s), next(self._numbers), action))
+        heapq.heappush(self._schedule, (max(at_s, self.now_s), next(self._numbers), action))
 
     def run(self, seconds: float) -> None:
         """Advance virtual time."""
         end_s = self.now_s + seconds
-        while self._agenda and self._agenda[0][0] <= end_s:
-            self.now_s, _, action = heapq.heappop(self._agenda)
+        while self._schedule and self._schedule[0][0] <= end_s:
+            self.now_s, _, action = heapq.heappop(self._schedule)
             action()
         self.now_s = end_s
 
@@ -193,7 +193,7 @@ class Simulation(Generic[G]):
 
     def _transmit(self, me: str, peer: str, data: bytes) -> None:
         frame, channels = _decode(data), self.members[me].context.channels
-        for number, _ in (*frame.reliable, *frame.casual):
+        for number, _ in (*frame.reliable, *frame.unreliable):
             self.packets[me, peer, channels[number].name] += 1
         if any(channels[number].name != CREDIT for number, _ in frame.reliable):
             self.involved |= {me, peer}

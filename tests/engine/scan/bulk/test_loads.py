@@ -22,8 +22,8 @@ from crescando.engine.statement.load_steps import Begin, LoadCount, LoadRule, Lo
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Segment
-from crescando.engine.storage.segment_set import Holding
-from crescando.engine.storage.table import Hidden, Table
+from crescando.engine.storage.segment_set import SegmentSet
+from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.errors import InvariantError
 from tests.engine.evolving import KINDS
 from tests.engine.loading import load
@@ -38,10 +38,10 @@ ENGINES: dict[str, Callable[[], Any]] = {"scan": lambda: ScanEngine(64), "kv": K
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let what happens to many rows happen to few."""
-    monkeypatch.setattr(pieces, "PIECE_BYTES", 2_048)
-    monkeypatch.setattr(kv_pieces, "PIECE_BYTES", 16_384)
-    monkeypatch.setattr(pieces, "CHUNK_ROWS", 8)
-    monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 4)
+    monkeypatch.setattr(pieces, "CHUNK_BYTES", 2_048)
+    monkeypatch.setattr(kv_pieces, "CHUNK_BYTES", 16_384)
+    monkeypatch.setattr(pieces, "SLICE_ROWS", 8)
+    monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 64)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MIN", 16)
     monkeypatch.setattr(holding, "SMALL_ROWS", 24)
@@ -69,13 +69,15 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def visible_before_commit(patch: pytest.MonkeyPatch) -> None:
-    def planted(self: Table) -> Any:
-        yield from Holding.all_segments(self)
-        for hidden in self.hidden.values():
+    def planted(self: ScanTable) -> Any:
+        yield from SegmentSet.all_segments(self)
+        for hidden in self.staged.values():
             yield from (each for each in hidden.all_segments() if self.types.keys() <= each.data.keys())
 
-    patch.setattr(Table, "all_segments", planted)
-    patch.setattr(Table, "n_stored", property(lambda self: sum(each.n_rows for each in self.all_segments())))
+    patch.setattr(ScanTable, "all_segments", planted)
+    patch.setattr(
+        ScanTable, "n_stored", property(lambda self: sum(each.n_rows for each in self.all_segments()))
+    )
 
 
 def losers_are_shown(patch: pytest.MonkeyPatch) -> None:
@@ -83,19 +85,19 @@ def losers_are_shown(patch: pytest.MonkeyPatch) -> None:
 
 
 def first_come_first_served(patch: pytest.MonkeyPatch) -> None:
-    column = showing._Staged.column
+    column = showing._StagedView.column
 
     def planted(self: Any, column_id: int) -> Any:
         found = column(self, column_id)
-        if column_id in (tables.STAGED_PART, tables.STAGED_ROW):
+        if column_id in (tables.STAGED_ATTEMPT, tables.STAGED_ROW):
             found.data = np.zeros_like(found.data)
         return found
 
-    patch.setattr(showing._Staged, "column", planted)
+    patch.setattr(showing._StagedView, "column", planted)
 
 
 def nothing_is_reserved(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Table, "reserved_blocks", lambda _self: ())
+    patch.setattr(ScanTable, "reserved_blocks", lambda _self: ())
 
 
 def loads_ignore_reservations(patch: pytest.MonkeyPatch) -> None:
@@ -103,80 +105,82 @@ def loads_ignore_reservations(patch: pytest.MonkeyPatch) -> None:
 
 
 def rows_lost_in_a_move(patch: pytest.MonkeyPatch) -> None:
-    hang_over = Hidden.hang_over
+    hang_over = StagedRows.attach
 
-    def planted(self: Hidden, other: Hidden) -> None:
+    def planted(self: StagedRows, other: StagedRows) -> None:
         other.segments = [[] for _ in other.segments]
         hang_over(self, other)
 
-    patch.setattr(Hidden, "hang_over", planted)
+    patch.setattr(StagedRows, "attach", planted)
 
 
 def seal_lost_in_a_move(patch: pytest.MonkeyPatch) -> None:
-    restore = staging.Loads.restore
+    restore = staging.ScanLoads.restore
 
-    def planted(self: staging.Loads, records: Any) -> None:
+    def planted(self: staging.ScanLoads, records: Any) -> None:
         restore(self, records)
         for table in self._tables.values():
-            for hidden in table.hidden.values():
+            for hidden in table.staged.values():
                 hidden.is_sealed = False
 
-    patch.setattr(staging.Loads, "restore", planted)
+    patch.setattr(staging.ScanLoads, "restore", planted)
 
 
 def rows_stay_behind(patch: pytest.MonkeyPatch) -> None:
-    def planted(self: Hidden, arcs: Any) -> None:
+    def planted(self: StagedRows, arcs: Any) -> None:
         kept = [each for segments in self.segments for each in segments][: 1 if arcs else 0]
-        Holding.set_arcs(self, arcs)
+        SegmentSet.set_ranges(self, arcs)
         if arcs and not any(self.segments):
             for each in kept:
-                self._place(each, 0)
+                self._add_segment(each, 0)
 
-    patch.setattr(Hidden, "set_arcs", planted)
+    patch.setattr(StagedRows, "set_ranges", planted)
 
 
 def overwritten_by_nothing(patch: pytest.MonkeyPatch) -> None:
-    show = showing.show
+    show = showing.commit
 
-    def planted(table: Table, hidden: Hidden, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
         if begin.write is LoadWrite.OVERWRITE:
             hidden.segments = [[] for _ in hidden.segments]
         show(table, hidden, begin, shares)
 
-    patch.setattr(staging, "show", planted)
+    patch.setattr(staging, "commit", planted)
 
 
 def overwritten_in_part(patch: pytest.MonkeyPatch) -> None:
-    show = showing.show
+    show = showing.commit
 
-    def planted(table: Table, hidden: Hidden, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
         last = [list(segments[-1:]) for segments in table.segments]
         show(table, hidden, begin, shares)
         if begin.write is LoadWrite.OVERWRITE:
             table.segments = [[*old, *new] for old, new in zip(last, table.segments, strict=True)]
 
-    patch.setattr(staging, "show", planted)
+    patch.setattr(staging, "commit", planted)
 
 
 def committed_twice(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(records.Records, "check_new", lambda *_: None)
+    patch.setattr(records.LoadRegistry, "check_uncommitted", lambda *_: None)
 
 
 def texts_of_hidden_rows_forgotten(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Table, "_every_segment", Holding.all_segments)
+    patch.setattr(ScanTable, "_every_segment", SegmentSet.all_segments)
 
 
 def repeated_chunks_doubled(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Hidden, "knows", lambda _self, _part, row, _positions: np.zeros(len(row), np.bool_))
+    patch.setattr(
+        StagedRows, "already_staged", lambda _self, _part, row, _positions: np.zeros(len(row), np.bool_)
+    )
 
 
 def kept_is_replaced(patch: pytest.MonkeyPatch) -> None:
-    show = showing.show
+    show = showing.commit
 
-    def planted(table: Table, hidden: Hidden, begin: Begin, shares: Any) -> None:
+    def planted(table: ScanTable, hidden: StagedRows, begin: Begin, shares: Any) -> None:
         show(table, hidden, msgspec.structs.replace(begin, rule=LoadRule.REPLACE), shares)
 
-    patch.setattr(staging, "show", planted)
+    patch.setattr(staging, "commit", planted)
 
 
 def stale_image(patch: pytest.MonkeyPatch) -> None:
@@ -184,11 +188,11 @@ def stale_image(patch: pytest.MonkeyPatch) -> None:
 
 
 def kv_reserves_nothing(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(kv_loads.KvLoads, "_reserve", lambda _self: None)
+    patch.setattr(kv_loads.KvLoads, "_update_reservations", lambda _self: None)
 
 
 def kv_loses_rows_in_a_move(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(kv_loads.KvLoads, "pieces", lambda _self, _scope: [])
+    patch.setattr(kv_loads.KvLoads, "snapshot", lambda _self, _scope: [])
 
 
 PLANTS: tuple[tuple[Plant, str], ...] = (

@@ -8,9 +8,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.base import Failed, Piece
+from crescando.engine.base import Failed, TransferChunk
 from crescando.engine.kv import KvEngine
-from crescando.engine.load_state import Records, Refused
+from crescando.engine.load_state import LoadRefused, LoadRegistry
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.load_steps import (
     ATTEMPT_MAX,
@@ -55,7 +55,7 @@ class Loader:
         self, kind: str, schema: TableSchema = SCHEMA, arcs: tuple[KeyRange, ...] = (LOW, HIGH)
     ) -> None:
         self.engine = MAKERS[kind]()
-        self.engine.set_arcs(arcs)
+        self.engine.set_ranges(arcs)
         self.engine.create_table(schema)
         self.schema = schema
         self.position = 0
@@ -327,15 +327,15 @@ def test_a_range_takes_its_staged_rows_its_seals_and_the_records_along(kind: str
     sender.told(Seal("a", "a", NO_EPOCH, ((0, 0),)))
     image = sender.engine.image((LOW,))
     sender.commit("b")
-    beside = receiver.engine.beside([LOW])
-    for index in range(image.n_pieces):
-        beside.take_in(travelled(image.piece(index)))
+    beside = receiver.engine.shadow([LOW])
+    for index in range(image.n_chunks):
+        beside.import_chunk(travelled(image.chunk(index)))
     image.close()
     work = Commit("b", "b", NO_EPOCH, ((0, 0),))
     beside.execute([LoadStep(sender.position, CLIENT, sender.position, (LOW,), work)])
     receiver.engine.adopt(beside)
     for engine in (sender.engine, receiver.engine):
-        engine.set_arcs([LOW])
+        engine.set_ranges([LOW])
     assert receiver.engine.digest_loads(LOW) == sender.engine.digest_loads(LOW)
     assert receiver.engine.digest(1, LOW) == sender.engine.digest(1, LOW)
     assert receiver.engine.statistics()["loads"] == 1
@@ -348,9 +348,9 @@ def test_a_range_takes_its_staged_rows_its_seals_and_the_records_along(kind: str
     assert causes == {"key reserved by a load under way"}
     assert receiver.refused(Begin("c", 1, LoadWrite.INSERT, LoadRule.KEEP, (0,), "b")) == "repeat"
     # Whoever has no arc left forgets; a receiver that load records differ has not caught up.
-    receiver.engine.set_arcs([])
+    receiver.engine.set_ranges([])
     assert receiver.engine.statistics()["loads"] == 0
-    behind = sender.engine.beside([HIGH])
+    behind = sender.engine.shadow([HIGH])
     with pytest.raises(InvariantError, match="load records differ"):
         sender.engine.adopt(behind)
 
@@ -360,13 +360,15 @@ def test_rows_of_a_load_that_is_not_known_are_not_taken_in(kind: str) -> None:
     sender.begin("a", LoadWrite.INSERT)
     sender.stage("a", (1, "a", 1))
     image = sender.engine.image((LOW, HIGH))
-    records, rows = (image.piece(index) for index in range(image.n_pieces))
+    records, rows = (image.chunk(index) for index in range(image.n_chunks))
     with pytest.raises(InvariantError, match="which is not open"):
-        receiver.engine.take_in(rows)
-    receiver.engine.take_in(records)
+        receiver.engine.import_chunk(rows)
+    receiver.engine.import_chunk(records)
     with pytest.raises(InvariantError, match="columns"):
-        receiver.engine.take_in(Piece(rows.table, rows.version, rows.position, rows.columns[1:], rows.load))
-    receiver.engine.take_in(rows)
+        receiver.engine.import_chunk(
+            TransferChunk(rows.table, rows.version, rows.position, rows.columns[1:], rows.load)
+        )
+    receiver.engine.import_chunk(rows)
     assert receiver.engine.digest_loads(FULL_RING) == sender.engine.digest_loads(FULL_RING)
     assert receiver.engine.weigh((FULL_RING,)) == (1, receiver.engine.weigh((FULL_RING,))[1])
     assert receiver.engine.statistics()["bytes"] > 0
@@ -392,7 +394,7 @@ def test_a_large_commit_hangs_segments_over_and_copies_none() -> None:
     keys = np.arange(n_rows)
     columns = (Column(INT64, keys), as_column(STRING, [None] * n_rows), Column(INT64, keys))
     loader.told(Stage("a", 0, 0, 0, columns))
-    hidden = loader.engine._tables[1].hidden["a"]
+    hidden = loader.engine._tables[1].staged["a"]
     arrays = [segment.data[0] for segment in hidden.all_segments()]
     assert loader.commit("a") == {LoadCount.INSERTED: n_rows}
     shown = [segment.data[0] for segment in loader.engine._tables[1].all_segments()]
@@ -400,17 +402,17 @@ def test_a_large_commit_hangs_segments_over_and_copies_none() -> None:
 
 
 def test_jobs_are_forgotten_in_the_order_of_their_commits() -> None:
-    records = Records()
+    records = LoadRegistry()
     for number in range(JOBS_MAX + 1):
         begin = Begin(f"load {number}", 1, LoadWrite.INSERT, LoadRule.KEEP, (0, 1, 2), f"job {number}", 5)
         records.begin(begin, number, SCHEMA)
         records.commit(Commit(begin.load, begin.job, begin.epoch, ()), number)
-    records.check_new("job 0", 1)
+    records.check_uncommitted("job 0", 1)
     for epoch in (NO_EPOCH, 4, 5):
-        with pytest.raises(Refused, match="epoch 5 of job 'job 1' was committed at position 1"):
-            records.check_new("job 1", epoch)
-    records.check_new("job 1", 6)
-    copied = Records()
-    copied.take(records.state())
-    assert copied.state() == records.state()
+        with pytest.raises(LoadRefused, match="epoch 5 of job 'job 1' was committed at position 1"):
+            records.check_uncommitted("job 1", epoch)
+    records.check_uncommitted("job 1", 6)
+    copied = LoadRegistry()
+    copied.restore(records.export())
+    assert copied.export() == records.export()
     assert LoadRecords().is_empty

@@ -16,8 +16,8 @@ from crescando.engine.statement import arcs
 from crescando.engine.storage import segment as segments
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
-from crescando.engine.storage.segment import Segment, Still
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.segment import Segment, SegmentSnapshot
+from crescando.engine.storage.table import ScanTable
 from crescando.errors import InvariantError
 from tests.engine.differential import Play, Shares
 from tests.engine.evolving import KINDS, Evolving, fleet
@@ -31,10 +31,10 @@ N_ROUNDS = 45
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let what happens to many rows happen to few."""
-    monkeypatch.setattr(pieces, "PIECE_BYTES", 2_048)
-    monkeypatch.setattr(kv_pieces, "PIECE_BYTES", 16_384)
-    monkeypatch.setattr(pieces, "CHUNK_ROWS", 8)
-    monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 4)
+    monkeypatch.setattr(pieces, "CHUNK_BYTES", 2_048)
+    monkeypatch.setattr(kv_pieces, "CHUNK_BYTES", 16_384)
+    monkeypatch.setattr(pieces, "SLICE_ROWS", 8)
+    monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 64)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MIN", 16)
 
@@ -88,7 +88,7 @@ def kill_in_place(patch: pytest.MonkeyPatch) -> None:
         self.alive[rows] = False
         self.n_dead += len(rows)
 
-    patch.setattr(Segment, "kill", planted)
+    patch.setattr(Segment, "mark_deleted", planted)
 
 
 def write_in_place(patch: pytest.MonkeyPatch) -> None:
@@ -109,7 +109,7 @@ def compact_in_place(patch: pytest.MonkeyPatch) -> None:
         array[: len(kept)] = array[kept]
         return array
 
-    patch.setattr(Segment, "_compacted", planted)
+    patch.setattr(Segment, "_compact_array", planted)
 
 
 def recode_in_place(patch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def recode_in_place(patch: pytest.MonkeyPatch) -> None:
 
 
 def no_still(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Segment, "still", lambda self: self)
+    patch.setattr(Segment, "snapshot", lambda self: self)
     patch.setattr(Segment, "close", lambda _self: None, raising=False)
     patch.setattr(Segment, "array_bytes", lambda _self: {}, raising=False)
 
@@ -137,49 +137,49 @@ def hidden_key_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 
 def collection_beside(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Table, "shares_pools", False)
+    patch.setattr(ScanTable, "shares_dictionaries", False)
 
 
 def own_pools(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(tables, "_pool", lambda _id, kind, _kin: tables.new_pool(kind))
+    patch.setattr(tables, "_dictionary_for", lambda _id, kind, _kin: tables.new_dictionary(kind))
 
 
 def stale_arc(patch: pytest.MonkeyPatch) -> None:
-    def planted(self: Table, segment: Segment, arc: int) -> None:
+    def planted(self: ScanTable, segment: Segment, arc: int) -> None:
         self.segments[arc].append(segment)
 
-    patch.setattr(Table, "_place", planted)
+    patch.setattr(ScanTable, "_add_segment", planted)
 
 
 def border_twice(patch: pytest.MonkeyPatch) -> None:
     def planted(position: Any, scope: Any) -> Any:
-        return arcs.lie_in(position, tuple((low, min(high + 1, (1 << 64) - 1)) for low, high in scope))
+        return arcs.in_scope(position, tuple((low, min(high + 1, (1 << 64) - 1)) for low, high in scope))
 
-    patch.setattr(segments, "lie_in", planted)
+    patch.setattr(segments, "in_scope", planted)
 
 
 def border_nowhere(patch: pytest.MonkeyPatch) -> None:
     def planted(position: Any, cuts: Any) -> Any:
-        found = arcs.arc_of(position, cuts)
+        found = arcs.range_index_of(position, cuts)
         highs = np.array([arc.high for arc in cuts], np.uint64)
         found[np.isin(position, highs) & (position < (1 << 64) - 1)] = -1
         return found
 
-    patch.setattr(holding, "arc_of", planted)
+    patch.setattr(holding, "range_index_of", planted)
 
 
 def dead_rows_live(patch: pytest.MonkeyPatch) -> None:
-    init = Still.__init__
+    init = SegmentSnapshot.__init__
 
-    def planted(self: Still, segment: Segment) -> None:
+    def planted(self: SegmentSnapshot, segment: Segment) -> None:
         init(self, segment)
         self.n_dead = 0
 
-    patch.setattr(Still, "__init__", planted)
+    patch.setattr(SegmentSnapshot, "__init__", planted)
 
 
 def nulls_forgotten(patch: pytest.MonkeyPatch) -> None:
-    take_over = Segment.take_over
+    take_over = Segment.copy_rows
 
     def planted(self: Segment, other: Segment, rows: Any) -> int:
         valid, other.valid = other.valid, {}
@@ -187,19 +187,19 @@ def nulls_forgotten(patch: pytest.MonkeyPatch) -> None:
         other.valid = valid
         return count
 
-    patch.setattr(Segment, "take_over", planted)
+    patch.setattr(Segment, "copy_rows", planted)
 
 
 def adopted_twice(patch: pytest.MonkeyPatch) -> None:
-    adopt = Table.adopt
+    adopt = ScanTable.adopt
 
-    def planted(self: Table, other: Table) -> None:
+    def planted(self: ScanTable, other: ScanTable) -> None:
         lists = [list(each) for each in other.segments]
         adopt(self, other)
         for each, more in zip(self.segments, [[]] * (len(self.segments) - 1) + lists[-1:], strict=False):
             each += more
 
-    patch.setattr(Table, "adopt", planted)
+    patch.setattr(ScanTable, "adopt", planted)
 
 
 def values_changed_in_place(patch: pytest.MonkeyPatch) -> None:
@@ -213,9 +213,9 @@ def values_changed_in_place(patch: pytest.MonkeyPatch) -> None:
 
 def rows_stay(patch: pytest.MonkeyPatch) -> None:
     def planted(self: Any, cuts: Any) -> None:
-        self._arcs, self._lows = cuts, [arc.low for arc in cuts]
+        self._ranges, self._lows = cuts, [arc.low for arc in cuts]
 
-    patch.setattr(kv_tables.KvTable, "set_arcs", planted)
+    patch.setattr(kv_tables.KvTable, "set_ranges", planted)
 
 
 PLANTS: tuple[tuple[Plant, str], ...] = (

@@ -11,7 +11,7 @@ import pytest
 
 from crescando.engine.base import PinnedRead, PinnedTables, ReadFault
 from crescando.engine.kv import KvEngine
-from crescando.engine.pinned_reads import strip_of
+from crescando.engine.pinned_reads import subrange_of
 from crescando.engine.scan.bulk import pinned as pins
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
@@ -19,8 +19,8 @@ from crescando.engine.scan.read import collector as reader
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, Term
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
-from crescando.engine.storage.segment import Still
-from crescando.engine.storage.table import Table
+from crescando.engine.storage.segment import SegmentSnapshot
+from crescando.engine.storage.table import ScanTable
 from crescando.errors import StatementError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange
@@ -167,9 +167,9 @@ def read_all(pin: PinnedTables, read: Read, bytes_max: int) -> list[list[tuple[A
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let what happens to many rows happen to few."""
-    monkeypatch.setattr(pieces, "PIECE_BYTES", 2_048)
-    monkeypatch.setattr(pins, "LOOK_ROWS", 8)
-    monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 4)
+    monkeypatch.setattr(pieces, "CHUNK_BYTES", 2_048)
+    monkeypatch.setattr(pins, "SCAN_ROWS", 8)
+    monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 64)
     monkeypatch.setattr(holding, "SEGMENT_ROWS_MIN", 16)
 
@@ -195,12 +195,12 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 def _plant_shared_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let writes go into arrays that a still has."""
-    monkeypatch.setattr(Still, "has", lambda self, array: False)
+    monkeypatch.setattr(SegmentSnapshot, "shares", lambda self, array: False)
 
 
 def _plant_later_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pin the live segments instead of stills."""
-    monkeypatch.setattr(Table, "still", lambda self: (self, []))
+    monkeypatch.setattr(ScanTable, "snapshot", lambda self: (self, []))
 
 
 def _plant_lost_offset(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,7 +213,7 @@ def _plant_lost_offset(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _plant_wrong_strip(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the range where its arc is cut."""
-    monkeypatch.setattr(pins, "cover_arc", lambda scope, arc: 1)
+    monkeypatch.setattr(pins, "coverage", lambda scope, arc: 1)
 
 
 @pytest.mark.parametrize(
@@ -235,7 +235,7 @@ def test_what_is_planted_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch)
 def test_what_cannot_be_given_strip_by_strip_is_refused(make: Callable[[], Any]) -> None:
     bench = Bench(table(("v", DataType.INT64)))
     engine = make()
-    engine.set_arcs([FULL_RING])
+    engine.set_ranges([FULL_RING])
     engine.create_table(bench.schema)
     pin = engine.pin([1])
     plain = bench.read_shape(None)
@@ -283,7 +283,7 @@ def test_texts_longer_than_most_make_shorter_pieces() -> None:
 
 def test_a_long_text_that_many_rows_share_fails_no_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is one of many texts, so that the mean says nothing of it."""
-    monkeypatch.setattr(reader, "ANSWER_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(reader, "RESULT_BYTES_MAX", 1 << 20)
     bench = Bench(table(("s", DataType.STRING)))
     bench.load(*((k, "x" * 20_000 if k % 5 == 0 else f"{k}") for k in range(1_000)))
     pin = bench.engine.pin([1])
@@ -296,7 +296,7 @@ def test_a_long_text_that_many_rows_share_fails_no_read(monkeypatch: pytest.Monk
 
 def test_positions_at_the_end_of_the_ring_are_in_the_last_strip() -> None:
     position = np.array([0, (1 << 64) - 1], np.uint64)
-    assert [strip_of(int(at), FULL_RING, 7) for at in position] == [0, 6]
+    assert [subrange_of(int(at), FULL_RING, 7) for at in position] == [0, 6]
 
 
 def test_a_read_goes_on_where_it_was_though_its_rows_are_found_by_another_path() -> None:

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import Image
-from crescando.engine.columns.sequential_codes import Counted
+from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.bulk import range_snapshot as pieces
@@ -38,7 +38,7 @@ def loaded(n_rows: int = 1_000, text: str = "text {}") -> Bench:
 
 
 def digest_of(image: Image, n_columns: int = 3) -> bytes:
-    found = (travelled(image.piece(place)) for place in range(image.n_pieces))
+    found = (travelled(image.chunk(place)) for place in range(image.n_chunks))
     return combine([digest_columns(piece.columns[:n_columns]) for piece in found])
 
 
@@ -64,7 +64,7 @@ class TestSharing:
         wanted = bench.engine.digest(1, FULL_RING)
 
         bench.load(*((k, k, "new") for k in range(2_000, 2_010)))
-        plain = {i: lane for i, lane in before.items() if not isinstance(lane, Counted)}
+        plain = {i: lane for i, lane in before.items() if not isinstance(lane, SequentialCodes)}
         assert plain
         assert all(segment.data[i] is lane for i, lane in plain.items())
         change(bench, 5, 6, x=-1)
@@ -91,7 +91,7 @@ class TestSharing:
         change(bench, 6, 7, x=-1)
         assert segment.data[x] is array
         with pytest.raises(InvariantError, match="cannot read chunk"):
-            closed.piece(0)
+            closed.chunk(0)
 
     def test_an_image_that_nobody_has_is_no_hindrance(self) -> None:
         bench = loaded()
@@ -139,10 +139,10 @@ class TestSharing:
 
 class TestPieces:
     def test_they_weigh_about_what_they_should(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(pieces, "PIECE_BYTES", 1 << 16)
+        monkeypatch.setattr(pieces, "CHUNK_BYTES", 1 << 16)
         bench = loaded(4_000, "{:0100d}")
         image = bench.engine.image((FULL_RING,))
-        sizes = [image.piece(place).n_bytes for place in range(image.n_pieces)]
+        sizes = [image.chunk(place).n_bytes for place in range(image.n_chunks)]
 
         assert digest_of(image) == bench.engine.digest(1, FULL_RING)
         assert max(sizes) <= 1.3 * (1 << 16)
@@ -153,14 +153,14 @@ class TestPieces:
     def test_long_texts_among_short_ones_do_not_make_them_heavy(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(pieces, "PIECE_BYTES", 1 << 15)
+        monkeypatch.setattr(pieces, "CHUNK_BYTES", 1 << 15)
         bench = loaded(4_000)
         # All of them lie together.
         bench.load(*((k, k, f"{k}" * 700) for k in range(4_000, 4_100)))
         image = bench.engine.image((FULL_RING,))
-        found = [image.piece(place) for place in range(image.n_pieces)]
+        found = [image.chunk(place) for place in range(image.n_chunks)]
 
-        assert max(piece.n_bytes for piece in found) <= (pieces.UNEVEN + 1) << 15
+        assert max(piece.n_bytes for piece in found) <= (pieces.SKEW_FACTOR + 1) << 15
         assert sum(len(piece.position) for piece in found) == image.n_rows == 4_100
         assert digest_of(image) == bench.engine.digest(1, FULL_RING)
 
@@ -170,16 +170,16 @@ class TestPieces:
         bench.load(*((k, k, long if k % 2 else None) for k in range(5_000)))
         image = bench.engine.image((FULL_RING,))
 
-        assert image.n_pieces == 1
-        (column,) = image.piece(0).columns[2:]
-        assert len(column.texts) == 1
+        assert image.n_chunks == 1
+        (column,) = image.chunk(0).columns[2:]
+        assert len(column.strings) == 1
         assert digest_of(image) == bench.engine.digest(1, FULL_RING)
 
     def test_rows_of_many_small_segments_share_a_piece(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 256)
         bench = loaded(5_000)
         assert len(bench.engine._tables[1].segments[0]) > 10
-        assert bench.engine.image((FULL_RING,)).n_pieces == 1
+        assert bench.engine.image((FULL_RING,)).n_chunks == 1
 
     def test_only_rows_of_the_scope_are_given(self) -> None:
         bench = loaded()
@@ -188,11 +188,11 @@ class TestPieces:
         image = bench.engine.image(scope)
         assert digest_of(image) == combine([bench.engine.digest(1, each) for each in scope])
         assert bench.engine.weigh(scope)[0] == image.n_rows
-        assert bench.engine.image(()).n_pieces == 0
+        assert bench.engine.image(()).n_chunks == 0
 
     @pytest.mark.parametrize("engine", [ScanEngine(), KvEngine()])
     def test_ranges_that_are_not_held_are_refused(self, engine: Any) -> None:
-        engine.set_arcs([LOW])
+        engine.set_ranges([LOW])
         with pytest.raises(InvariantError, match="outside the key ranges"):
             engine.image((KeyRange(5, LOW.high + 1),))
 
@@ -201,22 +201,22 @@ class TestBeside:
     def test_one_that_is_dropped_leaves_no_rows_and_lets_texts_be_collected(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 16)
+        monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         source = loaded(2_000, "moved {}")
         bench = loaded(100)
-        bench.engine.set_arcs([LOW])
+        bench.engine.set_ranges([LOW])
         bench.engine.execute([bench.operation(bench.read_shape(None))])
-        beside = bench.engine.beside([HIGH])
+        beside = bench.engine.shadow([HIGH])
         image = source.engine.image((HIGH,))
-        for place in range(image.n_pieces):
-            beside.take_in(travelled(image.piece(place)))
+        for place in range(image.n_chunks):
+            beside.import_chunk(travelled(image.chunk(place)))
         stored = bench.engine._tables[1]
-        assert len(stored.pools[3 - 1]) > 900
+        assert len(stored.dictionaries[3 - 1]) > 900
         assert beside.statistics()["rows"] == image.n_rows
         assert beside.statistics()["bytes"] < image.n_bytes
         remove(bench, 0, 60)
         bench.read(None)
-        assert len(stored.pools[2]) > 900
+        assert len(stored.dictionaries[2]) > 900
         gone = [weakref.ref(beside), weakref.ref(beside._tables[1])]
         gc.disable()
         try:
@@ -226,34 +226,34 @@ class TestBeside:
             gc.enable()
         before = bench.engine.digest(1, LOW)
         bench.read(None)
-        assert len(stored.pools[2]) < 100
+        assert len(stored.dictionaries[2]) < 100
         assert bench.engine.digest(1, LOW) == before
 
     def test_texts_are_shared_and_collected_again_after_adoption(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 16)
+        monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         bench = loaded(1_000)
         image = bench.engine.image((HIGH,))
         wanted = [bench.engine.digest(1, arc) for arc in (LOW, HIGH)]
-        bench.engine.set_arcs([LOW])
-        beside = bench.engine.beside([HIGH])
-        assert beside._tables[1].pools[2] is bench.engine._tables[1].pools[2]
-        for place in range(image.n_pieces):
-            beside.take_in(travelled(image.piece(place)))
+        bench.engine.set_ranges([LOW])
+        beside = bench.engine.shadow([HIGH])
+        assert beside._tables[1].dictionaries[2] is bench.engine._tables[1].dictionaries[2]
+        for place in range(image.n_chunks):
+            beside.import_chunk(travelled(image.chunk(place)))
         bench.engine.adopt(beside)
         assert [bench.engine.digest(1, arc) for arc in (LOW, HIGH)] == wanted
         remove(bench, 10, 1_000)
         # As when as many again have come.
-        bench.engine._tables[1]._pool_sizes.clear()
+        bench.engine._tables[1]._gc_thresholds.clear()
         bench.read(None)
-        assert len(bench.engine._tables[1].pools[2]) < 20
+        assert len(bench.engine._tables[1].dictionaries[2]) < 20
 
     def test_columns_and_tables_may_come_and_go_meanwhile(self) -> None:
         bench = loaded(100)
         first = bench.schema
-        bench.engine.set_arcs([LOW])
-        beside = bench.engine.beside([HIGH])
+        bench.engine.set_ranges([LOW])
+        beside = bench.engine.shadow([HIGH])
         added = ColumnDef("t", STRING, True, 4)
         second = msgspec.structs.replace(first, columns=(*first.columns[:2], added), version=2)
         other = TableSchema("u", (ColumnDef("k", INT64, False), ColumnDef("s", STRING)), "k", ()).with_ids(2)
@@ -268,27 +268,27 @@ class TestBeside:
         with pytest.raises(InvariantError, match="schemas differ"):
             bench.engine.adopt(beside)
         # A column that the main engine has dropped already has texts of its own.
-        assert 2 not in bench.engine._tables[2].pools
+        assert 2 not in bench.engine._tables[2].dictionaries
         beside.alter_table(second)
-        assert beside._tables[1].pools[4] is bench.engine._tables[1].pools[4]
+        assert beside._tables[1].dictionaries[4] is bench.engine._tables[1].dictionaries[4]
         with pytest.raises(InvariantError, match="schemas differ"):
             bench.engine.adopt(beside)
         beside.alter_table(changed)
         bench.engine.adopt(beside)
-        assert bench.engine._arcs == (LOW, HIGH)
+        assert bench.engine._ranges == (LOW, HIGH)
 
     @pytest.mark.parametrize("make", [ScanEngine, KvEngine])
     def test_only_what_was_made_beside_is_adopted_and_once(self, make: Any) -> None:
         engine = make()
-        engine.set_arcs([LOW])
-        beside = engine.beside([HIGH])
-        for stranger in (make(), make().beside([HIGH]), engine):
+        engine.set_ranges([LOW])
+        beside = engine.shadow([HIGH])
+        for stranger in (make(), make().shadow([HIGH]), engine):
             with pytest.raises(InvariantError, match="its own shadow"):
                 engine.adopt(stranger)
         with pytest.raises(InvariantError, match="another shadow"):
-            beside.beside([LOW])
+            beside.shadow([LOW])
         with pytest.raises(InvariantError, match="disjoint"):
-            engine.adopt(engine.beside([KeyRange(5, 6)]))
+            engine.adopt(engine.shadow([KeyRange(5, 6)]))
         engine.adopt(beside)
         with pytest.raises(InvariantError, match="its own shadow"):
             engine.adopt(beside)
@@ -299,13 +299,13 @@ class TestTakingIn:
     def made(self, make: Any) -> Any:
         bench = loaded(50)
         engine = make()
-        engine.set_arcs([LOW, HIGH])
+        engine.set_ranges([LOW, HIGH])
         engine.create_table(bench.schema)
-        return engine, bench.engine.image((FULL_RING,)).piece(0)
+        return engine, bench.engine.image((FULL_RING,)).chunk(0)
 
     def test_a_piece_is_taken_in_as_it_was(self, make: Any) -> None:
         engine, piece = self.made(make)
-        engine.take_in(piece)
+        engine.import_chunk(piece)
         assert combine([engine.digest(1, LOW), engine.digest(1, HIGH)]) == digest_columns(piece.columns)
 
     def test_pieces_that_do_not_fit_are_refused_whole(self, make: Any) -> None:
@@ -326,29 +326,33 @@ class TestTakingIn:
             (other(columns=(k, x, torn)), "outside its dictionary"),
         ):
             with pytest.raises(InvariantError, match=text):
-                engine.take_in(malformed)
-        engine.set_arcs([LOW])
+                engine.import_chunk(malformed)
+        engine.set_ranges([LOW])
         with pytest.raises(InvariantError, match="outside the expected key ranges"):
-            engine.take_in(piece)
+            engine.import_chunk(piece)
         assert engine.statistics()["rows"] == 0
 
 
 class TestCutting:
     def test_arcs_that_stay_keep_their_segments(self) -> None:
         bench = loaded()
-        bench.engine.set_arcs([LOW, HIGH])
+        bench.engine.set_ranges([LOW, HIGH])
         low, high = (list(arc) for arc in bench.engine._tables[1].segments)
         middle = HIGH.low + HIGH.low // 2
         parts = [KeyRange(HIGH.low, middle), KeyRange(middle + 1, RING_MAX)]
 
-        bench.engine.set_arcs([LOW, *parts])
+        bench.engine.set_ranges([LOW, *parts])
         assert bench.engine._tables[1].segments[0] == low
-        assert [segment.arc for arc in bench.engine._tables[1].segments for segment in arc] == [0, 1, 2]
+        assert [segment.range_index for arc in bench.engine._tables[1].segments for segment in arc] == [
+            0,
+            1,
+            2,
+        ]
         pieces_of_high = [segment for arc in bench.engine._tables[1].segments[1:] for segment in arc]
         assert sum(segment.n_rows for segment in pieces_of_high) == sum(segment.n_rows for segment in high)
-        bench.engine.set_arcs([HIGH])
+        bench.engine.set_ranges([HIGH])
         assert bench.engine._tables[1].segments == [pieces_of_high]
-        assert {segment.arc for segment in pieces_of_high} == {0}
+        assert {segment.range_index for segment in pieces_of_high} == {0}
 
     def test_rows_are_divided_a_segment_at_a_time(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(holding, "SEGMENT_ROWS_MAX", 512)
@@ -360,7 +364,7 @@ class TestCutting:
                 bench.load(*((k, *range(40)) for k in range(first, first + 500)))
             tracemalloc.reset_peak()
             before, _ = tracemalloc.get_traced_memory()
-            bench.engine.set_arcs([LOW, HIGH])
+            bench.engine.set_ranges([LOW, HIGH])
             _, most = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
@@ -369,14 +373,14 @@ class TestCutting:
         assert bench.engine.statistics()["rows"] == 10_000
 
     def test_what_is_dropped_is_given_back(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 16)
+        monkeypatch.setattr(tables, "GC_STRINGS_MIN", 16)
         bench = loaded(5_000, "{:0200d}")
         other = declare().with_ids(2)
         bench.engine.create_table(other)
         bench.read(None)
         before = bench.engine.statistics()["bytes"]
         quarter = KeyRange(0, RING_MAX // 4)
-        bench.engine.set_arcs([quarter])
+        bench.engine.set_ranges([quarter])
         assert 1_000 < bench.engine.statistics()["rows"] < 1_500
         # The texts go with the next batches, whatever these ask for.
         shape = Shape(Kind.DELETE, 2, 1, None)
@@ -384,8 +388,8 @@ class TestCutting:
             bench.engine.execute([bench.operation(shape)])
         assert bench.engine.statistics()["bytes"] < 0.3 * before
         # A process on standby is asked nothing.
-        bench.engine.set_arcs([])
+        bench.engine.set_ranges([])
         assert bench.engine.statistics()["bytes"] < 0.001 * before
-        bench.engine.set_arcs([FULL_RING])
+        bench.engine.set_ranges([FULL_RING])
         bench.load((1, 1, "again"))
         assert bench.read(None) == [(1, 1, "again")]

@@ -33,21 +33,21 @@ def random_read(random, bench):
 
 @pytest.mark.parametrize("seed", range(scaled(3, 30)))
 def test_every_encoding(seed, kernel_set, monkeypatch):
-    random, outcomes, read_alone = Random(seed), Counter(), single_read.read_alone
+    random, outcomes, read_alone = Random(seed), Counter(), single_read.try_read
 
     def recording(plan, *arguments):
         rows = read_alone(plan, *arguments)
         outcomes[bool(plan.comparisons), rows is None] += 1
         return rows
 
-    monkeypatch.setattr(single_read, "read_alone", recording)
+    monkeypatch.setattr(single_read, "try_read", recording)
     monkeypatch.setattr(single_read, "ROWS_MAX", 200)
     # A small, outdated sample suggests thresholds that are too tight.
     monkeypatch.setattr(sampling, "SAMPLE_ROWS", 32)
     monkeypatch.setattr(sampling, "STALE_SHARE", 10)
     bench = Bench(table(*((name, kind) for name, (kind, _) in COLUMNS.items())), 211)
     reference = KvEngine()
-    reference.set_arcs([FULL_RING])
+    reference.set_ranges([FULL_RING])
     reference.create_table(bench.schema)
 
     def check(operation):

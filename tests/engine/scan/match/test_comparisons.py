@@ -39,7 +39,7 @@ def _row(k):
 def _bench(engine):
     bench = Bench(table(*((name, kind) for name, (kind, _) in COLUMNS.items())))
     bench.engine = engine
-    engine.set_arcs([FULL_RING])
+    engine.set_ranges([FULL_RING])
     engine.create_table(bench.schema)
     bench.load(*map(_row, range(N_ROWS)))
     return bench

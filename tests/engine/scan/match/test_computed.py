@@ -64,7 +64,7 @@ def told(bench: Bench, operations: list[Operation]) -> list[Any]:
 def on_dictionaries(bench: Bench) -> Bench:
     other = Bench(bench.schema)
     other.engine = KvEngine()  # type: ignore[assignment]
-    other.engine.set_arcs([FULL_RING])
+    other.engine.set_ranges([FULL_RING])
     other.engine.create_table(bench.schema)
     every = bench.operation(bench.read_shape(None))
     rows = bench.answer(every)
@@ -201,7 +201,7 @@ def test_an_error_is_told_by_the_smallest_key(bench: Bench) -> None:
     where = apply("=", apply("div", par(1, INT64), bench.col("n")), par(0, INT64))
     failed = bench.failure(bench.operation(bench.read_shape(where, "k"), 5, 10))
 
-    assert failed.text == Cause.DIVISION_BY_ZERO.text
+    assert failed.text == Cause.DIVISION_BY_ZERO.message
     zeros = bench.read(apply("=", bench.col("n"), par(0, INT64)), 0, names=("k",))
     assert failed.key == (min(zeros),)
 
@@ -226,7 +226,7 @@ def test_losing_the_rows_that_err_would_be_found(monkeypatch: pytest.MonkeyPatch
     candidates = computed.ComputedJoin.candidates
 
     def planted(self: Any, source: Any, rows: Any) -> Any:
-        return (each for each in candidates(self, source, rows) if each[2] is not self._access.whole)
+        return (each for each in candidates(self, source, rows) if each[2] is not self._access.conjuncts)
 
     def search() -> None:
         for seed in range(200_000, 200_040):

@@ -110,7 +110,7 @@ def test_errors_in_the_order_of_the_plan_are_found(monkeypatch: pytest.MonkeyPat
         return np.where(left != 0, left, right)
 
     for module in (terms, reader):
-        monkeypatch.setattr(module, "first_cause", first_met)
+        monkeypatch.setattr(module, "merge_errors", first_met)
 
     # Two errors of one row are rare: the search begins near some.
     for seed in range(300_011, 300_051, 2):
@@ -170,7 +170,7 @@ def step(table: Table, layouts: list[Layout], random: Random, note: str) -> None
 def whole(layout: Layout, table: int) -> bytes:
     """Give the digest of all rows, having compared the copies of every arc."""
     digests = []
-    for arc, owners in zip(layout.arcs, layout.owners, strict=True):
+    for arc, owners in zip(layout.key_ranges, layout.owners, strict=True):
         copies = {layout.engines[owner].digest(table, arc) for owner in owners}
         assert len(copies) == 1, f"the copies of {arc} differ"
         digests.append(copies.pop())

@@ -165,7 +165,7 @@ def compare_with_reference(seed, n_batches=6):
     rows = [(k, *(None if rng.random() < p else rng.choice(x) for x, p in columns)) for k in range(300)]
     load = bench.insert(*rows)
     for engine in engines:
-        engine.set_arcs(ARCS)
+        engine.set_ranges(ARCS)
         engine.create_table(bench.schema)
         engine.execute([load])
     for turn in range(n_batches):
@@ -234,9 +234,9 @@ def _count_calls(monkeypatch, calls, owner, name):
 def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     calls = Counter()
     for kind in (
-        operands.Stored,
+        operands.StoredColumn,
         operands.Lookup,
-        operands.Computed,
+        operands.ComputedValue,
         operands.Truth,
         operands.Sum,
         operands.Patterns,
@@ -244,7 +244,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
         _count_calls(monkeypatch, calls, kind, "load")
     for owner, name in (
         (query_sets, "Doubtful"),
-        (comparisons.Comparisons, "select"),
+        (comparisons.ComparisonTable, "select"),
         (totals.Totals, "add"),
         (totals, "_reduce"),
         (leading, "leading_pairs"),

@@ -12,10 +12,10 @@ import pytest
 
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.plan import Access, Composite, make_plan
-from crescando.engine.scan.match.join import Bounds, Join
+from crescando.engine.plan import ColumnPath, CompositePath, make_plan
+from crescando.engine.scan.match.join import Bounds, ColumnJoin
 from crescando.engine.scan.match.matcher import BLOCK_ROWS, POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
-from crescando.engine.scan.match.sampling import SAMPLE_ROWS, Sample
+from crescando.engine.scan.match.sampling import SAMPLE_ROWS, TableSample
 from crescando.engine.statement.shape import Kind, Shape, Term
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, apply, par, table
@@ -59,16 +59,16 @@ def _tests(bench: Bench) -> list[tuple[Term, tuple[Any, ...], int]]:
 def test_a_sample_counts_what_a_join_finds(bench: Bench, seed: int) -> None:
     rng = np.random.default_rng(seed)
     held = bench.engine._tables[bench.schema.id]
-    sample = Sample(held)
+    sample = TableSample(held)
     n_found = 0
     for where, values, n_constants in _tests(bench):
         plan = make_plan(bench.read_shape(where), bench.schema)
         given = [tuple(values[p] for p in rng.integers(len(values), size=n_constants)) for _ in range(20)]
         constants = Constants([given])
-        for access in plan.accesses:
+        for access in plan.column_paths:
             bounds = Bounds(held, constants)
             low, high, _ = bounds.of(access)
-            join = Join(access, bounds, np.arange(len(given)))
+            join = ColumnJoin(access, bounds, np.arange(len(given)))
             wanted = sum(len(rows) for rows, _ in join.probe(sample, None))
             assert sum(sample.counts(access, low.tolist(), high.tolist())) == wanted, (where, given)
             n_found += wanted
@@ -77,9 +77,9 @@ def test_a_sample_counts_what_a_join_finds(bench: Bench, seed: int) -> None:
 
 def test_lists_count_each_constant(bench: Bench) -> None:
     held = bench.engine._tables[bench.schema.id]
-    sample = Sample(held)
+    sample = TableSample(held)
     shape = bench.read_shape(apply("in", bench.col("t"), par(0, INT64, many=True)))
-    (access,) = make_plan(shape, bench.schema).accesses
+    (access,) = make_plan(shape, bench.schema).column_paths
     low, high, _ = Bounds(held, Constants([[((1, 2, 2, None),), ((3,),), ((),)]])).of(access)
     tests = sample.column(access.column)
     assert tests.valid is not None
@@ -95,7 +95,7 @@ class TestHowLongASampleIsGood:
         bench.load(*((k, k % 3, f"text {k % 50}") for k in range(400)))
         return bench
 
-    def sample_of(self, bench: Bench) -> Sample:
+    def sample_of(self, bench: Bench) -> TableSample:
         """Give the sample of the cycle that this runs."""
         both = apply(
             "and",
@@ -137,7 +137,7 @@ class TestHowLongASampleIsGood:
         sample = bench.engine._samples[bench.schema.id]
         plan = make_plan(bench.read_shape(both), bench.schema)
         matcher = Matcher(plan, Constants([[(1, 7)]]), np.zeros(1, np.int64), held, Evaluator(), sample)
-        assert isinstance(matcher.path, Access | Composite)
+        assert isinstance(matcher.path, ColumnPath | CompositePath)
         assert bench.schema.column("b").id in [part.column for part in matcher.path.parts]
 
     @pytest.mark.parametrize("how", ["arcs", "alter"])
@@ -145,9 +145,9 @@ class TestHowLongASampleIsGood:
         bench = self.small()
         self.sample_of(bench)
         engine = bench.engine
-        texts = weakref.ref(engine._tables[bench.schema.id].pools[2]._heap)
+        texts = weakref.ref(engine._tables[bench.schema.id].dictionaries[2]._heap)
         if how == "arcs":
-            engine.set_arcs([])
+            engine.set_ranges([])
         else:
             columns = bench.schema.columns[:2]
             engine.alter_table(msgspec.structs.replace(bench.schema, columns=columns, version=2))
@@ -157,13 +157,13 @@ class TestHowLongASampleIsGood:
     def test_it_is_taken_anew_when_rows_and_texts_have_moved(self) -> None:
         bench = self.small()
         held = bench.engine._tables[bench.schema.id]
-        before, pool = self.sample_of(bench), held.pools[2]
+        before, pool = self.sample_of(bench), held.dictionaries[2]
         gone = apply(">", bench.col("k"), par(0, INT64))
         bench.run(bench.operation(Shape(Kind.DELETE, 1, 1, gone), 100))
         assert self.sample_of(bench) is not before, "rows were compacted"
         before = self.sample_of(bench)
-        assert held.pools[2] is pool
-        held.pools[2] = pool.rebuilt(np.arange(len(pool)))
+        assert held.dictionaries[2] is pool
+        held.dictionaries[2] = pool.subset(np.arange(len(pool)))
         assert self.sample_of(bench) is not before, "codes have another meaning"
 
 
@@ -185,9 +185,9 @@ def test_only_points_are_looked_for_in_the_largest_blocks(bench: Bench) -> None:
         constants = Constants([[("a", 1, 2)]])
         matchers.append(Matcher(plan, constants, np.zeros(1, np.int64), held, Evaluator()))
         assert matchers[-1].block_rows == block_rows, where
-    composite = Composite((*make_plan(bench.read_shape(point), bench.schema).accesses,), ())
-    ranged = make_plan(bench.read_shape(apply("and", low, high)), bench.schema).accesses
+    composite = CompositePath((*make_plan(bench.read_shape(point), bench.schema).column_paths,), ())
+    ranged = make_plan(bench.read_shape(apply("and", low, high)), bench.schema).column_paths
     matchers[0].path = composite
     assert matchers[0].block_rows == POINT_BLOCK_ROWS
-    matchers[0].path = Composite((*composite.parts, *ranged), ())
+    matchers[0].path = CompositePath((*composite.parts, *ranged), ())
     assert matchers[0].block_rows == WIDE_BLOCK_ROWS

@@ -30,7 +30,7 @@ def _large_groups(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _bench(engine: Any) -> Bench:
     bench = Bench(table(("s", STRING), ("v", INT64), ("f", FLOAT64)))
-    engine.set_arcs([HALF, KeyRange(RING_MAX // 2 + 1, RING_MAX)])
+    engine.set_ranges([HALF, KeyRange(RING_MAX // 2 + 1, RING_MAX)])
     engine.create_table(bench.schema)
     bench.engine = engine
     rng = np.random.default_rng(1)
@@ -128,7 +128,7 @@ def test_ranges_of_texts_are_found_by_codes_as_by_ranks(
         return probe(self, column)
 
     monkeypatch.setattr(ColumnIndex, "probe", watched)
-    monkeypatch.setattr("crescando.engine.scan.match.join._ROWS_PER_TEXT", rows_per_text)
+    monkeypatch.setattr("crescando.engine.scan.match.join._ROWS_PER_STRING", rows_per_text)
     assert _outcome(ScanEngine(64), 3, 0.3, size) == _outcome(KvEngine(), 3, 0.3, 120)
     assert any(ranked) == (rows_per_text > 0)
 

@@ -12,7 +12,7 @@ from crescando.engine.scan import results as answers
 from crescando.engine.scan.read import collector as reader
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.read import rowset
-from crescando.engine.scan.read.paging import cut
+from crescando.engine.scan.read.paging import paginate
 from crescando.engine.statement.shape import Aggregate, Kind, Shape
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, par, table
@@ -22,14 +22,14 @@ from tests.engine.workbench import apply as applied
 @pytest.mark.parametrize("seed", range(40))
 def test_every_row_and_every_read_is_in_its_pieces(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
-    monkeypatch.setattr(cutting, "PIECE_BYTES", random.choice((1, 5, 20, 1000)))
+    monkeypatch.setattr(cutting, "PAGE_BYTES", random.choice((1, 5, 20, 1000)))
     lengths = [random.choice((0, 0, 1, 3, 30)) for _ in range(random.randrange(1, 9))]
     offsets = np.cumsum([0, *lengths])
     weight = np.array([random.choice((1, 2, 9)) for _ in range(sum(lengths))], np.int64)
     parts: dict[int, list[tuple[int, int]]] = {read: [] for read in range(len(lengths))}
     last_stop = 0
     going_on: tuple[int, int] | None = None
-    for piece in cut(weight, offsets):
+    for piece in paginate(weight, offsets):
         assert piece.start == last_stop
         last_stop = piece.stop
         part = piece.part
@@ -63,7 +63,7 @@ def run(bench: Bench, *operations: Any) -> list[Any]:
 
 def test_long_answers_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PIECE_BYTES", 4_000)
+        monkeypatch.setattr(module, "PART_BYTES", 4_000)
     bench = loaded()
     where = applied("<", bench.col("k"), par(0, DataType.INT64))
     shape = bench.read_shape(where)
@@ -84,7 +84,7 @@ def test_long_answers_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -
 
 def test_many_groups_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PIECE_BYTES", 4_000)
+        monkeypatch.setattr(module, "PART_BYTES", 4_000)
     bench = loaded()
     aggregates = (Aggregate("max", bench.col("s"), "m"), Aggregate("sum", bench.col("n"), "t"))
     shape = Shape(Kind.READ, 1, 1, None, aggregates=aggregates, group_by=(bench.col("s"),))
@@ -100,9 +100,9 @@ def test_a_read_over_its_budget_fails_alone(monkeypatch: pytest.MonkeyPatch) -> 
     bench = loaded()
     where = applied("<", bench.col("k"), par(0, DataType.INT64))
     shape = bench.read_shape(where)
-    monkeypatch.setattr(cutting, "PIECE_BYTES", 10_000)
+    monkeypatch.setattr(cutting, "PAGE_BYTES", 10_000)
     for module in (rowset, reader):
-        monkeypatch.setattr(module, "ANSWER_BYTES_MAX", 10_000)
+        monkeypatch.setattr(module, "RESULT_BYTES_MAX", 10_000)
     (results,) = run(
         bench, bench.operation(shape, 3), bench.operation(shape, 1000), bench.operation(shape, 400)
     )

@@ -92,7 +92,7 @@ def test_every_encoding(seed, kernel_set, accepted):
     random = Random(seed)
     bench = Bench(table(*((name, kind) for name, (kind, _) in COLUMNS.items())), 211)
     reference = KvEngine()
-    reference.set_arcs([FULL_RING])
+    reference.set_ranges([FULL_RING])
     reference.create_table(bench.schema)
 
     def check(*operations):

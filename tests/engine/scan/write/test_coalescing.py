@@ -12,7 +12,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.write import coalescing as streaks
-from crescando.engine.scan.write.replay import Replay
+from crescando.engine.scan.write.replay import WriteReplay
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.schema import DataType
 from crescando.types import FULL_RING
@@ -27,7 +27,7 @@ INT8, INT64, STRING, MONEY = DataType.INT8, DataType.INT64, DataType.STRING, Dat
 
 def _bench(engine: Any) -> Bench:
     bench = Bench(table(("small", INT8), ("wide", INT64, False), ("name", STRING), ("fare", MONEY)))
-    engine.set_arcs([FULL_RING])
+    engine.set_ranges([FULL_RING])
     engine.create_table(bench.schema)
     bench.engine = engine
     bench.load((0, 0, 0, "a", 0), (1, None, 1, "b", 9_000), (2, 120, 1 << 61, None, None))
@@ -66,8 +66,8 @@ def _outcome(
     make: Callable[[Bench, int, int], list[Operation]] = _operations,
     engine: Callable[[], Any] = ScanEngine,
 ) -> tuple[Any, ...]:
-    monkeypatch.setattr(streaks, "_LONG", length)
-    monkeypatch.setattr(streaks, "_FIRST", length)
+    monkeypatch.setattr(streaks, "_RUN_MIN", length)
+    monkeypatch.setattr(streaks, "_FIRST_RUN_MIN", length)
     bench = _bench(engine())
     results = bench.run(*make(bench, seed, 300))
     rows = []
@@ -130,14 +130,14 @@ def test_a_hot_key_ends_as_if_step_by_step(seed: int, monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("kind", [Kind.UPSERT, Kind.INSERT])
 def test_writes_that_name_one_key_take_few_rounds(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
-    applied = Replay._apply
+    applied = WriteReplay._apply
     rounds = []
 
     def counting(self: Any, writes: Any) -> None:
         rounds.append(len(writes.code))
         applied(self, writes)
 
-    monkeypatch.setattr(Replay, "_apply", counting)
+    monkeypatch.setattr(WriteReplay, "_apply", counting)
     bench = Bench(table(("v", INT64)))
     read = bench.read_shape(apply("=", bench.col("k"), par(0, INT64)))
     writes = [bench.insert((7, n), kind=kind) for n in range(5_000)]
@@ -154,28 +154,28 @@ def test_writes_that_name_one_key_take_few_rounds(kind: Kind, monkeypatch: pytes
 
 @pytest.mark.differential
 def test_streaks_of_any_length_equal_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streaks, "_LONG", 1)
-    monkeypatch.setattr(streaks, "_PIECE", 2)
+    monkeypatch.setattr(streaks, "_RUN_MIN", 1)
+    monkeypatch.setattr(streaks, "_CHUNK_WRITES", 2)
     for seed in range(700_000, scaled(700_006, 700_040)):
         play(seed, Shares(), (), 6)
 
 
 def test_most_writes_of_a_hot_row_are_in_streaks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the tests above would compare the rounds with themselves."""
-    store = streaks.Streaks.store
+    store = streaks.Coalescer.store
     counted = []
 
-    def counting(self: Any, streak: streaks.Streak) -> None:
+    def counting(self: Any, streak: streaks.WriteRuns) -> None:
         counted.append(len(streak.writes.code))
         store(self, streak)
 
-    monkeypatch.setattr(streaks.Streaks, "store", counting)
+    monkeypatch.setattr(streaks.Coalescer, "store", counting)
     assert _outcome(3, 4, monkeypatch)
     assert sum(counted) > 60
 
 
 def test_a_planted_bug_in_a_streak_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    versions = streaks._Puts.versions
+    versions = streaks._ColumnWrites.versions
 
     def planted(self: Any, base: Value, first: Any, owner: Any) -> Any:
         found, wrong = versions(self, base, first, owner)
@@ -183,5 +183,5 @@ def test_a_planted_bug_in_a_streak_is_found(monkeypatch: pytest.MonkeyPatch) -> 
             found.value.data[:] = np.roll(found.value.data, 1)
         return found, wrong
 
-    monkeypatch.setattr(streaks._Puts, "versions", planted)
+    monkeypatch.setattr(streaks._ColumnWrites, "versions", planted)
     assert any(_outcome(seed, 1, monkeypatch) != _outcome(seed, 1 << 30, monkeypatch) for seed in range(3))

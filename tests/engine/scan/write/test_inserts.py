@@ -30,7 +30,7 @@ def test_texts_are_the_same_looked_up_together_or_by_operation(
 ) -> None:
     digests, answers = [], []
     for alone in (1, 1 << 20):
-        monkeypatch.setattr(incoming, "_ROWS_ALONE", alone)
+        monkeypatch.setattr(incoming, "_SEPARATE_ROWS_MIN", alone)
         bench, chance = Bench(table(("s", STRING), ("t", BYTES))), np.random.default_rng(7)
         for _ in range(2):
             shape = bench.insert((0, None, b"")).shape
@@ -86,5 +86,5 @@ def test_numbers_surely_differ_if_they_are_close_and_none_comes_twice(seed: int)
     low = int(chance.choice((-(1 << 63), -5, 0, (1 << 62))))
     words = low + chance.permutation(200)[: int(chance.integers(1, 200))].astype(np.int64)
     span = int(words.max()) - int(words.min()) + 1
-    assert incoming._surely_differ(words) == (span <= 8 * len(words))
-    assert not incoming._surely_differ(np.append(words, words[int(chance.integers(len(words)))]))
+    assert incoming._are_dense_and_distinct(words) == (span <= 8 * len(words))
+    assert not incoming._are_dense_and_distinct(np.append(words, words[int(chance.integers(len(words)))]))

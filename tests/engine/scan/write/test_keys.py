@@ -72,19 +72,19 @@ def small_locators(monkeypatch, chunk):
     monkeypatch.setattr(locator, "RUN_BITS", 5)
     monkeypatch.setattr(keys, "ROWS_PER_KEY", 0)
     monkeypatch.setattr(keys, "FEW_KEYS", 2 + chunk // 2)
-    monkeypatch.setattr(tables, "POOL_TEXTS_MIN", 4)
+    monkeypatch.setattr(tables, "GC_STRINGS_MIN", 4)
 
 
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators, monkeypatch):
-    done, execute = Counter(), by_key.Direct.execute
+    done, execute = Counter(), by_key.KeyExecutor.execute
 
     def counting(self, operations, *arguments):
         outcome = execute(self, operations, *arguments)
         done.update(each.shape.kind for each in operations[: outcome[1]])
         return outcome
 
-    monkeypatch.setattr(by_key.Direct, "execute", counting)
+    monkeypatch.setattr(by_key.KeyExecutor, "execute", counting)
     monkeypatch.setattr(differential, "World", KeyWorld)
     for seed in range(8 * chunk, 8 * chunk + 32):
         if seed >= 8 * chunk + 8 and set(done) == set(Kind):
@@ -108,8 +108,8 @@ def test_locators_survive_loads_moves_and_schema_changes(chunk, kernels_in_turn,
 def test_key_operations_read_no_whole_column(n, monkeypatch):
     bench = Bench(table(("v", INT64)), 1 << 20)
     bench.load(*((key * 7_919 % 20_011, 0) for key in range(20_011)))
-    lengths, whole = [], Block._whole
-    monkeypatch.setattr(Block, "_whole", lambda self, lane: lengths.append(self.n_rows) or whole(self, lane))
+    lengths, whole = [], Block._decode
+    monkeypatch.setattr(Block, "_decode", lambda self, lane: lengths.append(self.n_rows) or whole(self, lane))
     where = apply("=", bench.col("k"), par(0, INT64))
     update, read = bench.update_shape(where, v=par(1, INT64)), bench.read_shape(where, "v")
     bench.run(*(bench.insert((-1 - key, 0)) for key in range(n)))

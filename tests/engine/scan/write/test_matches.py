@@ -8,7 +8,7 @@ import pytest
 
 from crescando.engine.scan.write import matches as found
 from crescando.engine.scan.write import replay as order
-from crescando.engine.scan.write.matches import Found
+from crescando.engine.scan.write.matches import DirtyMatches
 from tests.engine.differential import Play, Shares
 from tests.scale import scaled
 
@@ -36,13 +36,13 @@ def test_small_windows_equal_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_matches_are_kept_and_a_lost_one_would_be_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    put, kept = Found._put, []
+    put, kept = DirtyMatches._put, []
 
     def planted(self: Any, index: int, matched: Any) -> None:
         kept.append(len(matched.rows))
         put(self, index, matched.pick(slice(1, None)))
 
-    monkeypatch.setattr(Found, "_put", planted)
+    monkeypatch.setattr(DirtyMatches, "_put", planted)
     with pytest.raises(AssertionError):
         play(822_000, 20)
     assert kept

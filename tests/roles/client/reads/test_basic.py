@@ -20,16 +20,22 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.protocol.messages import BasicRefused, Forget, Inquire, Inquired, ReadBasic
+from crescando.protocol.messages import BasicRefused, CancelReads, Inquire, InquiryReply, ReadBasic
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
-from crescando.roles.client.reads.config_cache import ASK_S
-from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S
+from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
+from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
-from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Inject, Quorum, ReadRefused
+from crescando.routing.ecast.messages import (
+    ConfigRequest,
+    ConfigState,
+    QuorumStatus,
+    ReadRefused,
+    SnapshotReadRequest,
+)
 from crescando.routing.rubberband import CreateTable, Rubberband, Suspect, encode_message
 from crescando.schema import DataType
 from crescando.testing.checks.workload import SCHEMA
@@ -125,7 +131,7 @@ def test_reads_that_come_together_are_one_message_to_each_owner() -> None:
     sizes = [len(message.reads) for message in asked(output).values()]
     assert 2 <= len(sizes) <= 4
     assert numbers(output) == set(range(1, 301))
-    assert not sent(output, Inject)
+    assert not sent(output, SnapshotReadRequest)
     assert desk.numbers() == [[1]], "nothing was ordered but the join"
     assert min(sizes) > 50, "load is spread"
 
@@ -154,7 +160,7 @@ def test_an_answer_states_the_lowest_and_the_highest_position_of_its_parts() -> 
     outcome = desk.outcome(100)
     assert isinstance(outcome, ReadOutcome)
     assert (outcome.position, outcome.latest) == (70, 73)
-    assert sorted(place for _, place in outcome.places) == [70, 73]
+    assert sorted(place for _, place in outcome.positions) == [70, 73]
     assert keys_of(outcome) == [0, 1]
     assert desk.core.n_in_flight == 0
     assert all(message.seen == 73 for message in asked(ask(desk, 101)).values())
@@ -165,7 +171,7 @@ def test_parts_of_one_position_are_one_answer_of_it() -> None:
 
     answer_all(desk, ask(desk, 100), at=70)
 
-    assert desk.outcome(100).places == ()
+    assert desk.outcome(100).positions == ()
     assert desk.outcome(100).latest == 70
 
 
@@ -181,7 +187,7 @@ def test_every_owner_is_told_what_the_session_has_seen_by_any_kind_of_operation(
     assert {message.seen for message in asked(output).values()} == {66}
     answer_all(desk, output, at=80)
     snapshot = ask(desk, 101, request=replace(BASIC, isolation="snapshot"))
-    assert [message.seen for message in sent(snapshot, Inject)] == [80]
+    assert [message.seen for message in sent(snapshot, SnapshotReadRequest)] == [80]
 
 
 def test_a_read_waits_for_the_outcomes_of_its_session_s_earlier_writes_and_for_no_later_one() -> None:
@@ -219,7 +225,7 @@ def test_a_write_of_which_nobody_can_tell_is_behind_whatever_the_leader_has_reac
     for _ in range(20):
         for question in sent(desk.pass_time(0.2), Inquire, to=S0):
             for process in ALL:
-                desk.tell(process, Inquired(question.inquiry, (), ()))
+                desk.tell(process, InquiryReply(question.inquiry, (), ()))
         if desk.outcome(2) is not None:
             break
         desk.tell_layout(6)
@@ -239,8 +245,8 @@ def test_without_a_layout_one_is_asked_for_and_a_client_that_is_no_member_of_it_
     assert not asked(output)
     assert sent(output, ConfigRequest, to=ROUTER)
 
-    assert not asked(desk.pass_time(ASK_S / 2))
-    assert sent(desk.pass_time(ASK_S), ConfigRequest)
+    assert not asked(desk.pass_time(REQUEST_INTERVAL_S / 2))
+    assert sent(desk.pass_time(REQUEST_INTERVAL_S), ConfigRequest)
 
     assert asked(desk.tell_layout(9, layout()))
 
@@ -249,7 +255,7 @@ def test_an_older_layout_is_not_taken() -> None:
     desk = Desk()
     desk.tell_layout(3, layout(2))
 
-    assert {message.laid for message in asked(ask(desk, 100)).values()} == {5}
+    assert {message.config_position for message in asked(ask(desk, 100)).values()} == {5}
 
 
 # Attempts.
@@ -271,7 +277,7 @@ def test_a_refusal_carries_the_layout_by_which_the_whole_read_is_asked_again() -
 
     again = asked(refuse(desk, one, message, position=77, layout=changed.encode()))
 
-    assert {m.laid for m in again.values()} == {77}
+    assert {m.config_position for m in again.values()} == {77}
     assert dead not in again
     assert not numbers_of(first) & numbers_of(again)
     desk.tell(other, answer(other, late, at=70, key=9))
@@ -292,7 +298,7 @@ def test_a_malformed_layout_is_not_taken_and_the_leader_is_asked() -> None:
     output = refuse(desk, process, message, position=77, layout=b"nonsense")
 
     assert sent(output, ConfigRequest, to=ROUTER)
-    assert {m.laid for m in asked(output).values()} == {5}
+    assert {m.config_position for m in asked(output).values()} == {5}
 
 
 def point(desk: Desk) -> tuple[Any, set[ProcessId]]:
@@ -414,7 +420,7 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
 
     while desk.outcome(100) is None:
         assert desk.now_s <= begin_s + 2 * DEADLINE_S
-        desk.tell(ROUTER, Quorum(True))
+        desk.tell(ROUTER, QuorumStatus(True))
         if how == "refused":
             for process, message in asked(output).items():
                 refuse(desk, process, message, is_busy=True)
@@ -459,7 +465,7 @@ def test_a_cancelled_read_ends_wherever_it_is() -> None:
     desk.core.cancel([100])
     output = desk.flush()
     assert isinstance(desk.outcome(100), ReadCancelledError)
-    assert {n for message in sent(output, Forget) for n in message.numbers} == {-1}
+    assert {n for message in sent(output, CancelReads) for n in message.numbers} == {-1}
 
     desk.core.request(2, add(1, 1))
     ask(desk, 101)
@@ -503,7 +509,7 @@ def test_an_expelled_client_asks_nothing_more() -> None:
 
 def test_without_a_majority_reads_go_on_as_long_as_storage_processes_answer() -> None:
     desk = Desk()
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
 
     output = ask(desk, 100)
     answer_all(desk, output)
@@ -522,7 +528,7 @@ def test_without_a_majority_and_a_layout_nobody_waits() -> None:
     desk = Desk(config=layout(clients=()))
     ask(desk, 100)
 
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
     ask(desk, 101)
 
     assert all(isinstance(desk.outcome(token), NoQuorumError) for token in (100, 101))
@@ -531,7 +537,7 @@ def test_without_a_majority_and_a_layout_nobody_waits() -> None:
 def test_without_a_majority_a_silent_owner_ends_it() -> None:
     desk = Desk()
     ask(desk, 100)
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
     assert desk.outcome(100) is None
 
     desk.pass_time(TIMEOUT_S)
@@ -541,9 +547,11 @@ def test_without_a_majority_a_silent_owner_ends_it() -> None:
 
 def test_other_reads_and_writes_fail_at_once_beside_basic_ones() -> None:
     desk = Desk()
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
 
-    desk.core.request_batch(Asked(range(100, 103), [BASIC, add(1, 1), replace(BASIC, isolation="snapshot")]))
+    desk.core.request_batch(
+        TokenBatch(range(100, 103), [BASIC, add(1, 1), replace(BASIC, isolation="snapshot")])
+    )
     output = desk.flush()
 
     assert asked(output)
@@ -555,10 +563,10 @@ def test_other_reads_and_writes_fail_at_once_beside_basic_ones() -> None:
 
 
 def test_who_takes_much_longer_than_the_fastest_is_slow_until_nobody_asks_it_any_more() -> None:
-    standings = Standings()
+    standings = ReplicaRanks()
     for _ in range(20):
-        standings.answered(S0, 0.01, 5.0)
-        standings.answered(S1, 0.2, 5.0)
+        standings.record(S0, 0.01, 5.0)
+        standings.record(S1, 0.2, 5.0)
 
     assert standings.rank(S0, 5.1) == GOOD
     assert standings.rank(S1, 5.1) == SLOW
@@ -567,22 +575,22 @@ def test_who_takes_much_longer_than_the_fastest_is_slow_until_nobody_asks_it_any
 
 
 def test_when_all_are_slow_none_is() -> None:
-    standings = Standings()
+    standings = ReplicaRanks()
     for process in ALL:
-        standings.answered(process, 3.0, 5.0)
+        standings.record(process, 3.0, 5.0)
 
     assert {standings.rank(process, 5.1) for process in ALL} == {GOOD}
 
 
 def test_an_answer_ends_the_avoiding() -> None:
-    standings = Standings()
+    standings = ReplicaRanks()
     for _ in range(5):
         standings.avoid(S0, 5.0)
     assert standings.rank(S0, 5.0 + 0.9 * AVOID_S) == AVOIDED
     assert standings.rank(S0, 5.0 + AVOID_S) == GOOD, "what was refused together counts once"
     standings.avoid(S0, 6.0)
 
-    standings.answered(S0, 0.001, 6.01)
+    standings.record(S0, 0.001, 6.01)
 
     assert standings.rank(S0, 6.02) == GOOD
 

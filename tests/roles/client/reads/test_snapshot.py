@@ -16,13 +16,13 @@ from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedE
 from crescando.process import Output
 from crescando.protocol.requests import ReadOutcome, SchemaChanged
 from crescando.roles.client.reads.attempts import DEADLINE_S, RETRY_S, TIMEOUT_S
-from crescando.roles.client.reads.retry import Patience
+from crescando.roles.client.reads.retry import AdaptiveTimeout
 from crescando.roles.client.reads.snapshot import PAUSE_S, SnapshotReader
-from crescando.roles.client.tracking.reassembly import answers_of
+from crescando.roles.client.tracking.reassembly import replies_of
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import HEADER_BYTES
-from crescando.routing.ecast.messages import Inject, Quorum, ReadRefused
+from crescando.routing.ecast.messages import QuorumStatus, ReadRefused, SnapshotReadRequest
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.client.test_core import HIGH, LOW, ME, ROUTER, S0, S1, Desk, keys_of, rows, wrote
@@ -35,8 +35,8 @@ OTHER_ROUTER = ProcessId("router", "r2", 1)
 SNAPSHOT = replace(read_all(), isolation="snapshot")
 
 
-def asked(output: Output) -> list[Inject]:
-    return sent(output, Inject)
+def asked(output: Output) -> list[SnapshotReadRequest]:
+    return sent(output, SnapshotReadRequest)
 
 
 def numbers(output: Output) -> list[int]:
@@ -58,7 +58,7 @@ def test_the_reads_of_a_turn_are_one_message_to_the_lead_router() -> None:
 
     output = ask(desk, 100, 101, 102)
 
-    (message,) = sent(output, Inject, to=ROUTER)
+    (message,) = sent(output, SnapshotReadRequest, to=ROUTER)
     assert len(message.reads) == 3
     assert message.reads.sender == ME
     assert decode_shapes(message.reads.shared) == (SNAPSHOT.shape.encode(),)
@@ -224,7 +224,7 @@ def test_reads_move_to_a_new_leader() -> None:
     assert not asked(desk.flush())
     desk.multicast.lead = OTHER_ROUTER
 
-    (message,) = sent(desk.flush(), Inject, to=OTHER_ROUTER)
+    (message,) = sent(desk.flush(), SnapshotReadRequest, to=OTHER_ROUTER)
     assert message.reads.first != first
 
 
@@ -246,7 +246,7 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
 
     while desk.outcome(100) is None:
         assert desk.now_s <= begin_s + 2 * DEADLINE_S
-        desk.tell(ROUTER, Quorum(True))
+        desk.tell(ROUTER, QuorumStatus(True))
         if how == "refused":
             refuse(desk, *numbers(output))
         output = desk.pass_time(RETRY_S * 20)
@@ -373,8 +373,8 @@ def fill(desk: Desk) -> None:
     desk.multicast.n_unstable = 1 << 20
     desk.core.request(200, add(2, 2))
     desk.core.request(201, SNAPSHOT)
-    desk.core.ask_config(202)
-    desk.core.configure(203, b"change") if False else None
+    desk.core.query_config(202)
+    desk.core.submit_config(203, b"change") if False else None
     desk.flush()
 
 
@@ -386,9 +386,9 @@ def test_hope_ends_when_every_router_says_so() -> None:
     desk = connected(ROUTER, OTHER_ROUTER)
     fill(desk)
 
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
     assert not any(outcomes(desk).values())
-    desk.tell(OTHER_ROUTER, Quorum(False))
+    desk.tell(OTHER_ROUTER, QuorumStatus(False))
 
     told = outcomes(desk)
     assert all(isinstance(error, NoQuorumError) for error in told.values())
@@ -418,13 +418,13 @@ def test_hope_ends_when_no_router_is_reached_for_long() -> None:
 
 def test_new_operations_are_refused_while_it_lasts_and_taken_again_afterwards() -> None:
     desk = connected(ROUTER)
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
 
     for token, request in ((100, add(1, 1)), (101, SNAPSHOT)):
         desk.core.request(token, request)
-    desk.core.configure(102, b"change")
+    desk.core.submit_config(102, b"change")
     desk.flush()
-    desk.tell(ROUTER, Quorum(True))
+    desk.tell(ROUTER, QuorumStatus(True))
     output = ask(desk, 103)
 
     assert [desk.outcome(token).applied for token in (100, 101, 102)] == ["no"] * 3
@@ -437,7 +437,7 @@ def test_what_is_stable_already_is_waited_for() -> None:
     desk.ask(add(1, 1))
     desk.stable(2)
 
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
     assert desk.outcome(2) is None
     desk.tell(S0, wrote(2, FULL_RING))
 
@@ -447,8 +447,8 @@ def test_what_is_stable_already_is_waited_for() -> None:
 def test_a_sequential_write_that_failed_so_does_not_hold_up_later_snapshot_reads() -> None:
     desk = connected(ROUTER)
     fill(desk)
-    desk.tell(ROUTER, Quorum(False))
-    desk.tell(ROUTER, Quorum(True))
+    desk.tell(ROUTER, QuorumStatus(False))
+    desk.tell(ROUTER, QuorumStatus(True))
 
     output = ask(desk, 300)
 
@@ -459,7 +459,7 @@ def test_only_routers_speak_of_majorities() -> None:
     super_ = ProcessId("super", "u1", 1)
     desk = connected(ROUTER, super_)
 
-    desk.tell(ROUTER, Quorum(False))
+    desk.tell(ROUTER, QuorumStatus(False))
 
     desk.core.request(100, add(1, 1))
     desk.flush()
@@ -475,7 +475,7 @@ def test_the_error_survives_pickling() -> None:
 def story(seed: int, *, is_alone: bool, monkeypatch: pytest.MonkeyPatch) -> tuple[object, ...]:
     """Let answers to many reads come in any order, whole and in parts, now and then twice or of the past."""
     if is_alone:
-        monkeypatch.setattr(SnapshotReader, "on_rows", lambda _, rows: ([], list(answers_of(rows))))
+        monkeypatch.setattr(SnapshotReader, "on_rows", lambda _, rows: ([], list(replies_of(rows))))
     rng = random.Random(seed)
     desk = Desk()
     tokens = list(range(100, 112))
@@ -524,21 +524,21 @@ def test_who_answers_slowly_is_not_asked_ever_more() -> None:
                 desk.tell(S0, rows(-number, (FULL_RING,), 1, at=70))
             due = [each for each in due if each[0] > desk.now_s]
         assert isinstance(desk.outcome(token), ReadOutcome)
-        desk.tell(ROUTER, Quorum(True))
+        desk.tell(ROUTER, QuorumStatus(True))
 
     assert n_attempts <= 30 + 3, "only of the first read there are several"
 
 
 def test_patience_comes_back_when_answers_are_fast_again() -> None:
-    patience = Patience(1.0, 32.0)
+    patience = AdaptiveTimeout(1.0, 32.0)
     for _ in range(20):
-        patience.answered(10.0)
+        patience.record(10.0)
     assert 10.0 < patience.seconds < 20.0
-    patience.missed(15.0)
+    patience.back_off(15.0)
     assert patience.seconds == 30.0
-    patience.missed(30.0)
+    patience.back_off(30.0)
     assert patience.seconds == 32.0, "never more"
 
     for _ in range(40):
-        patience.answered(0.01)
+        patience.record(0.01)
     assert patience.seconds == 1.0, "never less"

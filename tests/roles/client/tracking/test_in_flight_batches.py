@@ -13,9 +13,9 @@ from crescando.engine.base import Results, Rows
 from crescando.engine.statement.shape import Column, encode_call, encode_parameters
 from crescando.engine.write_results import Written, join_written
 from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
-from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run, Runs
-from crescando.roles.client.tracking.payload import Packing, Spread
-from crescando.roles.client.tracking.records import Asked, Executed, Stable
+from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, InFlightTable, SentBatch
+from crescando.roles.client.tracking.payload import ReplicaOffsets, SubmissionBuilder
+from crescando.roles.client.tracking.records import ExecutedBatch, StableBatch, TokenBatch
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.client.test_core import ME, S0, Desk, keys_of, rows, written, wrote
@@ -28,7 +28,7 @@ ALONE = (KeyRange(0, 5), KeyRange(9, 9))
 def desk_with(*requests: Request, is_alone: bool) -> Desk:
     """Give a desk that was asked; `is_alone` has a record made of each operation."""
     desk = Desk(connected=(S0,))
-    desk.core.request_batch(Asked(range(2, 2 + len(requests)), requests))
+    desk.core.request_batch(TokenBatch(range(2, 2 + len(requests)), requests))
     desk.flush()
     if is_alone:
         desk.core._operations.values()
@@ -136,7 +136,7 @@ def story_of_keys(seed: int, *, is_alone: bool) -> tuple[object, ...]:
 
 def _told(end: object) -> object:
     if isinstance(end, ReadOutcome):
-        return end.position, [(piece.scope, keys_of(end)) for piece in end.pieces]
+        return end.position, [(piece.scope, keys_of(end)) for piece in end.pages]
     assert isinstance(end, WriteOutcome)
     return end.position, [(count.key_range, count.affected) for count in end.counts]
 
@@ -158,7 +158,7 @@ def test_keyed_operations_get_no_records_where_one_answer_is_all(monkeypatch: py
     rows_ = Rows(*columns, (ARCS[:1], ARCS[1:]), np.arange(5), ("k",), (keys,))
     zeros = np.zeros(2, np.int64)
     made: list[int] = []
-    monkeypatch.setattr(Runs, "_record", lambda _, run, place: made.append(place))
+    monkeypatch.setattr(InFlightTable, "_record", lambda _, run, place: made.append(place))
 
     desk.tell(S0, Results(S0, ME, 50, rows=(rows_,)))
     desk.tell(
@@ -179,40 +179,42 @@ def test_keyed_operations_get_no_records_where_one_answer_is_all(monkeypatch: py
 
 
 def test_a_write_that_is_told_with_others_waits_until_it_is_stable() -> None:
-    runs = Runs()
+    runs = InFlightTable()
     request = msgspec.structs.replace(add(1, 1), ranges=(FULL_RING,))
-    runs.add(Run(2, [0, 1, 2], [request] * 3, bytearray((WRITE,) * 3), [request.ranges] * 3))
-    assert runs.on_stable(2, 0.0) == ([Stable([0])], [])
+    runs.add(SentBatch(2, [0, 1, 2], [request] * 3, bytearray((WRITE,) * 3), [request.ranges] * 3))
+    assert runs.on_stable(2, 0.0) == ([StableBatch([0])], [])
 
     told, others = runs.on_written(join_written([written(number, FULL_RING) for number in (2, 3, 4)]))
 
     assert others == []
     assert [each.tokens for each in told] == [[0]]
     (stable, executed), _ = runs.on_stable(3, 0.0)
-    assert stable == Stable([1])
-    assert isinstance(executed, Executed)
+    assert stable == StableBatch([1])
+    assert isinstance(executed, ExecutedBatch)
     assert executed.tokens == [1]
     assert list(runs) == [4]
 
 
 def test_a_read_that_is_answered_before_it_is_stable_is_told_stable_first() -> None:
-    runs = Runs()
+    runs = InFlightTable()
     request = read_all()
-    runs.add(Run(2, [0, 1], [request] * 2, bytearray((READ,) * 2), [request.ranges] * 2))
+    runs.add(SentBatch(2, [0, 1], [request] * 2, bytearray((READ,) * 2), [request.ranges] * 2))
 
     (stable, executed), others = runs.on_rows(rows(2, (FULL_RING,), 7, at=10).rows[0])
 
-    assert (stable, others) == (Stable([0]), [])
-    assert isinstance(executed, Executed)
+    assert (stable, others) == (StableBatch([0]), [])
+    assert isinstance(executed, ExecutedBatch)
     assert executed.tokens == [0]
 
 
 def test_a_run_is_found_by_number_and_forgotten_when_it_is_over() -> None:
-    runs = Runs()
+    runs = InFlightTable()
     request = read_all()
     for first in (2, 5, 9):
         tokens = range(first * 10, first * 10 + 3)
-        runs.add(Run(first, tokens, [request] * 3, bytearray((READ, WRITE, READ)), [request.ranges] * 3))
+        runs.add(
+            SentBatch(first, tokens, [request] * 3, bytearray((READ, WRITE, READ)), [request.ranges] * 3)
+        )
 
     assert list(runs) == [2, 3, 4, 5, 6, 7, 9, 10, 11]
     assert runs.get(8) is None
@@ -226,14 +228,14 @@ def test_a_run_is_found_by_number_and_forgotten_when_it_is_over() -> None:
     assert len(runs) == 6
     with pytest.raises(KeyError):
         del runs[3]
-    assert [each.token for each in runs.called({50, 92, 77})] == [50, 92]
+    assert [each.token for each in runs.with_tokens({50, 92, 77})] == [50, 92]
 
 
 def test_messages_made_together_are_those_made_one_by_one() -> None:
     requests = [add(1, 1), read_all(), insert(3), add(3, 3), read_all(), add(4, 70_000)] * 3
     requests[4] = msgspec.structs.replace(requests[4], ranges=ALONE)
-    packing = Packing(deque([Asked(range(len(requests)), requests)]), 100, 1 << 20)
-    sent = packing.submission(ME, 7, 0, Spread(1))
+    packing = SubmissionBuilder(deque([TokenBatch(range(len(requests)), requests)]), 100, 1 << 20)
+    sent = packing.submission(ME, 7, 0, ReplicaOffsets(1))
 
     shapes: dict[bytes, int] = {}
     for place, request in enumerate(requests):
@@ -242,21 +244,21 @@ def test_messages_made_together_are_those_made_one_by_one() -> None:
             code, encode_parameters(request.shape, request.parameters)
         )
         assert sent.ranges_of(place) == request.ranges
-    assert packing.run(7).states == bytes((WRITE, READ, WRITE, WRITE, READ, WRITE)) * 3
-    assert packing.run(7).ranges == [request.ranges for request in requests]
+    assert packing.sent_batch(7).states == bytes((WRITE, READ, WRITE, WRITE, READ, WRITE)) * 3
+    assert packing.sent_batch(7).ranges == [request.ranges for request in requests]
 
 
 @pytest.mark.parametrize("bytes_max", [1, 40, 200, 10_000])
 def test_a_submission_is_full_after_the_message_that_fills_it(bytes_max: int) -> None:
     requests = [add(n, n) for n in range(700)]
-    waiting = deque(map(Asked.of_one, range(700), requests))
+    waiting = deque(map(TokenBatch.of_one, range(700), requests))
     sizes = [len(encode_call(0, encode_parameters(r.shape, r.parameters))) for r in requests]
     expected, so_far = 1, sizes[0] + len(add(0, 0).shape.encode())
     while so_far < bytes_max and expected < 650:
         so_far += sizes[expected]
         expected += 1
 
-    packing = Packing(waiting, 650, bytes_max)
+    packing = SubmissionBuilder(waiting, 650, bytes_max)
 
     assert list(packing.tokens) == list(range(expected))
     assert [token for batch in waiting for token in batch.tokens] == list(range(expected, 700))
@@ -264,7 +266,7 @@ def test_a_submission_is_full_after_the_message_that_fills_it(bytes_max: int) ->
 
 @pytest.mark.parametrize("counts", [(1, 9, 1, 300), (4096, 2)])
 def test_offsets_do_not_depend_on_how_many_are_taken_at_once(counts: tuple[int, ...]) -> None:
-    one, many = Spread(5), Spread(5)
+    one, many = ReplicaOffsets(5), ReplicaOffsets(5)
 
     taken = np.concatenate([many.take(n) for n in counts])
 
@@ -272,9 +274,9 @@ def test_offsets_do_not_depend_on_how_many_are_taken_at_once(counts: tuple[int, 
 
 
 def test_writes_told_with_arcs_that_are_not_theirs_are_looked_at_one_by_one() -> None:
-    runs = Runs()
+    runs = InFlightTable()
     request = add(1, 1)
-    runs.add(Run(2, (2, 3), (request, request), bytearray((WRITE, WRITE)), [request.ranges] * 2))
+    runs.add(SentBatch(2, (2, 3), (request, request), bytearray((WRITE, WRITE)), [request.ranges] * 2))
 
     told, others = runs.on_written(written(2, KeyRange(0, 5)))
 

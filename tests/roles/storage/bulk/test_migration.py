@@ -11,7 +11,7 @@ import pytest
 
 from crescando.engine.scan.engine import ScanEngine
 from crescando.protocol import codec as wire
-from crescando.protocol.migration import AskCopies, CopiesTold, CopyUnknown
+from crescando.protocol.migration import ProgressReply, ProgressRequest, TransferUnknown
 from crescando.roles.limits import StorageLimits
 from crescando.routing.control import RenameColumn
 from crescando.routing.headroom import ReportHeadroom
@@ -130,7 +130,7 @@ def walk(seed: int, *, deaths: float = 0.0, **options: Any) -> None:
 def die(rng: random.Random, world: Town) -> None:
     """Let a process die of which each range has another owner that lives, and be voted out a while later."""
     living = {host.me for host in world.alive()} & world.config.storages
-    owners = [world.config.ring.owners(arc) for arc in range(len(world.config.ring.arcs))]
+    owners = [world.config.ring.owners(arc) for arc in range(len(world.config.ring.key_ranges))]
     mortal = [each for each in sorted(living) if all((living - {each}).intersection(some) for some in owners)]
     if not mortal:
         return
@@ -205,7 +205,7 @@ def test_a_receiver_that_dies_leaves_nothing_behind() -> None:
     world.settle()
 
     world.check()
-    assert all(not host.core.copies._outgoing for host in world.alive())
+    assert all(not host.core.transfers._outgoing for host in world.alive())
 
 
 def test_a_change_that_is_dropped_leaves_the_old_layout_and_no_rows() -> None:
@@ -274,7 +274,7 @@ def test_a_receiver_without_a_session_gives_up_after_a_while() -> None:
     assert isinstance(drop, DropChange)
     assert "no connection to the sender for 30 s" in drop.reason
     # It waits for nothing any more but the order.
-    assert receiver.core.copies.wake_at_s is None or receiver.core.copies.wake_at_s > world.now_s
+    assert receiver.core.transfers.wake_at_s is None or receiver.core.transfers.wake_at_s > world.now_s
     world.settle()
     world.check()
 
@@ -291,7 +291,7 @@ def test_a_sender_that_is_behind_is_asked_again() -> None:
     for _ in range(3):
         world.pass_on((receiver.me, sender.me))
         (answer,) = [wire.decode(data) for data in world.channels[sender.me, receiver.me]]
-        assert isinstance(answer, CopyUnknown)
+        assert isinstance(answer, TransferUnknown)
         world.pass_on((sender.me, receiver.me))
         assert not world.channels[receiver.me, sender.me]
         world.now_s += 0.2
@@ -305,10 +305,10 @@ def test_progress_is_told_to_whoever_asks() -> None:
     world = begin_an_expansion(town(limits=SMALL))
     (sender,) = {copy.sender for copy in world.config.changes[0].copies}
 
-    def ask(process: ProcessId) -> CopiesTold:
+    def ask(process: ProcessId) -> ProgressReply:
         host = world.hosts[process]
-        host.core.on_message(ALICE, AskCopies(3), world.now_s)
-        (told,) = sent(host.core.flush(world.now_s), CopiesTold, to=ALICE)
+        host.core.on_message(ALICE, ProgressRequest(3), world.now_s)
+        (told,) = sent(host.core.flush(world.now_s), ProgressReply, to=ALICE)
         assert told.request == 3
         return told
 

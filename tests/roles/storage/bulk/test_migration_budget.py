@@ -8,24 +8,30 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.base import Piece
-from crescando.protocol.migration import CopyId
-from crescando.roles.storage.bulk.migration_worker import Areas, Hand, Make, OpenArea, TakeImage
-from crescando.roles.storage.cycles import COPY_SHARE, CopyWork
+from crescando.engine.base import TransferChunk
+from crescando.protocol.migration import TransferId
+from crescando.roles.storage.bulk.migration_worker import (
+    ExportChunks,
+    ImportChunks,
+    OpenShadow,
+    TakeSnapshot,
+    TransferWorker,
+)
+from crescando.roles.storage.cycles import BULK_SHARE, TransferWork
 from crescando.routing.control import MessageId
 from crescando.types import FULL_RING, ProcessId
 
 PIECE_S, OPERATIONS_S, IDLE_S = 0.003, 0.002, 0.005
-PIECE = Piece(1, 1, np.zeros(1, np.uint64), ())
+PIECE = TransferChunk(1, 1, np.zeros(1, np.uint64), ())
 CHANGE = MessageId(ProcessId("client", "c", 1), 2)
-SENT = (CopyId(CHANGE, 0), CopyId(CHANGE, 1))
-RECEIVED = CopyId(CHANGE, 2)
+SENT = (TransferId(CHANGE, 0), TransferId(CHANGE, 1))
+RECEIVED = TransferId(CHANGE, 2)
 
 
 class Busy:
     """An engine, and an image of it, of which each piece takes a while."""
 
-    n_pieces = n_rows = n_bytes = 1 << 20
+    n_chunks = n_rows = n_bytes = 1 << 20
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -34,17 +40,17 @@ class Busy:
     def clock(self) -> float:
         return self.now_s
 
-    def beside(self, _: Any) -> Busy:
+    def shadow(self, _: Any) -> Busy:
         return self
 
     def image(self, _: Any) -> Busy:
         return self
 
-    def piece(self, _: int) -> Piece:
+    def chunk(self, _: int) -> TransferChunk:
         self.now_s += PIECE_S
         return PIECE
 
-    def take_in(self, _: Piece) -> None:
+    def import_chunk(self, _: TransferChunk) -> None:
         self.now_s += PIECE_S
         self.done["received"] += 1
 
@@ -55,16 +61,16 @@ class Busy:
 def cycles(n: int, operations_s: float | None) -> Busy:
     """Do cycles in which a process sends two copies and receives one."""
     engine: Any = Busy()
-    areas = Areas()
+    areas = TransferWorker()
     for copy in SENT:
-        areas.carry_out(TakeImage(copy, (FULL_RING,), 1), engine)
-    areas.carry_out(OpenArea(RECEIVED, (FULL_RING,), (FULL_RING,), ()), engine)
-    hands: tuple[Hand, ...] = (Hand(RECEIVED, (PIECE,) * n * 9, is_last=False),)
+        areas.apply(TakeSnapshot(copy, (FULL_RING,), 1), engine)
+    areas.apply(OpenShadow(RECEIVED, (FULL_RING,), (FULL_RING,), ()), engine)
+    hands: tuple[ImportChunks, ...] = (ImportChunks(RECEIVED, (PIECE,) * n * 9, is_last=False),)
     for _ in range(n):
-        makes = tuple(Make(copy, 0, 1 << 30) for copy in SENT)
-        work = CopyWork(areas, makes, hands, IDLE_S, 1)
-        for made in work.run(engine, engine.clock, operations_s, weighs=False).made:
-            engine.done[f"sent {made.copy.number}"] += len(made.pieces)
+        makes = tuple(ExportChunks(copy, 0, 1 << 30) for copy in SENT)
+        work = TransferWork(areas, makes, hands, IDLE_S, 1)
+        for made in work.run(engine, engine.clock, operations_s, measures=False).exported:
+            engine.done[f"sent {made.transfer_id.number}"] += len(made.chunks)
         hands = ()
     busy: Busy = engine
     return busy
@@ -74,7 +80,7 @@ def test_operations_keep_their_share_and_every_copy_advances() -> None:
     n = 300
     engine = cycles(n, OPERATIONS_S)
 
-    assert COPY_SHARE * OPERATIONS_S * n - PIECE_S <= engine.now_s <= COPY_SHARE * OPERATIONS_S * n + PIECE_S
+    assert BULK_SHARE * OPERATIONS_S * n - PIECE_S <= engine.now_s <= BULK_SHARE * OPERATIONS_S * n + PIECE_S
     n_pieces = sum(engine.done.values())
     assert all(engine.done[copy] >= n_pieces // 6 for copy in ("sent 0", "sent 1", "received")), engine.done
 

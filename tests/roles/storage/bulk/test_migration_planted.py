@@ -11,11 +11,11 @@ from crescando.engine.base import Engine
 from crescando.engine.statement.operations import Entry
 from crescando.errors import CrescandoError
 from crescando.roles.storage.bulk import migration_worker as areas
-from crescando.roles.storage.bulk.migration import Copies
-from crescando.roles.storage.bulk.migration_receiver import Incoming
-from crescando.roles.storage.bulk.migration_sender import Outgoing
-from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Recut, TakeImage
-from crescando.roles.storage.cycles import Executed, Execution
+from crescando.roles.storage.bulk.migration import RangeTransfers
+from crescando.roles.storage.bulk.migration_receiver import IncomingTransfer
+from crescando.roles.storage.bulk.migration_sender import OutgoingTransfer
+from crescando.roles.storage.bulk.migration_worker import Barrier, SetRanges, TakeSnapshot, TransferWorker
+from crescando.roles.storage.cycles import CycleResult, Execution
 from crescando.roles.storage.reporting import Reporter
 from crescando.scopes import cut, subtract
 from tests.roles.storage.bulk import test_migration as test_moves
@@ -27,32 +27,32 @@ Patch = Callable[[type, str, Callable[..., Any]], None]
 
 def deletes_at_the_beginning(patch: Patch) -> None:
     """The sender gives a range up as soon as it has its image, not at the end of the change."""
-    carry_out = Areas.carry_out
+    carry_out = TransferWorker.apply
 
-    def early(self: Areas, step: Barrier, engine: Engine) -> None:
+    def early(self: TransferWorker, step: Barrier, engine: Engine) -> None:
         carry_out(self, step, engine)
-        if isinstance(step, TakeImage):
-            engine.set_arcs(cut(subtract(self._held, step.scope), ()))
+        if isinstance(step, TakeSnapshot):
+            engine.set_ranges(cut(subtract(self._held, step.scope), ()))
 
-    patch(Areas, "carry_out", early)
+    patch(TransferWorker, "carry_out", early)
 
 
 def never_deletes(patch: Patch) -> None:
     """Whoever owns a range no more keeps its rows."""
-    recut = Areas._recut
+    recut = TransferWorker._set_ranges
 
-    def keep(self: Areas, step: Recut, engine: Engine) -> None:
-        recut(self, Recut(step.owned, (*self._held, *step.wanted), step.borders, step.is_first), engine)
+    def keep(self: TransferWorker, step: SetRanges, engine: Engine) -> None:
+        recut(self, SetRanges(step.owned, (*self._held, *step.wanted), step.borders, step.is_first), engine)
 
-    patch(Areas, "_recut", keep)
+    patch(TransferWorker, "_set_ranges", keep)
 
 
 def exports_before_its_batch(patch: Patch) -> None:
     """The image is taken at the beginning of the cycle: it misses the updates before it there."""
     run = Execution.run
 
-    def hasty(self: Execution, engine: Engine, clock: Any = None) -> Executed:
-        order = sorted(range(len(self.steps)), key=lambda at: not isinstance(self.steps[at], TakeImage))
+    def hasty(self: Execution, engine: Engine, clock: Any = None) -> CycleResult:
+        order = sorted(range(len(self.steps)), key=lambda at: not isinstance(self.steps[at], TakeSnapshot))
         steps = tuple(self.steps[at] for at in order)
         sizes = tuple(self.written_bytes[at] for at in order)
         return run(_replaced(self, steps, sizes), engine, clock)
@@ -62,30 +62,37 @@ def exports_before_its_batch(patch: Patch) -> None:
 
 def _replaced(work: Execution, steps: tuple[Any, ...], sizes: tuple[int, ...]) -> Execution:
     return Execution(
-        steps, work.upto, work.cancelled, work.questions, work.weighs, work.weighings, sizes, work.copies
+        steps,
+        work.upto,
+        work.cancelled,
+        work.explains,
+        work.measures,
+        work.size_requests,
+        sizes,
+        work.transfers,
     )
 
 
 def forgets_what_came_while_it_caught_up(patch: Patch) -> None:
     """What is executed when all rows have arrived goes into no log."""
-    note = Areas.note
+    note = TransferWorker.record
 
-    def forgetful(self: Areas, entries: Sequence[Entry], n_bytes: int) -> None:
-        if not any(area.is_whole and area.engine is not None for area in self._areas.values()):
+    def forgetful(self: TransferWorker, entries: Sequence[Entry], n_bytes: int) -> None:
+        if not any(area.has_all_chunks and area.engine is not None for area in self._shadows.values()):
             note(self, entries, n_bytes)
 
-    patch(Areas, "note", forgetful)
+    patch(TransferWorker, "note", forgetful)
 
 
 def opens_its_log_late(patch: Patch) -> None:
     """What shares the cycle with the beginning of the change goes into no log."""
-    note = Areas.note
+    note = TransferWorker.record
 
-    def late(self: Areas, entries: Sequence[Entry], n_bytes: int) -> None:
-        if all(area.log or area.n_taken for area in self._areas.values()) or self._turn % 2:
+    def late(self: TransferWorker, entries: Sequence[Entry], n_bytes: int) -> None:
+        if all(area.log or area.n_imported for area in self._shadows.values()) or self._turn % 2:
             note(self, entries, n_bytes)
 
-    patch(Areas, "note", late)
+    patch(TransferWorker, "note", late)
 
 
 def replays_twice(patch: Patch) -> None:
@@ -117,26 +124,26 @@ def is_ready_too_soon(patch: Patch) -> None:
 
 def says_ready_with_the_last_parcel(patch: Patch) -> None:
     """Ready is said when everything has arrived, whether or not it is executed."""
-    verdict = Incoming.verdict
+    verdict = IncomingTransfer.verdict
 
-    def hasty(self: Incoming, now_s: float, *, is_full: bool) -> Any:
-        if not self.is_over and self.has_begun and self.is_whole:
-            self.is_over = True
+    def hasty(self: IncomingTransfer, now_s: float, *, is_full: bool) -> Any:
+        if not self.has_verdict and self.has_begun and self.has_all_chunks:
+            self.has_verdict = True
             return areas_ready(self)
         return verdict(self, now_s, is_full=is_full)
 
-    patch(Incoming, "verdict", hasty)
+    patch(IncomingTransfer, "verdict", hasty)
 
 
-def areas_ready(incoming: Incoming) -> Any:
+def areas_ready(incoming: IncomingTransfer) -> Any:
     from crescando.routing.rubberband import Ready
 
-    return Ready(incoming.copy.change, incoming.copy.number)
+    return Ready(incoming.transfer_id.change, incoming.transfer_id.number)
 
 
 def forgets_outcomes_that_came_along(patch: Patch) -> None:
     """Outcomes that come with a range are thrown away."""
-    patch(Reporter, "keep_moved", lambda self, outcomes, now_s: None)
+    patch(Reporter, "keep_transferred", lambda self, outcomes, now_s: None)
 
 
 def forgets_outcomes_of_the_log(patch: Patch) -> None:
@@ -146,19 +153,19 @@ def forgets_outcomes_of_the_log(patch: Patch) -> None:
 
 def skips_a_piece_after_a_lost_session(patch: Patch) -> None:
     """A new session goes on behind what was on its way when the old one was lost."""
-    end_session = Outgoing.end_session
+    end_session = OutgoingTransfer.on_disconnected
 
-    def careless(self: Outgoing) -> None:
+    def careless(self: OutgoingTransfer) -> None:
         sent = self._next
         end_session(self)
         self._next = sent
 
-    patch(Outgoing, "end_session", careless)
+    patch(OutgoingTransfer, "end_session", careless)
 
 
 def copies_from_one_that_receives(patch: Patch) -> None:
     """A queued copy begins at once, though its sender holds nothing of it yet."""
-    follow = Copies.follow
+    follow = RangeTransfers.on_config
 
     class Hasty:
         def __init__(self, inner: Any) -> None:
@@ -170,18 +177,18 @@ def copies_from_one_that_receives(patch: Patch) -> None:
         def transfers(self, process: Any) -> Any:
             return tuple(each._replace(awaited=()) for each in self._inner.transfers(process))
 
-    patch(Copies, "follow", lambda self, layout, at, now_s: follow(self, Hasty(layout), at, now_s))
+    patch(RangeTransfers, "follow", lambda self, layout, at, now_s: follow(self, Hasty(layout), at, now_s))
 
 
 def cuts_areas_by_their_first_borders(patch: Patch) -> None:
     """An area that is open is not cut anew when another change begins."""
-    note = Areas._note
+    note = TransferWorker._record
 
-    def blind(self: Areas, logged: Any) -> None:
-        if not isinstance(logged.work, Recut):
+    def blind(self: TransferWorker, logged: Any) -> None:
+        if not isinstance(logged.work, SetRanges):
             note(self, logged)
 
-    patch(Areas, "_note", blind)
+    patch(TransferWorker, "_note", blind)
 
 
 PLANTS = {

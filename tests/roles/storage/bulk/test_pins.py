@@ -10,23 +10,23 @@ import pytest
 
 from crescando.engine.scan.bulk import pinned
 from crescando.engine.statement.shape import Kind, Shape, encode_parameters
-from crescando.protocol.messages import AskPinned, PinAnswered
+from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
-    Fetch,
-    Fetched,
-    Hold,
-    Kept,
-    PinAnswer,
+    FetchPinned,
+    HoldingRequest,
+    PinCommand,
     PinFault,
+    PinHeld,
     PinId,
-    PinQuestion,
-    Release,
-    Renew,
+    PinnedRows,
+    PinResponse,
+    ReleasePin,
+    RenewPin,
 )
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk import pin_worker as pinning
 from crescando.roles.storage.bulk import pins
-from crescando.roles.storage.scheduler.backpressure import Memory
+from crescando.roles.storage.scheduler.backpressure import MemoryGauge
 from crescando.routing.rubberband import DropTable, Pin, encode_message
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.engine.workbench import apply, par
@@ -36,9 +36,11 @@ from tests.roles.storage.test_core import ALICE, BOB, Desk, add, insert, read_al
 SHAPE = read_all().shape
 
 
-def fetch(pin: PinId, strip: int = 0, n_strips: int = 1, shape: Shape = SHAPE, *parameters: Any) -> Fetch:
+def fetch(
+    pin: PinId, strip: int = 0, n_strips: int = 1, shape: Shape = SHAPE, *parameters: Any
+) -> FetchPinned:
     encoded = encode_parameters(shape, parameters)
-    return Fetch(pin, shape.encode(), encoded, FULL_RING, n_strips, strip, 0)
+    return FetchPinned(pin, shape.encode(), encoded, FULL_RING, n_strips, strip, 0)
 
 
 class PinDesk(Desk):
@@ -49,15 +51,15 @@ class PinDesk(Desk):
         self.deliver(client, number, encode_message(Pin((0,), lease_s)))
         return PinId(client, number)
 
-    def ask(self, question: PinQuestion, peer: ProcessId = BOB) -> PinAnswer:
+    def ask(self, question: PinCommand, peer: ProcessId = BOB) -> PinResponse:
         """Ask, and give the one answer."""
-        self.core.on_message(peer, AskPinned(7, question), self.now_s)
-        answers = sent(self.flush(), PinAnswered, to=peer)
+        self.core.on_message(peer, PinRequest(7, question), self.now_s)
+        answers = sent(self.flush(), PinReply, to=peer)
         while self.work:
-            answers += sent(self.execute(), PinAnswered, to=peer)
+            answers += sent(self.execute(), PinReply, to=peer)
         (answered,) = answers
         assert answered.request == 7
-        answer: PinAnswer = answered.answer
+        answer: PinResponse = answered.answer
         return answer
 
     def fetch(self, pin: PinId) -> dict[int, int] | PinFault:
@@ -65,7 +67,7 @@ class PinDesk(Desk):
         answer = self.ask(fetch(pin))
         if isinstance(answer, PinFault):
             return answer
-        assert isinstance(answer, Fetched)
+        assert isinstance(answer, PinnedRows)
         assert (answer.strip, answer.offset) == (1, 0)
         keys, values, _ = (column.values.tolist() for column in answer.columns)
         return dict(zip(keys, values, strict=True))
@@ -80,10 +82,10 @@ def test_a_pin_shows_what_was_delivered_before_it_and_nothing_after() -> None:
 
     assert desk.fetch(pin) == {1: 15}
     assert desk.rows() == {1: (115, 1), 2: (20, 1)}
-    held = desk.ask(Hold(pin))
-    assert isinstance(held, Kept)
+    held = desk.ask(HoldingRequest(pin))
+    assert isinstance(held, PinHeld)
     assert sum(held.holding.rows[0]) == 1
-    assert held.holding.position == int(desk.core.following.position)
+    assert held.holding.position == int(desk.core.follower.position)
     assert [schema.name for schema in held.holding.tables] == ["accounts"]
 
 
@@ -92,16 +94,16 @@ def test_what_is_asked_before_its_place_is_executed_waits() -> None:
     desk.deliver(ALICE, 2, insert(1))
     desk.flush()
     pin = desk.pin(3)
-    desk.core.on_message(BOB, AskPinned(7, fetch(pin)), 0.0)
+    desk.core.on_message(BOB, PinRequest(7, fetch(pin)), 0.0)
     desk.flush()
     # It is known only when the delivery has been taken.
-    desk.core.on_message(BOB, AskPinned(8, Hold(pin)), 0.0)
-    assert not sent(desk.execute(), PinAnswered, to=ALICE)
+    desk.core.on_message(BOB, PinRequest(8, HoldingRequest(pin)), 0.0)
+    assert not sent(desk.execute(), PinReply, to=ALICE)
 
     found: dict[int, Any] = {}
     while desk.work:
-        found |= {each.request: each.answer for each in sent(desk.execute(), PinAnswered, to=BOB)}
-    assert isinstance(found[8], Kept)
+        found |= {each.request: each.answer for each in sent(desk.execute(), PinReply, to=BOB)}
+    assert isinstance(found[8], PinHeld)
 
 
 def test_a_table_that_is_dropped_stays_pinned() -> None:
@@ -137,13 +139,13 @@ def test_a_lease_that_ends_while_rows_are_found_shows_none_of_them() -> None:
     desk.deliver(ALICE, 2, insert(1))
     pin = desk.pin(3, lease_s=10.0)
     desk.run()
-    desk.core.on_message(BOB, AskPinned(7, fetch(pin)), 9.0)
+    desk.core.on_message(BOB, PinRequest(7, fetch(pin)), 9.0)
     desk.flush()
     desk.now_s = 11.0
 
     answers: list[Any] = []
     while desk.work:
-        answers += sent(desk.execute(), PinAnswered, to=BOB)
+        answers += sent(desk.execute(), PinReply, to=BOB)
 
     assert [answered.answer.kind for answered in answers] == ["over"]
 
@@ -153,13 +155,13 @@ def test_a_lease_is_renewed_from_now_on_and_never_shortened() -> None:
     pin = desk.pin(2, lease_s=10.0)
     desk.run()
     desk.now_s = 5.0
-    assert isinstance(desk.ask(Renew(pin, 2.0)), Kept)
+    assert isinstance(desk.ask(RenewPin(pin, 2.0)), PinHeld)
     desk.now_s = 9.0
-    assert isinstance(desk.ask(Renew(pin, 10.0)), Kept)
+    assert isinstance(desk.ask(RenewPin(pin, 10.0)), PinHeld)
     desk.now_s = 18.9
-    assert isinstance(desk.ask(Hold(pin)), Kept)
+    assert isinstance(desk.ask(HoldingRequest(pin)), PinHeld)
     desk.now_s = 19.0
-    assert isinstance(desk.ask(Renew(pin, 10.0)), PinFault)
+    assert isinstance(desk.ask(RenewPin(pin, 10.0)), PinFault)
 
 
 def test_releasing_is_done_once_and_may_come_first() -> None:
@@ -167,14 +169,14 @@ def test_releasing_is_done_once_and_may_come_first() -> None:
     pin = desk.pin(2)
     desk.run()
     for _ in range(2):
-        told = desk.ask(Release(pin))
+        told = desk.ask(ReleasePin(pin))
         assert isinstance(told, PinFault)
         assert (told.kind, "it was closed" in told.text) == ("over", True)
     early = PinId(ALICE, 3)
-    desk.ask(Release(early))
+    desk.ask(ReleasePin(early))
     desk.pin(3)
     desk.run()
-    assert isinstance(desk.ask(Hold(early)), PinFault)
+    assert isinstance(desk.ask(HoldingRequest(early)), PinFault)
     assert len(desk.core.pins) == 0
 
 
@@ -206,10 +208,10 @@ def test_more_pins_than_may_be_kept_are_refused_and_say_why() -> None:
     kept = [desk.pin(2), desk.pin(3)]
     refused = desk.pin(4)
     desk.run()
-    told = desk.ask(Hold(refused))
+    told = desk.ask(HoldingRequest(refused))
     assert isinstance(told, PinFault)
     assert (told.kind, "close unused snapshots" in told.text) == ("over", True)
-    assert all(isinstance(desk.ask(Hold(pin)), Kept) for pin in kept)
+    assert all(isinstance(desk.ask(HoldingRequest(pin)), PinHeld) for pin in kept)
 
 
 def test_pins_that_keep_too_much_let_no_new_one_in() -> None:
@@ -220,9 +222,9 @@ def test_pins_that_keep_too_much_let_no_new_one_in() -> None:
     desk.deliver(ALICE, 5, add(1, 3))
     third = desk.pin(6)
     desk.run()
-    assert isinstance(desk.ask(Hold(first)), Kept)
-    assert isinstance(desk.ask(Hold(second)), Kept), "nothing was kept from being freed by then"
-    told = desk.ask(Hold(third))
+    assert isinstance(desk.ask(HoldingRequest(first)), PinHeld)
+    assert isinstance(desk.ask(HoldingRequest(second)), PinHeld), "nothing was kept from being freed by then"
+    told = desk.ask(HoldingRequest(third))
     assert isinstance(told, PinFault)
     assert "and the limit is 1" in told.text
 
@@ -237,14 +239,14 @@ def test_at_the_watermark_the_oldest_pins_go_and_not_the_process() -> None:
     young = desk.pin(5)
     desk.run()
     # It is full from now on, whatever goes, but not over its limit.
-    desk.core.memory = Memory(1 << 40, 0.0)
+    desk.core.memory = MemoryGauge(1 << 40, 0.0)
     for number in range(6, 12):
         desk.deliver(BOB, number, read_all())
         desk.run()
-    told = desk.ask(Hold(old))
+    told = desk.ask(HoldingRequest(old))
     assert isinstance(told, PinFault)
     assert "released to free memory" in told.text
-    assert isinstance(desk.ask(Hold(young)), Kept), "it keeps nothing, and goes"
+    assert isinstance(desk.ask(HoldingRequest(young)), PinHeld), "it keeps nothing, and goes"
     assert not desk.core.stopped
 
 
@@ -256,12 +258,12 @@ def test_what_is_over_before_its_place_is_executed_is_let_go_of_all_the_same() -
     desk.deliver(ALICE, 3, *(add(1, key % 8) for key in range(20)))
     pin = desk.pin(23)
     desk.flush()
-    desk.core.on_message(ALICE, AskPinned(1, Release(pin)), desk.now_s)
+    desk.core.on_message(ALICE, PinRequest(1, ReleasePin(pin)), desk.now_s)
     desk.run()
     desk.deliver(ALICE, 24, add(1, 3))
     desk.run()
     assert desk.engine.statistics()["pinned_bytes"] == 0
-    assert not desk.core.pins._images._pins
+    assert not desk.core.pins._worker._pins
 
 
 @pytest.mark.parametrize("lease_s", [math.inf, math.nan, 1e9, 0.0, -1.0])
@@ -269,11 +271,11 @@ def test_no_lease_lasts_for_ever(lease_s: float) -> None:
     desk = PinDesk()
     pin = desk.pin(2, lease_s=10.0)
     desk.run()
-    told = desk.ask(Renew(pin, lease_s))
+    told = desk.ask(RenewPin(pin, lease_s))
     assert isinstance(told, PinFault)
     assert told.kind == "invalid"
     desk.now_s = 10.0
-    assert isinstance(desk.ask(Hold(pin)), PinFault)
+    assert isinstance(desk.ask(HoldingRequest(pin)), PinFault)
 
 
 def test_questions_do_not_pile_up_before_a_pin_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -282,16 +284,16 @@ def test_questions_do_not_pile_up_before_a_pin_is_taken(monkeypatch: pytest.Monk
     pin = desk.pin(2)
     desk.flush()
     for request in range(3):
-        desk.core.on_message(BOB, AskPinned(request, Hold(pin)), 0.0)
-    (busy,) = sent(desk.flush(), PinAnswered, to=BOB)
+        desk.core.on_message(BOB, PinRequest(request, HoldingRequest(pin)), 0.0)
+    (busy,) = sent(desk.flush(), PinReply, to=BOB)
     assert (busy.request, busy.answer.kind) == (2, "busy")
-    assert [each.request for each in sent(desk.execute(), PinAnswered, to=BOB)] == [0, 1]
+    assert [each.request for each in sent(desk.execute(), PinReply, to=BOB)] == [0, 1]
 
 
 def test_many_reads_at_once_get_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pinning, "READS_MAX", 4)
     monkeypatch.setattr(pinning, "TURNS_MAX", 2)
-    monkeypatch.setattr(pinned, "LOOK_ROWS", 8)
+    monkeypatch.setattr(pinned, "SCAN_ROWS", 8)
     desk = PinDesk()
     desk.deliver(ALICE, 2, insert(*range(40)))
     pin = desk.pin(3)
@@ -300,13 +302,13 @@ def test_many_reads_at_once_get_on(monkeypatch: pytest.MonkeyPatch) -> None:
     # Each asks for another range, whose rows are found in some steps of one cycle each.
     for number, client in enumerate(clients):
         asked = msgspec.structs.replace(fetch(pin), key_range=KeyRange(number, FULL_RING.high))
-        desk.core.on_message(client, AskPinned(number, asked), 0.0)
-    answered = sent(desk.flush(), PinAnswered)
+        desk.core.on_message(client, PinRequest(number, asked), 0.0)
+    answered = sent(desk.flush(), PinReply)
     for _ in range(200):
         if desk.work:
-            answered += sent(desk.execute(), PinAnswered)
+            answered += sent(desk.execute(), PinReply)
     assert sorted(each.request for each in answered) == list(range(9))
-    assert all(isinstance(each.answer, Fetched) for each in answered)
+    assert all(isinstance(each.answer, PinnedRows) for each in answered)
 
 
 def test_above_the_limit_all_pins_go_and_the_process_continues() -> None:
@@ -351,14 +353,14 @@ def test_what_no_honest_client_asks_is_refused_alone(change: dict[str, Any]) -> 
 
 
 def test_too_many_questions_of_one_client_are_refused_for_the_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pins, "FETCHES_OF_ONE_MAX", 2)
+    monkeypatch.setattr(pins, "FETCHES_PER_CLIENT_MAX", 2)
     desk = PinDesk()
     pin = desk.pin(2)
     desk.run()
     for request in range(4):
-        desk.core.on_message(BOB, AskPinned(request, fetch(pin)), 0.0)
-    desk.core.on_message(ALICE, AskPinned(9, fetch(pin)), 0.0)
-    told = sent(desk.flush(), PinAnswered, to=BOB)
+        desk.core.on_message(BOB, PinRequest(request, fetch(pin)), 0.0)
+    desk.core.on_message(ALICE, PinRequest(9, fetch(pin)), 0.0)
+    told = sent(desk.flush(), PinReply, to=BOB)
     assert [each.answer.kind for each in told] == ["busy", "busy"]
     while desk.work:
         desk.execute()
@@ -366,11 +368,11 @@ def test_too_many_questions_of_one_client_are_refused_for_the_moment(monkeypatch
 
 
 def test_who_went_away_is_not_answered_and_takes_no_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pins, "FETCHES_OF_ONE_MAX", 1)
+    monkeypatch.setattr(pins, "FETCHES_PER_CLIENT_MAX", 1)
     desk = PinDesk()
     pin = desk.pin(2)
     desk.run()
-    desk.core.on_message(BOB, AskPinned(1, fetch(pin)), 0.0)
+    desk.core.on_message(BOB, PinRequest(1, fetch(pin)), 0.0)
     desk.core.on_disconnected(BOB, 0.0)
     assert isinstance(desk.fetch(pin), dict)
 

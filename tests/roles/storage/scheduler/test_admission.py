@@ -14,16 +14,16 @@ from crescando.engine.statement.operations import Operations, singles
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Shape
 from crescando.roles.storage.scheduler import budget as costs
 from crescando.roles.storage.scheduler.admission import (
-    FEW,
+    INTERACTIVE_READS,
     QUANTUM,
-    SHORT_FOR,
+    SHORT_CYCLES,
     SHORT_SHARE,
     Admission,
     Admitted,
 )
-from crescando.roles.storage.scheduler.backpressure import HOLD_S, Restraint
-from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORTH_SCANS, Costs
+from crescando.roles.storage.scheduler.backpressure import HOLD_S, Backpressure
+from crescando.roles.storage.scheduler.batches import OperationBatch
+from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORK_PER_SCAN, CostModel
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
 from tests.scale import scaled
@@ -38,7 +38,7 @@ ALICE, BOB, CAROL = CLIENTS
 def tried(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let as many reads enter as if as many had before, where that is not what a test is about."""
     if "untried" not in request.node.name:
-        monkeypatch.setattr(costs, "UNTRIED", 1e9)
+        monkeypatch.setattr(costs, "UNTRIED_WEIGHT", 1e9)
 
 
 def operation(at: int, shape: Shape, client: ProcessId = ALICE) -> Operation:
@@ -72,13 +72,13 @@ def taken_by(waiting: Admission[str]) -> Counter[ProcessId]:
     return Counter(each.sender for each in singles(waiting.take().entries))
 
 
-def bunch(operations: Sequence[Operation], size: int) -> Bunch:
+def bunch(operations: Sequence[Operation], size: int) -> OperationBatch:
     """Return a delivery as the decoder does: as columns if it is a run."""
     work, first = operations, operations[0]
     if len(operations) >= 3 and all(each.shape is first.shape for each in operations):
         at = np.array([each.position for each in operations])
         work = Operations(at, at, first.sender, first.shape, np.zeros_like(at), ((FULL_RING,),), ())
-    return Bunch(work, size, all(each.shape.kind is Kind.READ for each in operations))
+    return OperationBatch(work, size, all(each.shape.kind is Kind.READ for each in operations))
 
 
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
@@ -106,13 +106,13 @@ def test_no_read_sees_another_write_than_in_the_order_and_everything_is_taken_on
             ]
             together = [operation(at + place, shape, client) for place, shape in enumerate(shapes)]
             writes += [each.position for each in together if each.shape is WRITE]
-            waiting.put_bunch(bunch(together, 1))
+            waiting.put_batch(bunch(together, 1))
             at += len(together)
         if rng.random() < 0.3:
             admitted = waiting.take()
             done += order_of(admitted)
             assert admitted.upto >= max(order_of(admitted))
-            waiting.costs.learn(admitted.load.weights, rng.uniform(0, 0.1))
+            waiting.costs.learn(admitted.budget.weights, rng.uniform(0, 0.1))
     while len(waiting):
         taken = positions(waiting)
         assert taken, "a cycle always takes something"
@@ -158,10 +158,10 @@ def many(waiting: Admission[str], n: int, client: ProcessId, first: int = 0, sha
 def test_few_reads_have_a_cycle_without_the_many_of_others() -> None:
     waiting = admission()
     many(waiting, 5_000, BOB)
-    many(waiting, FEW, ALICE, 5_000, READS[1])
+    many(waiting, INTERACTIVE_READS, ALICE, 5_000, READS[1])
     many(waiting, 2, CAROL, 6_000, READS[2])
 
-    assert taken_by(waiting) == {ALICE: FEW, CAROL: 2}
+    assert taken_by(waiting) == {ALICE: INTERACTIVE_READS, CAROL: 2}
     assert taken_by(waiting) == {BOB: 5_000}
 
 
@@ -194,9 +194,9 @@ def test_what_is_left_of_many_is_not_few() -> None:
 def test_few_reads_share_a_cycle_if_nobody_waits_for_many() -> None:
     waiting = admission()
     for place, client in enumerate(CLIENTS):
-        many(waiting, FEW, client, place * FEW)
+        many(waiting, INTERACTIVE_READS, client, place * INTERACTIVE_READS)
 
-    assert taken_by(waiting) == dict.fromkeys(CLIENTS, FEW)
+    assert taken_by(waiting) == dict.fromkeys(CLIENTS, INTERACTIVE_READS)
 
 
 @pytest.mark.parametrize("cost", ["scan_s", "each_s"])
@@ -227,12 +227,14 @@ def test_cycles_are_short_for_a_while_after_one_of_few_reads() -> None:
     many(waiting, 1, ALICE, 200_000)
     assert taken_by(waiting) == {ALICE: 1}
 
-    sizes = [len(positions(waiting)) for _ in range(SHORT_FOR + 2)]
+    sizes = [len(positions(waiting)) for _ in range(SHORT_CYCLES + 2)]
 
     # What the scan leaves of the time is for operations.
     assert long == pytest.approx((0.02 - SCAN_S) / 1e-5, abs=1.5)
-    assert sizes[:SHORT_FOR] == pytest.approx([(SHORT_SHARE * 0.02 - SCAN_S) / 1e-5] * SHORT_FOR, abs=1.5)
-    assert sizes[SHORT_FOR:] == [long] * 2
+    assert sizes[:SHORT_CYCLES] == pytest.approx(
+        [(SHORT_SHARE * 0.02 - SCAN_S) / 1e-5] * SHORT_CYCLES, abs=1.5
+    )
+    assert sizes[SHORT_CYCLES:] == [long] * 2
 
 
 def test_a_write_waits_for_few_reads_and_many_before_it() -> None:
@@ -248,10 +250,10 @@ def test_a_write_waits_for_few_reads_and_many_before_it() -> None:
 
 def test_few_reads_share_a_cycle_with_others_that_take_hardly_longer() -> None:
     waiting = admission()
-    many(waiting, FEW + 1, BOB)
-    many(waiting, 1, ALICE, FEW + 1)
+    many(waiting, INTERACTIVE_READS + 1, BOB)
+    many(waiting, 1, ALICE, INTERACTIVE_READS + 1)
 
-    assert taken_by(waiting) == {BOB: FEW + 1, ALICE: 1}
+    assert taken_by(waiting) == {BOB: INTERACTIVE_READS + 1, ALICE: 1}
 
 
 def test_a_slow_read_of_one_client_keeps_quick_ones_out_of_no_cycle() -> None:
@@ -293,9 +295,9 @@ def test_what_was_called_off_counts_no_more() -> None:
     assert taken_by(waiting) == {ALICE: 1}
 
     waiting = admission()
-    many(waiting, FEW + 1, ALICE)
+    many(waiting, INTERACTIVE_READS + 1, ALICE)
     many(waiting, 1, BOB, 100)
-    waiting.drop(ALICE, set(range(1, FEW + 1)))
+    waiting.drop(ALICE, set(range(1, INTERACTIVE_READS + 1)))
 
     assert taken_by(waiting) == {ALICE: 1, BOB: 1}
 
@@ -306,12 +308,12 @@ def test_who_never_waits_for_many_at_once_always_waits_for_few() -> None:
     many(waiting, 12, ALICE, 5_000)
     for turn in range(20):
         many(waiting, 1, ALICE, 6_000 + turn)
-        assert waiting.take().load.is_brief
-        assert not waiting.take().load.is_brief
+        assert waiting.take().budget.is_brief
+        assert not waiting.take().budget.is_brief
 
 
 @pytest.mark.parametrize("n_few", [0, 50, 900])
-@pytest.mark.parametrize("n", [1, FEW + 1])
+@pytest.mark.parametrize("n", [1, INTERACTIVE_READS + 1])
 def test_slow_reads_find_room_beside_quick_ones_without_end(n: int, n_few: int) -> None:
     waiting = admission(operations_max=400, target_s=0.01)
     waiting.costs.of(READS[1]).scan_s = 0.02
@@ -356,17 +358,17 @@ def test_calling_off_what_waits_no_more_makes_many_not_few() -> None:
     many(waiting, 5_000, CAROL, 2_000)
     waiting.drop(BOB, {1 << 40})
 
-    assert not waiting.take().load.is_brief
+    assert not waiting.take().budget.is_brief
 
 
 def test_scans_that_others_share_count_once() -> None:
     waiting = admission(target_s=0.01)
     waiting.costs.of(READS[1]).scan_s = 0.0015
-    many(waiting, FEW + 1, BOB)
-    many(waiting, FEW + 1, CAROL, 100)
+    many(waiting, INTERACTIVE_READS + 1, BOB)
+    many(waiting, INTERACTIVE_READS + 1, CAROL, 100)
     many(waiting, 1, ALICE, 200, READS[1])
 
-    assert not waiting.take().load.is_brief
+    assert not waiting.take().budget.is_brief
 
 
 def test_clients_share_a_cycle_evenly() -> None:
@@ -409,7 +411,7 @@ def test_a_slow_shape_does_not_hold_up_a_fast_one() -> None:
     admitted = waiting.take()
 
     assert 100 in order_of(admitted)
-    assert admitted.load.expected_s < 0.03
+    assert admitted.budget.expected_s < 0.03
 
 
 def test_operations_may_take_as_long_as_the_scans_they_share() -> None:
@@ -428,7 +430,7 @@ def test_operations_may_take_twice_as_long_as_the_largest_scan() -> None:
     for at in range(1_000):
         put(waiting, at, WRITE)
 
-    assert len(positions(waiting)) == pytest.approx(WORTH_SCANS * 0.008 / 1e-4, abs=1)
+    assert len(positions(waiting)) == pytest.approx(WORK_PER_SCAN * 0.008 / 1e-4, abs=1)
 
 
 def test_a_mixture_is_not_cut_into_a_cycle_for_each_write() -> None:
@@ -453,7 +455,7 @@ def test_writes_alone_are_cut_by_their_time() -> None:
     admitted = waiting.take()
 
     assert len(order_of(admitted)) < 0.02 / EACH_S
-    assert admitted.load.expected_s <= 0.02 + EACH_S
+    assert admitted.budget.expected_s <= 0.02 + EACH_S
 
 
 def test_what_a_client_wants_no_more_is_dropped() -> None:
@@ -472,7 +474,7 @@ def test_what_a_client_wants_no_more_is_dropped() -> None:
 
 
 def test_costs_are_learned_from_cycles_of_changing_company() -> None:
-    costs = Costs()
+    costs = CostModel()
     truth = {READS[0]: (0.003, 3e-6), READS[1]: (0.030, 1e-6), READS[2]: (0.0005, 1e-3)}
     rng = random.Random(1)
     for _ in range(400):
@@ -486,22 +488,22 @@ def test_costs_are_learned_from_cycles_of_changing_company() -> None:
 
 
 def test_a_backlog_is_confirmed_by_and_by() -> None:
-    restraint = Restraint(0.1)
-    assert not restraint.look(0.1, 0.0)
+    restraint = Backpressure(0.1)
+    assert not restraint.should_withhold(0.1, 0.0)
     assert restraint.wake_at_s is None
 
-    held = [restraint.look(9.0, 0.01 * step) for step in range(300)]
+    held = [restraint.should_withhold(9.0, 0.01 * step) for step in range(300)]
 
     assert held[0]
     assert held.count(False) == pytest.approx(3.0 / HOLD_S, abs=1), "it confirms every now and then"
-    assert not restraint.look(0.0, 3.0)
+    assert not restraint.should_withhold(0.0, 3.0)
 
 
 def test_whoever_waits_to_confirm_asks_to_be_called_again() -> None:
-    restraint = Restraint(0.1)
-    assert restraint.look(1.0, 5.0)
+    restraint = Backpressure(0.1)
+    assert restraint.should_withhold(1.0, 5.0)
     assert restraint.wake_at_s == 5.0 + HOLD_S
-    assert not restraint.look(1.0, 5.0 + HOLD_S)
+    assert not restraint.should_withhold(1.0, 5.0 + HOLD_S)
 
 
 @pytest.mark.parametrize("seed", range(scaled(5, 20)))
@@ -517,7 +519,7 @@ def test_what_is_put_together_enters_as_if_put_one_by_one(seed: int) -> None:
         at += len(batch)
         for each in batch:
             apart.put(each, each.position, size)
-        together.put_bunch(bunch(batch, size))
+        together.put_batch(bunch(batch, size))
         assert (apart.n, apart.n_bytes) == (together.n, together.n_bytes)
         assert together.backlog_s == pytest.approx(apart.backlog_s)
         if rng.random() < 0.4:
@@ -527,13 +529,15 @@ def test_what_is_put_together_enters_as_if_put_one_by_one(seed: int) -> None:
                 continue
             assert sorted(order_of(left)) == sorted(order_of(right))
             assert (left.upto, left.n_bytes) == (right.upto, right.n_bytes)
-            assert sorted(right.load.weights.values()) == pytest.approx(sorted(left.load.weights.values()))
+            assert sorted(right.budget.weights.values()) == pytest.approx(
+                sorted(left.budget.weights.values())
+            )
 
 
 def test_reads_among_writes_are_dropped_too() -> None:
     waiting = admission()
     mixed = [operation(at, WRITE if at in (2, 7) else READS[at % 2]) for at in range(10)]
-    waiting.put_bunch(bunch(mixed, 100))
+    waiting.put_batch(bunch(mixed, 100))
 
     assert waiting.drop(BOB, {0, 4}) == set()
     assert waiting.drop(ALICE, {0, 2, 4, 5, 8, 77}) == {0, 4, 5, 8}
@@ -543,7 +547,7 @@ def test_reads_among_writes_are_dropped_too() -> None:
 
 def test_a_mixture_is_cut_where_there_is_no_more_room() -> None:
     waiting = admission(operations_max=7)
-    waiting.put_bunch(
+    waiting.put_batch(
         bunch([operation(at, WRITE if at % 3 == 0 else READS[at % 2]) for at in range(20)], 100)
     )
 
@@ -558,11 +562,11 @@ def test_a_mixture_is_cut_by_its_time() -> None:
     waiting = admission(target_s=0.02)
     slow = READS[1]
     waiting.costs.of(slow).each_s = 0.005
-    waiting.put_bunch(bunch([operation(at, WRITE if at % 2 == 0 else slow) for at in range(101)], 100))
+    waiting.put_batch(bunch([operation(at, WRITE if at % 2 == 0 else slow) for at in range(101)], 100))
 
     admitted = waiting.take()
 
-    assert admitted.load.expected_s < 0.03
+    assert admitted.budget.expected_s < 0.03
     assert len(order_of(admitted)) < 10
 
 
@@ -577,13 +581,13 @@ def test_untried_reads_are_no_cycle_of_a_minute(scan_s: float, each_s: float) ->
     sizes: list[int] = []
     while len(waiting):
         admitted = waiting.take()
-        sizes.append(admitted.load.n)
+        sizes.append(admitted.budget.n)
         took_s.append(scan_s + each_s * sizes[-1])
-        waiting.costs.learn(admitted.load.weights, took_s[-1])
+        waiting.costs.learn(admitted.budget.weights, took_s[-1])
 
     assert sum(sizes) == 3_000
     # Until it is known how long they take, twice as many are tried each time.
-    assert max(took_s) <= max(3 * costs.CYCLE_S, 3 * scan_s + 4 * costs.UNTRIED * each_s)
+    assert max(took_s) <= max(3 * costs.CYCLE_S, 3 * scan_s + 4 * costs.UNTRIED_WEIGHT * each_s)
     if each_s == 1e-6:
         assert len(sizes) <= 12, "what is cheap is soon done"
 
@@ -593,15 +597,15 @@ def run_cycle(
 ) -> tuple[int, float]:
     """Execute what shares the next cycle; gives how many did, and the time."""
     admitted = waiting.take()
-    took_s = scan_s * len(admitted.load.weights) + each_s * admitted.load.n + held_up_s
-    admitted.load.learn(took_s)
-    return admitted.load.n, took_s
+    took_s = scan_s * len(admitted.budget.weights) + each_s * admitted.budget.n + held_up_s
+    admitted.budget.learn(took_s)
+    return admitted.budget.n, took_s
 
 
 def keep_busy(waiting: Admission[str], kinds: Sequence[Shape], at: int) -> int:
     """Let hundreds wait, as clients do that ask as fast as they are answered."""
     while len(waiting) < 300:
-        waiting.put_bunch(bunch([operation(at + n, kinds[n % len(kinds)]) for n in range(100)], 100))
+        waiting.put_batch(bunch([operation(at + n, kinds[n % len(kinds)]) for n in range(100)], 100))
         at += 100
     return at
 
@@ -618,7 +622,7 @@ def test_estimates_that_let_one_in_at_a_time_are_found_out(kinds: list[Shape], w
         at = keep_busy(waiting, kinds, at)
         sizes.append(run_cycle(waiting, 0.015, 1e-4)[0])
 
-    assert sizes[0] <= WORTH_SCANS * len(kinds), "it is what shall be found out"
+    assert sizes[0] <= WORK_PER_SCAN * len(kinds), "it is what shall be found out"
     assert min(sizes[30:]) >= 30
 
 
@@ -632,12 +636,12 @@ def test_estimates_are_found_out_though_somebody_always_waits_for_few() -> None:
         put(waiting, at, quick, BOB)
         at += 1
         admitted = waiting.take()
-        n_slow = int(admitted.load.weights.get(waiting.costs.of(slow), 0.0))
-        admitted.load.learn(0.0005 + (0.015 + 1e-4 * n_slow if n_slow else 0.0))
+        n_slow = int(admitted.budget.weights.get(waiting.costs.of(slow), 0.0))
+        admitted.budget.learn(0.0005 + (0.015 + 1e-4 * n_slow if n_slow else 0.0))
         if n_slow:
             sizes.append(n_slow)
 
-    assert sizes[0] <= WORTH_SCANS
+    assert sizes[0] <= WORK_PER_SCAN
     assert 100 < len(sizes) < 300, "there must be cycles of few reads, and others"
     assert np.median(sizes[100:]) > 200
 
@@ -662,7 +666,7 @@ def test_a_host_that_stood_still_does_not_make_operations_enter_one_by_one(
         n_done, passed_s = n_done + n, passed_s + took_s
 
     # From when the host goes on, half of what could be done: twice as long for operations as for a scan.
-    share = WORTH_SCANS / (len(kinds) + WORTH_SCANS)
+    share = WORK_PER_SCAN / (len(kinds) + WORK_PER_SCAN)
     assert n_done / passed_s > 0.5 * share / 1e-4, f"seed {seed}"
 
 
@@ -677,7 +681,7 @@ def test_what_is_tried_beyond_the_estimates_costs_little_time(each_s: float) -> 
         took.append(run_cycle(waiting, 0.015, each_s)[1])
     settled = took[100:]
 
-    usual_s = 0.015 + max(WORTH_SCANS * 0.015, each_s)
+    usual_s = 0.015 + max(WORK_PER_SCAN * 0.015, each_s)
     assert np.quantile(settled, 0.98) < 1.5 * usual_s
     assert max(settled) < 2.5 * usual_s
 
@@ -688,7 +692,7 @@ def test_a_trial_that_shows_nothing_is_ever_rarer_until_a_cycle_is_held_up() -> 
     def pause() -> int:
         """Give how many cycles it takes until more are tried."""
         for n in range(1_000):
-            if trials.is_one:
+            if trials.is_trial:
                 trials.learn(20, 0.04, 0.04, is_full=True)
                 return n
             trials.learn(10, 0.02, 0.02, is_full=True)
@@ -703,7 +707,7 @@ def test_nothing_is_tried_when_nothing_is_left_waiting() -> None:
     trials = costs.Trials()
     for _ in range(1_000):
         trials.learn(10, 0.02, 0.02, is_full=False)
-        assert not trials.is_one
+        assert not trials.is_trial
 
 
 def comparing(column, kind=Kind.READ):
@@ -713,10 +717,10 @@ def comparing(column, kind=Kind.READ):
 
 def drain(waiting, shapes, seconds):
     """Execute one operation per entry of `shapes`; returns the size of each cycle."""
-    waiting.put_bunch(bunch([operation(at, shape) for at, shape in enumerate(shapes)], 100))
+    waiting.put_batch(bunch([operation(at, shape) for at, shape in enumerate(shapes)], 100))
     sizes = []
     while len(waiting):
-        load = waiting.take().load
+        load = waiting.take().budget
         load.learn(seconds(load.n))
         sizes.append(load.n)
     return sizes
@@ -730,7 +734,7 @@ def test_untried_shapes_that_share_a_scan_soon_share_a_cycle(n_reads, n_writes, 
 
     rounds = [drain(waiting, rng.choices(shapes, k=1024), lambda n: scan_s + 4e-5 * n) for _ in range(30)]
 
-    assert rounds[0][0] <= costs.UNTRIED_SHAPES * costs.UNTRIED
+    assert rounds[0][0] <= costs.UNTRIED_SHAPES * costs.UNTRIED_WEIGHT
     assert max(map(len, rounds[2:])) <= 2
 
 
@@ -746,8 +750,8 @@ def test_a_slow_shape_is_distinguished_from_others_of_its_scan():
 
 def test_shared_scans_do_not_extend_a_cycle_while_a_light_client_competes():
     waiting, shapes = admission(target_s=0.01), [*map(comparing, range(20))]
-    waiting.put_bunch(bunch([operation(at, shapes[at % 20], BOB) for at in range(5_000)], 100))
+    waiting.put_batch(bunch([operation(at, shapes[at % 20], BOB) for at in range(5_000)], 100))
     put(waiting, 5_000, shapes[0])
 
     assert taken_by(waiting) == {ALICE: 1}
-    assert waiting.take().load.expected_s <= SHORT_SHARE * 0.01 + EACH_S
+    assert waiting.take().budget.expected_s <= SHORT_SHARE * 0.01 + EACH_S

@@ -14,7 +14,7 @@ from crescando.engine.expressions.values import from_column
 from crescando.engine.statement.operations import Operations, singles
 from crescando.engine.statement.shape import (
     Apply,
-    Call,
+    CallPayload,
     ColumnRef,
     Kind,
     Parameter,
@@ -28,9 +28,9 @@ from crescando.engine.statement.shape import (
     encode_shapes,
 )
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.deliveries import Arrivals
-from crescando.roles.storage.outcome_cache import Ledger
-from crescando.roles.storage.scheduler.decoding import RUN_MIN, Shapes
+from crescando.roles.storage.deliveries import DeliveryDecoder
+from crescando.roles.storage.outcome_cache import OutcomeCache
+from crescando.roles.storage.scheduler.decoding import RUN_MIN, ShapeCache
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.schema import DataType
 from crescando.types import FULL_RING, MessageKind, ProcessId
@@ -68,14 +68,14 @@ def decode(payloads, shapes, shared=SHAPES):
         shared=encode_shapes(tuple(shape.encode() for shape in shared)),
     )
     entries, failed = [], []
-    arrivals = Arrivals(
+    arrivals = DeliveryDecoder(
         StorageLimits(),
-        ledger=lambda _: Ledger(),
+        outcome_cache=lambda _: OutcomeCache(),
         apply=None,
         fail=lambda _, x: failed.append(x.position),
         stage=None,
     )
-    arrivals.waiting.put_bunch = lambda bunch: entries.extend(bunch.entries)
+    arrivals.waiting.put_batch = lambda bunch: entries.extend(bunch.entries)
     arrivals.take(part)
     assert sorted([each.position for each in singles(entries)] + failed) == list(range(n))
     return entries, failed
@@ -251,7 +251,7 @@ def test_lengths_that_lie_take_no_memory() -> None:
         encode_call(0, b"\x01"),
         encode_call(0, b"\x91\xa2\xff\xfe"),
         encode_call(2**40, b"\x90"),
-        encode_call(0, encode_parameters(READ, (1,)), (Call(2, encode_parameters(DELETE, ())),)),
+        encode_call(0, encode_parameters(READ, (1,)), (CallPayload(2, encode_parameters(DELETE, ())),)),
     ],
 )
 def test_a_malformed_message_fails_alone(odd: bytes) -> None:
@@ -275,7 +275,7 @@ def test_one_row_inserts_are_decoded_without_columns() -> None:
 
 
 def test_which_shapes_make_runs() -> None:
-    shapes = Shapes(9, 1 << 20)
+    shapes = ShapeCache(9, 1 << 20)
 
     def layout(shape: Shape) -> tuple[DataType, ...] | None:
         found = shapes.of(shape.encode())

@@ -16,16 +16,16 @@ from crescando.consensus.multipaxos.messages import Accept, Accepted, Promise
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import Output
 from crescando.protocol import codec as wire
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
+from tests.testing.modelcheck.checker.scope import ExternalRequest, Fact, Facts, Observation
 
 TIMING = PaxosTiming(heartbeat_s=0.5, election_s=1.0, window=4, lag=2)
 """Few heartbeats per election timeout, so that few timers cause an election, and a lag that can be exceeded.
 """
 
 
-class Steady(random.Random):
+class FixedRandom(random.Random):
     """A stateless generator that always returns the middle of an interval.
 
     Jitter is not needed, because independent clocks already cover every order of timeouts.
@@ -35,7 +35,7 @@ class Steady(random.Random):
         return a + (b - a) * 0.5
 
 
-class Member:
+class BroadcastNode:
     """A process that drives a broadcast core and appends the learned values to a list."""
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[str]) -> None:
@@ -82,10 +82,10 @@ class Member:
 
 
 def _propose(values: tuple[str, ...]) -> Callable[[Any, int, float], None]:
-    def ask(member: Any, count: int, now_s: float) -> None:
+    def request(member: Any, count: int, now_s: float) -> None:
         member.broadcast.propose(values[count])
 
-    return ask
+    return request
 
 
 def _can_propose(member: Any) -> bool:
@@ -112,7 +112,7 @@ class BroadcastScope:
     make_broadcast: Callable[[ProcessId], AtomicBroadcast[str]]
     senders: tuple[tuple[str, ...], ...] = (("a1", "a2"), ("b1",))
     majority: int = 2
-    more: tuple[Ask, ...] = ()
+    more: tuple[ExternalRequest, ...] = ()
     late: tuple[ProcessId, ...] = ()
     waking: frozenset[ProcessId] | None = None
     crashing: frozenset[ProcessId] | None = None
@@ -124,18 +124,20 @@ class BroadcastScope:
         return self.routers
 
     @property
-    def asks(self) -> tuple[Ask, ...]:
+    def requests(self) -> tuple[ExternalRequest, ...]:
         """One request per sender, repeated once per value, and those in `more`."""
         return (
             *(
-                Ask(f"propose {'/'.join(values)}", self.routers, _can_propose, _propose(values), len(values))
+                ExternalRequest(
+                    f"propose {'/'.join(values)}", self.routers, _can_propose, _propose(values), len(values)
+                )
                 for values in self.senders
             ),
             *self.more,
         )
 
-    def make(self, me: ProcessId) -> Member:
-        return Member(me, self.make_broadcast(me))
+    def make(self, me: ProcessId) -> BroadcastNode:
+        return BroadcastNode(me, self.make_broadcast(me))
 
     def are_linked(self, a: ProcessId, b: ProcessId) -> bool:
         return True
@@ -146,33 +148,35 @@ class BroadcastScope:
     def may_crash(self, process: ProcessId) -> bool:
         return self.crashing is None or process in self.crashing
 
-    def observe(self, before: Member | None, after: Member, message: Any, output: Output) -> Seen:
-        return look_at_order(before, after, output)
+    def observe(
+        self, before: BroadcastNode | None, after: BroadcastNode, message: Any, output: Output
+    ) -> Observation:
+        return observe_broadcast(before, after, output)
 
-    def on_lost(self, message: Any) -> Seen:
+    def on_lost(self, message: Any) -> Observation:
         """Record the ballot of a lost message, whose leader is then exempt from making progress."""
-        return Seen(((("lossy", message.ballot), True),))
+        return Observation(((("lossy", message.ballot), True),))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
         """Return the decisions that the votes imply, whether or not any member has learned them."""
         return decided(facts, self.majority) if self.majority else ()
 
-    def at_rest(self, live: Mapping[ProcessId, Member], facts: Facts) -> Iterable[str]:
+    def at_rest(self, live: Mapping[ProcessId, BroadcastNode], facts: Facts) -> Iterable[str]:
         """Check that a leader with a quorum has learned everything that it proposed."""
         for me in effective_leaders(live, facts, self.majority):
             broadcast = live[me].broadcast
             proposed = {
                 int(str(key[2])) for key in facts if key[0] == "ballot" and key[1] == broadcast.ballot
             }
-            left = sorted(instance for instance in proposed if instance > broadcast.learned)
-            if left:
-                yield f"hole: {me} proposed {left} and never learns beyond {broadcast.learned}"
+            unlearned = sorted(instance for instance in proposed if instance > broadcast.learned)
+            if unlearned:
+                yield f"hole: {me} proposed {unlearned} and never learns beyond {broadcast.learned}"
 
 
 # Checks shared by all scopes that use a ballot-based atomic broadcast.
 
 
-class Ordered(Protocol):
+class BroadcastProcess(Protocol):
     """A process with a broadcast core. `learned` holds the values after the snapshot at instance `base`."""
 
     me: ProcessId
@@ -187,33 +191,35 @@ class Ordered(Protocol):
     def learned(self) -> tuple[tuple[int, Hashable], ...]: ...
 
 
-def word_of(value: Any) -> Hashable:
+def hashable_value(value: Any) -> Hashable:
     """Return a hashable form of a proposed value. Consensus-internal values become tuples."""
     if value is None or isinstance(value, str):
         return value
-    return wire.encode_any(value) if isinstance(value, Batch) else ("inner", value)
+    return wire.encode_any(value) if isinstance(value, InstanceBatch) else ("inner", value)
 
 
-def given_out(word: Hashable) -> Hashable:
+def as_learned(value: Hashable) -> Hashable:
     """Return a value as the application learns it: consensus-internal values appear as no-ops."""
-    return None if isinstance(word, tuple) else word
+    return None if isinstance(value, tuple) else value
 
 
-def look_at_order(before: Ordered | None, after: Ordered, output: Output) -> Seen:
+def observe_broadcast(
+    before: BroadcastProcess | None, after: BroadcastProcess, output: Output
+) -> Observation:
     """Extract the promises, votes, proposals and learned values of one turn."""
     facts: dict[Fact, None] = {}
     faults: list[str] = []
     promised = before.broadcast.ballot if before is not None else None
-    had = before.learned if before is not None and before.base == after.base else ()
+    previous = before.learned if before is not None and before.base == after.base else ()
     if promised is not None and after.broadcast.ballot < promised:
         faults.append(f"promise: {after.me} goes back from {promised} to {after.broadcast.ballot}")
     for _, sent in output.send:
         if isinstance(sent, Accepted | Promise) and promised is not None and sent.ballot < promised:
             faults.append(f"promise: {after.me} takes part in {sent.ballot} after {promised}")
         if isinstance(sent, Accept):
-            word = word_of(sent.value)
-            facts[("ballot", sent.ballot, sent.instance), word] = None
-            facts[("proposed", sent.instance, given_out(word)), True] = None
+            value = hashable_value(sent.value)
+            facts[("ballot", sent.ballot, sent.instance), value] = None
+            facts[("proposed", sent.instance, as_learned(value)), True] = None
             if after.broadcast.ballot == sent.ballot:
                 facts[("vote", sent.ballot, sent.instance, after.me), True] = None
         elif isinstance(sent, Accepted):
@@ -225,12 +231,12 @@ def look_at_order(before: Ordered | None, after: Ordered, output: Output) -> See
     expected = range(after.base + 1, after.base + 1 + len(after.learned))
     if [instance for instance, _ in after.learned] != list(expected):
         faults.append(f"gap: {after.me} has learned {after.learned} after {after.base}")
-    if after.learned[: len(had)] != had:
-        faults.append(f"unlearned: {after.me} had learned {had}, and then {after.learned}")
-    new = after.learned[len(had) :]
-    facts.update(((("instance", instance), word), None) for instance, word in new)
-    demands = tuple((("proposed", instance, word), True) for instance, word in new)
-    return Seen(tuple(facts), demands, tuple(faults))
+    if after.learned[: len(previous)] != previous:
+        faults.append(f"unlearned: {after.me} had learned {previous}, and then {after.learned}")
+    new = after.learned[len(previous) :]
+    facts.update(((("instance", instance), value), None) for instance, value in new)
+    demands = tuple((("proposed", instance, value), True) for instance, value in new)
+    return Observation(tuple(facts), demands, tuple(faults))
 
 
 def decided(facts: Facts, majority: int) -> Iterable[Fact]:
@@ -240,10 +246,12 @@ def decided(facts: Facts, majority: int) -> Iterable[Fact]:
         value = facts.get(("ballot", ballot, instance), _UNKNOWN)
         if n >= majority and value is not _UNKNOWN:
             yield ("decided", instance), value
-            yield ("instance", instance), given_out(value)
+            yield ("instance", instance), as_learned(value)
 
 
-def effective_leaders(live: Mapping[ProcessId, Ordered], facts: Facts, majority: int) -> Iterable[ProcessId]:
+def effective_leaders(
+    live: Mapping[ProcessId, BroadcastProcess], facts: Facts, majority: int
+) -> Iterable[ProcessId]:
     """Yield the leaders that have a quorum and whose ballot has lost no message."""
     promised = [process.broadcast.ballot for process in live.values()]
     for me, process in live.items():

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-_UNCHANGING = (
+_IMMUTABLE = (
     int,
     float,
     str,
@@ -40,17 +40,17 @@ _ATTRIBUTES: dict[type, tuple[str, ...]] = {}
 _SHARED: dict[type, bool] = {}
 
 
-def duplicate(value: Any) -> Any:
+def clone(value: Any) -> Any:
     """Return a deep copy that shares only immutable values."""
-    return _duplicate(value, {})
+    return _clone(value, {})
 
 
-def identity(value: Any) -> Hashable:
+def state_key(value: Any) -> Hashable:
     """Return a hashable key that is equal exactly for values in the same state."""
-    return _identity(value, {})
+    return _state_key(value, {})
 
 
-def _duplicate(value: Any, memo: _Memo) -> Any:
+def _clone(value: Any, memo: _Memo) -> Any:
     kind = type(value)
     if _is_shared(kind):
         return value
@@ -62,57 +62,57 @@ def _duplicate(value: Any, memo: _Memo) -> Any:
         return copier(value, memo)
     if isinstance(value, tuple):
         # A tuple is immutable, but its items may not be.
-        parts = [_duplicate(part, memo) for part in value]
+        parts = [_clone(part, memo) for part in value]
         if all(new is old for new, old in zip(parts, value, strict=True)):
             return value
         return kind(*parts) if hasattr(value, "_fields") else tuple(parts)
     if isinstance(value, msgspec.Struct):
-        made = memo[id(value)] = copy(value)
+        result = memo[id(value)] = copy(value)
         for name in kind.__struct_fields__:
-            setattr(made, name, _duplicate(getattr(value, name), memo))
-        return made
-    made = memo[id(value)] = object.__new__(kind)
+            setattr(result, name, _clone(getattr(value, name), memo))
+        return result
+    result = memo[id(value)] = object.__new__(kind)
     for name in _attributes(kind):
         if hasattr(value, name):
-            object.__setattr__(made, name, _duplicate(getattr(value, name), memo))
+            object.__setattr__(result, name, _clone(getattr(value, name), memo))
     if hasattr(value, "__dict__"):
-        state = vars(made)
+        state = vars(result)
         for name, part in vars(value).items():
-            state[name] = _duplicate(part, memo)
-    return made
+            state[name] = _clone(part, memo)
+    return result
 
 
 def _copy_dict(value: dict[Any, Any], memo: _Memo) -> dict[Any, Any]:
-    made: dict[Any, Any]
-    made = defaultdict(value.default_factory) if isinstance(value, defaultdict) else type(value)()
-    memo[id(value)] = made
+    result: dict[Any, Any]
+    result = defaultdict(value.default_factory) if isinstance(value, defaultdict) else type(value)()
+    memo[id(value)] = result
     for key, part in value.items():
-        made[key] = _duplicate(part, memo)
-    return made
+        result[key] = _clone(part, memo)
+    return result
 
 
 def _copy_list(value: list[Any], memo: _Memo) -> list[Any]:
-    made: list[Any] = []
-    memo[id(value)] = made
-    made.extend(_duplicate(part, memo) for part in value)
-    return made
+    result: list[Any] = []
+    memo[id(value)] = result
+    result.extend(_clone(part, memo) for part in value)
+    return result
 
 
 def _copy_deque(value: deque[Any], memo: _Memo) -> deque[Any]:
-    made: deque[Any] = deque(maxlen=value.maxlen)
-    memo[id(value)] = made
-    made.extend(_duplicate(part, memo) for part in value)
-    return made
+    result: deque[Any] = deque(maxlen=value.maxlen)
+    memo[id(value)] = result
+    result.extend(_clone(part, memo) for part in value)
+    return result
 
 
 def _copy_set(value: set[Any], memo: _Memo) -> set[Any]:
-    made = memo[id(value)] = set(value)
-    return made
+    result = memo[id(value)] = set(value)
+    return result
 
 
 def _copy_array(value: np.ndarray[Any, Any], memo: _Memo) -> np.ndarray[Any, Any]:
-    made = memo[id(value)] = value.copy()
-    return made
+    result = memo[id(value)] = value.copy()
+    return result
 
 
 _COPIERS: dict[type, Callable[[Any, _Memo], Any]] = {
@@ -130,7 +130,7 @@ _COPIERS: dict[type, Callable[[Any, _Memo], Any]] = {
 def _is_shared(kind: type) -> bool:
     shared = _SHARED.get(kind)
     if shared is None:
-        shared = issubclass(kind, _UNCHANGING) or (
+        shared = issubclass(kind, _IMMUTABLE) or (
             issubclass(kind, msgspec.Struct) and bool(kind.__struct_config__.frozen)
         )
         _SHARED[kind] = shared
@@ -150,16 +150,16 @@ def _attributes(kind: type) -> tuple[str, ...]:
     return known
 
 
-def _identity(value: Any, memo: _Memo) -> Hashable:
+def _state_key(value: Any, memo: _Memo) -> Hashable:
     kind = type(value)
     if kind in _PLAIN:
         return value  # type: ignore[no-any-return]
     if issubclass(kind, random.Random):
         return kind.__qualname__
-    if issubclass(kind, _UNCHANGING):
+    if issubclass(kind, _IMMUTABLE):
         return value  # type: ignore[no-any-return]
     if issubclass(kind, tuple):
-        return (kind, *[_identity(part, memo) for part in value])
+        return (kind, *[_state_key(part, memo) for part in value])
     if kind is np.ndarray:
         return (value.dtype.str, value.shape, value.tobytes())
     seen = memo.get(id(value))
@@ -167,18 +167,18 @@ def _identity(value: Any, memo: _Memo) -> Hashable:
         return ("alias", seen)
     memo[id(value)] = len(memo)
     if issubclass(kind, dict):
-        return (kind, *[(_identity(key, memo), _identity(part, memo)) for key, part in value.items()])
+        return (kind, *[(_state_key(key, memo), _state_key(part, memo)) for key, part in value.items()])
     if kind is set:
         return (set, frozenset(value))
     if kind is list or kind is deque:
-        return (kind, *[_identity(part, memo) for part in value])
+        return (kind, *[_state_key(part, memo) for part in value])
     if issubclass(kind, msgspec.Struct):
         names: tuple[str, ...] = kind.__struct_fields__
     elif is_dataclass(kind):
         names = tuple(field.name for field in fields(kind))
     else:
         names = (*_attributes(kind), *getattr(value, "__dict__", ()))
-    return (kind, *[_identity(getattr(value, name, None), memo) for name in names])
+    return (kind, *[_state_key(getattr(value, name, None), memo) for name in names])
 
 
 _PLAIN = frozenset({int, float, str, bytes, bool, type(None)})

@@ -16,58 +16,58 @@ from crescando.process import Output
 from crescando.routing.base import StableEvent
 from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.messages import Batch
+from crescando.routing.ecast.messages import InstanceBatch
 from crescando.routing.ecast.router import Router
 from crescando.types import FULL_RING, MessageKind, ProcessId
 from tests.testing.modelcheck.checker.broadcast_scope import (
     decided,
     effective_leaders,
-    look_at_order,
-    word_of,
+    hashable_value,
+    observe_broadcast,
 )
-from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
+from tests.testing.modelcheck.checker.scope import ExternalRequest, Fact, Facts, Observation
 
 
-class Remembering:
+class RecordingBroadcast:
     """An `AtomicBroadcast` that records the values that another learns."""
 
-    def __init__(self, inner: AtomicBroadcast[Batch]) -> None:
+    def __init__(self, inner: AtomicBroadcast[InstanceBatch]) -> None:
         self.inner = inner
         self.base = 0
-        self.given: tuple[tuple[int, Hashable], ...] = ()
+        self.history: tuple[tuple[int, Hashable], ...] = ()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 
-    def flush(self, now_s: float) -> BroadcastOutput[Batch]:
+    def flush(self, now_s: float) -> BroadcastOutput[InstanceBatch]:
         output = self.inner.flush(now_s)
         if output.install is not None:
-            self.base, self.given = output.install[0], ()
-        self.given += tuple((instance, word_of(batch)) for instance, batch in output.learned)
+            self.base, self.history = output.install[0], ()
+        self.history += tuple((instance, hashable_value(batch)) for instance, batch in output.learned)
         return output
 
 
-class Routing:
+class RouterNode:
     """A router core, with the attributes of `BroadcastProcess`."""
 
-    def __init__(self, core: Router[Any], memory: Remembering) -> None:
+    def __init__(self, core: Router[Any], recorder: RecordingBroadcast) -> None:
         self.me = core.me
         self.core = core
-        self.memory = memory
+        self.recorder = recorder
 
     @property
     def broadcast(self) -> AtomicBroadcast[Any]:
-        return self.memory.inner
+        return self.recorder.inner
 
     @property
     def base(self) -> int:
         """The instance of the last installed snapshot, or 0."""
-        return self.memory.base
+        return self.recorder.base
 
     @property
     def learned(self) -> tuple[tuple[int, Hashable], ...]:
         """The values learned since `base`."""
-        return self.memory.given
+        return self.recorder.history
 
     def on_start(self, now_s: float) -> None:
         self.core.on_start(now_s)
@@ -88,7 +88,7 @@ class Routing:
         return self.core.flush(now_s)
 
 
-class Ending:
+class EndpointNode:
     """An application endpoint that records its deliveries and its highest stable number."""
 
     def __init__(self, core: Application) -> None:
@@ -151,8 +151,8 @@ class ECastScope:
 
     routers: tuple[ProcessId, ...]
     ends: tuple[ProcessId, ...]
-    make_broadcast: Callable[[ProcessId], AtomicBroadcast[Batch]]
-    make_router: Callable[[ProcessId, AtomicBroadcast[Batch]], Router[Any]]
+    make_broadcast: Callable[[ProcessId], AtomicBroadcast[InstanceBatch]]
+    make_router: Callable[[ProcessId, AtomicBroadcast[InstanceBatch]], Router[Any]]
     make_application: Callable[[ProcessId], Application]
     numbers: int = 1
     majority: int = 2
@@ -167,15 +167,17 @@ class ECastScope:
         return (*self.routers, *self.ends)
 
     @property
-    def asks(self) -> tuple[Ask, ...]:
+    def requests(self) -> tuple[ExternalRequest, ...]:
         """One request per endpoint."""
-        return tuple(Ask("submit", (end,), _can_submit, _submit, self.numbers) for end in self.ends)
+        return tuple(
+            ExternalRequest("submit", (end,), _can_submit, _submit, self.numbers) for end in self.ends
+        )
 
-    def make(self, me: ProcessId) -> Routing | Ending:
+    def make(self, me: ProcessId) -> RouterNode | EndpointNode:
         if me in self.ends:
-            return Ending(self.make_application(me))
-        memory = Remembering(self.make_broadcast(me))
-        return Routing(self.make_router(me, memory), memory)
+            return EndpointNode(self.make_application(me))
+        recorder = RecordingBroadcast(self.make_broadcast(me))
+        return RouterNode(self.make_router(me, recorder), recorder)
 
     def are_linked(self, a: ProcessId, b: ProcessId) -> bool:
         """Endpoints connect only to routers."""
@@ -187,16 +189,16 @@ class ECastScope:
     def may_crash(self, process: ProcessId) -> bool:
         return process in self.routers if self.crashing is None else process in self.crashing
 
-    def observe(self, before: Any, after: Any, message: Any, output: Output) -> Seen:
-        if isinstance(after, Ending):
-            return self._look_at_end(before, after)
-        return look_at_order(before, after, output)
+    def observe(self, before: Any, after: Any, message: Any, output: Output) -> Observation:
+        if isinstance(after, EndpointNode):
+            return self._observe_endpoint(before, after)
+        return observe_broadcast(before, after, output)
 
-    def _look_at_end(self, before: Ending | None, after: Ending) -> Seen:
-        had, told = (len(before.delivered), before.stable) if before is not None else (0, 0)
+    def _observe_endpoint(self, before: EndpointNode | None, after: EndpointNode) -> Observation:
+        n_before, was_stable = (len(before.delivered), before.stable) if before is not None else (0, 0)
         facts: list[Fact] = []
         faults = [f"unexpected: {after.me} received {what}" for what in after.unexpected]
-        for index in range(had, len(after.delivered)):
+        for index in range(n_before, len(after.delivered)):
             position, sender, number = after.delivered[index]
             earlier = after.delivered[:index]
             if earlier and position <= earlier[-1][0]:
@@ -208,14 +210,14 @@ class ECastScope:
             facts.append((("delivered", after.me, sender, number), True))
         demands = tuple(
             (("delivered", end, after.me, number), True)
-            for number in range(told + 1, after.stable + 1)
+            for number in range(was_stable + 1, after.stable + 1)
             for end in self.ends
         )
-        return Seen(tuple(facts), demands, tuple(faults))
+        return Observation(tuple(facts), demands, tuple(faults))
 
-    def on_lost(self, message: Any) -> Seen:
+    def on_lost(self, message: Any) -> Observation:
         """Record the ballot of a lost message, whose leader is then exempt from making progress."""
-        return Seen(((("lossy", message.ballot), True),))
+        return Observation(((("lossy", message.ballot), True),))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
         """Return the decisions that the votes imply, whether or not any router has learned them."""
@@ -223,9 +225,9 @@ class ECastScope:
 
     def at_rest(self, live: Mapping[ProcessId, Any], facts: Facts) -> Iterable[str]:
         """Check that every submitted message is stable if there is a leader with a quorum."""
-        routers = {me: process for me, process in live.items() if isinstance(process, Routing)}
+        routers = {me: process for me, process in live.items() if isinstance(process, RouterNode)}
         for me in effective_leaders(routers, facts, self.majority):
             for end in self.ends:
                 process = live.get(end)
-                if isinstance(process, Ending) and process.core.n_unstable:
+                if isinstance(process, EndpointNode) and process.core.n_unstable:
                     yield f"stuck: {end} waits for {process.core.n_unstable} messages although {me} leads"

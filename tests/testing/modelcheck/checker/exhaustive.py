@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from tests.testing.modelcheck.checker.scope import Left, Scope
-from tests.testing.modelcheck.checker.state import SETTLE, Action, State, Whole
+from tests.testing.modelcheck.checker.scope import ActionBudget, ModelScope
+from tests.testing.modelcheck.checker.state import SETTLE, Action, GlobalState, TransitionSystem
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Exploration:
     """
 
     depth: int = 0
-    is_whole: bool = False
+    is_complete: bool = False
     states: int = 0
     transitions: int = 0
     turns: int = 0
@@ -60,7 +60,7 @@ class Exploration:
     violations: dict[str, Violation] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        reach = "run to completion" if self.is_whole else f"of {self.depth} actions"
+        reach = "run to completion" if self.is_complete else f"of {self.depth} actions"
         return (
             f"{self.schedules:,} schedules {reach}, {self.with_leader_change:,} with a leader change; "
             f"{self.states:,} states, {self.transitions:,} transitions, {self.turns:,} turns, "
@@ -71,10 +71,10 @@ class Exploration:
 class Explorer:
     """Explores one scope within a fault budget, starting from the state that `script` reaches."""
 
-    def __init__(self, scope: Scope, left: Left, script: Sequence[Action] = (SETTLE,)) -> None:
+    def __init__(self, scope: ModelScope, budget: ActionBudget, script: Sequence[Action] = (SETTLE,)) -> None:
         self.scope = scope
-        self.whole = Whole(scope)
-        self.first = self.whole.first(left, script)
+        self.system = TransitionSystem(scope)
+        self.first = self.system.first(budget, script)
         self._states = [self.first]
         self._origin: list[tuple[int, Action]] = [(-1, ())]
         self._after: list[tuple[int, ...]] = []
@@ -91,65 +91,65 @@ class Explorer:
         until : frozenset of str
             Continue after a violation until one of these kinds is found.
         """
-        found = Exploration()
+        result = Exploration()
         numbers = {self.first: 0}
-        while found.depth < depth and not found.is_whole:
+        while result.depth < depth and not result.is_complete:
             end = len(self._states)
             for number in range(len(self._after), end):
-                self._expand(number, numbers, found)
-                is_found = found.violations and (not until or until & found.violations.keys())
+                self._expand(number, numbers, result)
+                is_found = result.violations and (not until or until & result.violations.keys())
                 if is_found or len(self._states) > states_max:
-                    self._count(found)
-                    return found
-            found.depth += 1
-            found.is_whole = len(self._states) == end
-        self._count(found)
-        return found
+                    self._count(result)
+                    return result
+            result.depth += 1
+            result.is_complete = len(self._states) == end
+        self._count(result)
+        return result
 
-    def _expand(self, number: int, numbers: dict[State, int], found: Exploration) -> None:
-        whole, states = self.whole, self._states
+    def _expand(self, number: int, numbers: dict[GlobalState, int], result: Exploration) -> None:
+        system, states = self.system, self._states
         state = states[number]
         following: list[int] = []
-        for action in whole.actions(state):
-            after, faults = whole.act(state, action)
+        for action in system.actions(state):
+            after, faults = system.act(state, action)
             reached = numbers.setdefault(after, len(states))
             if reached == len(states):
                 states.append(after)
                 self._origin.append((number, action))
-                if whole.is_at_rest(after):
-                    found.at_rest += 1
-                    faults += tuple(self.scope.at_rest(whole.live(after), whole.facts(after)))
+                if system.is_at_rest(after):
+                    result.at_rest += 1
+                    faults += tuple(self.scope.at_rest(system.live(after), system.facts(after)))
             following.append(reached)
             for fault in faults:
                 kind = fault.partition(":")[0]
-                if kind not in found.violations:
-                    found.violations[kind] = Violation(fault, self._schedule(number, action))
-        found.transitions += len(following)
+                if kind not in result.violations:
+                    result.violations[kind] = Violation(fault, self._schedule(number, action))
+        result.transitions += len(following)
         self._after.append(tuple(following))
 
-    def resting(self) -> Iterator[tuple[State, tuple[str, ...]]]:
+    def quiescent_states(self) -> Iterator[tuple[GlobalState, tuple[str, ...]]]:
         """Yield every quiescent state found, with a shortest schedule to it."""
         for number, state in enumerate(self._states):
-            if number and self.whole.is_at_rest(state):
+            if number and self.system.is_at_rest(state):
                 yield state, self._schedule(*self._origin[number])
 
     def _schedule(self, number: int, action: Action) -> tuple[str, ...]:
-        words = [self.whole.describe(self._states[number], action)]
+        steps = [self.system.describe(self._states[number], action)]
         while number:
             number, action = self._origin[number]
-            words.append(self.whole.describe(self._states[number], action))
-        return tuple(reversed(words))
+            steps.append(self.system.describe(self._states[number], action))
+        return tuple(reversed(steps))
 
-    def _count(self, found: Exploration) -> None:
+    def _count(self, result: Exploration) -> None:
         """Count the paths level by level, including those that end early.
 
         A complete graph is followed to its ends, beyond `depth`, because schedules of different lengths can
         reach the same state.
         """
-        found.states, found.turns = len(self._states), len(self.whole.turns)
+        result.states, result.turns = len(self._states), len(self.system.turns)
         level: Counter[int] = Counter({0: 1})
         ended: Counter[int] = Counter()
-        longest = found.states if found.is_whole else found.depth
+        longest = result.states if result.is_complete else result.depth
         for length in range(longest):
             following: Counter[int] = Counter()
             for number, n in level.items():
@@ -159,29 +159,29 @@ class Explorer:
                     following[reached] += n
             level = following
             if not level:
-                found.depth = length
+                result.depth = length
                 break
-        leaders = self.whole.n_leaders(self.first)
+        leaders = self.system.n_leaders(self.first)
         for number, n in (level + ended).items():
-            found.schedules += n
-            found.with_leader_change += n if self.whole.n_leaders(self._states[number]) > leaders else 0
+            result.schedules += n
+            result.with_leader_change += n if self.system.n_leaders(self._states[number]) > leaders else 0
 
-    def carry_out(self, depth: int) -> tuple[int, list[str]]:
+    def run_naively(self, depth: int) -> tuple[int, list[str]]:
         """Run every schedule of `depth` actions without merging states, as a cross-check of `explore`.
 
         Returns the number of schedules and their violations.
         """
-        return self._carry_out(self.first, depth)
+        return self._run_naively(self.first, depth)
 
-    def _carry_out(self, state: State, depth: int) -> tuple[int, list[str]]:
-        actions = self.whole.actions(state) if depth else []
+    def _run_naively(self, state: GlobalState, depth: int) -> tuple[int, list[str]]:
+        actions = self.system.actions(state) if depth else []
         if not actions:
             return 1, []
         schedules, faults = 0, list[str]()
         for action in actions:
-            after, wrong = self.whole.act(state, action)
+            after, wrong = self.system.act(state, action)
             faults.extend(wrong)
-            n, more = self._carry_out(after, depth - 1)
+            n, more = self._run_naively(after, depth - 1)
             schedules += n
             faults.extend(more)
         return schedules, faults

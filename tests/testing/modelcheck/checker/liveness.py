@@ -11,29 +11,31 @@ from typing import Any
 
 from crescando.process import Output
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.clone import duplicate
-from tests.testing.modelcheck.checker.state import State, Whole
+from tests.testing.modelcheck.checker.clone import clone
+from tests.testing.modelcheck.checker.state import GlobalState, TransitionSystem
 
 
-class Calm:
+class FaultFreeRun:
     """Copies of the running processes of a quiescent state, in which all connections are open.
 
     `stopped` maps each process that has since stopped itself to its reason.
     """
 
-    def __init__(self, whole: Whole, state: State) -> None:
-        lives = [whole.turns.lives[life] for life in state.lives if life >= 0]
-        running = [process for process, life in zip(whole.processes, state.lives, strict=True) if life >= 0]
+    def __init__(self, system: TransitionSystem, state: GlobalState) -> None:
+        states = [system.turns.states[local] for local in state.local_states if local >= 0]
+        running = [
+            process for process, local in zip(system.processes, state.local_states, strict=True) if local >= 0
+        ]
         self.live: dict[ProcessId, Any] = {
-            process: duplicate(life.subject) for process, life in zip(running, lives, strict=True)
+            process: clone(local.subject) for process, local in zip(running, states, strict=True)
         }
         self.stopped: dict[ProcessId, str] = {}
-        self.now_s = max((life.now_s for life in lives), default=0.0)
-        self._wake_at_s = {process: life.wake_at_s for process, life in zip(running, lives, strict=True)}
-        self._scope = whole.scope
+        self.now_s = max((local.now_s for local in states), default=0.0)
+        self._wake_at_s = {process: local.wake_at_s for process, local in zip(running, states, strict=True)}
+        self._scope = system.scope
         self._sent: deque[tuple[ProcessId, ProcessId, Any]] = deque()
 
-    def go_on(self, for_s: float) -> None:
+    def advance(self, for_s: float) -> None:
         """Advance time, delivering messages instantly."""
         end_s = self.now_s + for_s
         while True:

@@ -21,20 +21,25 @@ from crescando.consensus.membership import Change
 from crescando.consensus.multipaxos.messages import (
     Accept,
     Accepted,
-    CanvassReply,
     HeartbeatReply,
+    PreVoteReply,
     Promise,
     Removed,
 )
 from crescando.consensus.quorum import Membership
 from crescando.process import Output
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.broadcast_scope import BroadcastScope, Member, given_out, look_at_order
-from tests.testing.modelcheck.checker.scope import Fact, Facts, Key, Seen
+from tests.testing.modelcheck.checker.broadcast_scope import (
+    BroadcastNode,
+    BroadcastScope,
+    as_learned,
+    observe_broadcast,
+)
+from tests.testing.modelcheck.checker.scope import Fact, Facts, Key, Observation
 
 
 @dataclass(slots=True)
-class Order:
+class Decisions:
     """The decisions and memberships that the observed votes imply.
 
     Attributes
@@ -60,7 +65,7 @@ class Order:
         return [self.of(instance), *(known for known in self.memberships if known.start > instance)]
 
 
-def order_of(facts: Facts, genesis: Membership, alpha: int) -> Order:
+def decisions_of(facts: Facts, genesis: Membership, alpha: int) -> Decisions:
     """Derive the decisions from the facts that `observe_broadcast` recorded.
 
     `alpha` is the distance from a change to the first instance that it governs.
@@ -73,32 +78,32 @@ def order_of(facts: Facts, genesis: Membership, alpha: int) -> Order:
             assert isinstance(instance, int)
             assert isinstance(voter, ProcessId)
             votes[instance][ballot].add(voter)
-    order = Order([], [genesis])
+    decisions = Decisions([], [genesis])
     values: dict[int, object] = {}
     instance = 0
-    while (instance := instance + 1) <= order.learned + alpha:
-        members = order.of(instance).members
+    while (instance := instance + 1) <= decisions.learned + alpha:
+        members = decisions.of(instance).members
         for ballot, voters in votes[instance].items():
             value = facts.get(("ballot", ballot, instance), _UNKNOWN)
             if value is not _UNKNOWN and is_majority(voters, members):
-                order.decided.append((instance, value))
+                decisions.decided.append((instance, value))
                 values.setdefault(instance, value)
-        while order.learned + 1 in values:
-            order.learned += 1
-            _take(order, values[order.learned], alpha)
-    return order
+        while decisions.learned + 1 in values:
+            decisions.learned += 1
+            _apply_change(decisions, values[decisions.learned], alpha)
+    return decisions
 
 
-def _take(order: Order, value: object, alpha: int) -> None:
+def _apply_change(decisions: Decisions, value: object, alpha: int) -> None:
     """Apply a decided membership change from `alpha` instances later on, unless it is void."""
     change = value[1] if isinstance(value, tuple) else None
-    newest = order.memberships[-1]
-    if not isinstance(change, Change) or change.number != newest.number or newest.start > order.learned:
+    newest = decisions.memberships[-1]
+    if not isinstance(change, Change) or change.number != newest.number or newest.start > decisions.learned:
         return
     members = tuple(member for member in newest.members if member != change.remove)
     if change.add is not None:
         members += (change.add,)
-    order.memberships.append(Membership(newest.number + 1, members, order.learned + alpha))
+    decisions.memberships.append(Membership(newest.number + 1, members, decisions.learned + alpha))
 
 
 def is_majority(voters: Collection[ProcessId], members: Collection[ProcessId]) -> bool:
@@ -114,20 +119,22 @@ class MembershipScope(BroadcastScope):
     alpha: int
     majority: int = 0
 
-    def observe(self, before: Member | None, after: Member, message: object, output: Output) -> Seen:
+    def observe(
+        self, before: BroadcastNode | None, after: BroadcastNode, message: object, output: Output
+    ) -> Observation:
         """Also check that a member neither votes nor reports too far beyond what it has learned."""
-        seen = look_at_order(before, after, output)
+        seen = observe_broadcast(before, after, output)
         learned = after.broadcast.learned
         faults = list(seen.faults)
         for _, sent in output.send:
             if isinstance(sent, Accept | Accepted) and sent.instance > learned + self.alpha:
                 faults.append(f"early: {after.me} takes part in {sent.instance} and has learned {learned}")
-            if isinstance(sent, CanvassReply | HeartbeatReply | Promise) and sent.learned > learned:
+            if isinstance(sent, PreVoteReply | HeartbeatReply | Promise) and sent.learned > learned:
                 faults.append(f"claim: {after.me} has learned {learned}, but sends {sent}")
         facts = dict.fromkeys(fact for fact in seen.facts if fact[0][0] != "membership")
         demands = [fact for fact in seen.facts if fact[0][0] == "membership"]
         # A learned value must be decided, which implies that it was proposed.
-        demands += [(("undecided", *key[1:]), word) for key, word in facts if key[0] == "instance"]
+        demands += [(("undecided", *key[1:]), value) for key, value in facts if key[0] == "instance"]
         membership = after.broadcast.membership
         if learned >= membership.start - 1:
             facts[("holds", after.me, membership.number), True] = None
@@ -135,17 +142,17 @@ class MembershipScope(BroadcastScope):
         if output.stop.startswith("removed"):
             gone.append(after.me)
         demands += [(("released", peer), True) for peer in gone]
-        return Seen(tuple(facts), tuple(demands), tuple(faults))
+        return Observation(tuple(facts), tuple(demands), tuple(faults))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
         """Yield the decisions, the resulting memberships, and the removed members that may be dismissed."""
-        order = order_of(facts, self.genesis, self.alpha)
-        for instance, value in order.decided:
+        decisions = decisions_of(facts, self.genesis, self.alpha)
+        for instance, value in decisions.decided:
             yield ("decided", instance), value
-            yield ("instance", instance), given_out(value)
-            yield ("undecided", instance), given_out(value)
-        before = order.memberships[0].members
-        for membership in order.memberships:
+            yield ("instance", instance), as_learned(value)
+            yield ("undecided", instance), as_learned(value)
+        before = decisions.memberships[0].members
+        for membership in decisions.memberships:
             yield ("membership", membership.number), membership
             holders = set(_holders(facts, membership.number))
             if is_majority(holders, membership.members):
@@ -153,29 +160,31 @@ class MembershipScope(BroadcastScope):
                     yield ("released", leaver), True
             before = membership.members
 
-    def at_rest(self, live: Mapping[ProcessId, Member], facts: Facts) -> Iterable[str]:
+    def at_rest(self, live: Mapping[ProcessId, BroadcastNode], facts: Facts) -> Iterable[str]:
         """Check that a leader with a quorum has learned its proposals and completed its last change."""
-        order = order_of(facts, self.genesis, self.alpha)
+        decisions = decisions_of(facts, self.genesis, self.alpha)
         for me, process in live.items():
             ballot, learned = process.broadcast.ballot, process.broadcast.learned
             followers = {peer for peer, other in live.items() if other.broadcast.ballot == ballot}
             if not process.broadcast.is_leader or ("lossy", ballot) in facts:
                 continue
-            if not all(is_majority(followers, known.members) for known in order.since(learned + 1)):
+            if not all(is_majority(followers, known.members) for known in decisions.since(learned + 1)):
                 continue
-            left = sorted(int(str(key[2])) for key in facts if _is_proposed(key, ballot, learned))
-            if left:
-                yield f"hole: {me} proposed {left} and never learns beyond {learned}"
-            if order.memberships[-1].start > learned + 1:
-                yield f"halfway: {order.memberships[-1]} never takes effect at the leader {me}"
+            unlearned = sorted(int(str(key[2])) for key in facts if _is_proposed(key, ballot, learned))
+            if unlearned:
+                yield f"hole: {me} proposed {unlearned} and never learns beyond {learned}"
+            if decisions.memberships[-1].start > learned + 1:
+                yield f"halfway: {decisions.memberships[-1]} never takes effect at the leader {me}"
 
-    def can_go_on(self, live: Mapping[ProcessId, Member], facts: Facts) -> bool:
+    def can_progress(self, live: Mapping[ProcessId, BroadcastNode], facts: Facts) -> bool:
         """Return whether the live members form a quorum for every instance that none of them has learned."""
-        order = order_of(facts, self.genesis, self.alpha)
+        decisions = decisions_of(facts, self.genesis, self.alpha)
         learned = max((process.broadcast.learned for process in live.values()), default=0)
-        return all(is_majority(live, known.members) for known in order.since(learned + 1))
+        return all(is_majority(live, known.members) for known in decisions.since(learned + 1))
 
-    def after_calm(self, live: Mapping[ProcessId, Member], stopped: Mapping[ProcessId, str]) -> Iterable[str]:
+    def check_converged(
+        self, live: Mapping[ProcessId, BroadcastNode], stopped: Mapping[ProcessId, str]
+    ) -> Iterable[str]:
         """Check the state after a fault-free period: one leader, equal logs, and removed members stopped."""
         memberships = {process.broadcast.membership for process in live.values()}
         newest = max(memberships, key=lambda known: known.number)

@@ -22,7 +22,7 @@ Fact = tuple[Key, Hashable]
 Facts = Mapping[Key, Hashable]
 
 
-class Subject(Protocol):
+class ExploredProcess(Protocol):
     """The part of `ProcessCore` that the model checker drives."""
 
     def on_start(self, now_s: float) -> None: ...
@@ -39,7 +39,7 @@ class Subject(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class ExternalRequest:
     """A client or operator request that may arrive at any moment, up to `times` times.
 
     Attributes
@@ -53,13 +53,13 @@ class Ask:
     """
 
     name: str
-    of: tuple[ProcessId, ...]
-    can: Callable[[Any], bool]
-    do: Callable[[Any, int, float], None]
+    targets: tuple[ProcessId, ...]
+    is_enabled: Callable[[Any], bool]
+    apply: Callable[[Any, int, float], None]
     times: int = 1
 
 
-class Left(NamedTuple):
+class ActionBudget(NamedTuple):
     """The remaining number of actions of each kind."""
 
     wake: int = 0
@@ -72,7 +72,7 @@ class Left(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Observation:
     """What one turn of a process revealed.
 
     Attributes
@@ -88,7 +88,7 @@ class Seen:
     faults: tuple[str, ...] = ()
 
 
-class Scope(Protocol):
+class ModelScope(Protocol):
     """The system to explore, and its invariants."""
 
     @property
@@ -102,7 +102,7 @@ class Scope(Protocol):
         ...
 
     @property
-    def asks(self) -> tuple[Ask, ...]:
+    def requests(self) -> tuple[ExternalRequest, ...]:
         """The possible external requests."""
         ...
 
@@ -116,7 +116,7 @@ class Scope(Protocol):
         """The message types that may be lost without a connection reset."""
         ...
 
-    def make(self, me: ProcessId) -> Subject:
+    def make(self, me: ProcessId) -> ExploredProcess:
         """Create a process in its initial state."""
         ...
 
@@ -132,11 +132,11 @@ class Scope(Protocol):
         """Return whether this process may crash."""
         ...
 
-    def observe(self, before: Any, after: Any, message: Any, output: Output) -> Seen:
+    def observe(self, before: Any, after: Any, message: Any, output: Output) -> Observation:
         """Examine one turn. `before` is None at start-up, and `message` is None for other inputs."""
         ...
 
-    def on_lost(self, message: Any) -> Seen:
+    def on_lost(self, message: Any) -> Observation:
         """Examine a lost message."""
         ...
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from crescando.types import ProcessId
-from tests.testing.modelcheck.checker.clone import duplicate, identity
-from tests.testing.modelcheck.checker.scope import Fact, Key, Scope, Seen
+from tests.testing.modelcheck.checker.clone import clone, state_key
+from tests.testing.modelcheck.checker.scope import Fact, Key, ModelScope, Observation
 
 DOWN, ABSENT = -1, -2
 """In place of a local state's number: the process has stopped, or has not started yet."""
@@ -23,7 +23,7 @@ Cause = tuple[Any, ...]
 
 
 @dataclass(slots=True)
-class Life:
+class LocalState:
     """A process between two turns, with its own clock."""
 
     subject: Any
@@ -31,7 +31,7 @@ class Life:
     wake_at_s: float | None
 
 
-class Turn(NamedTuple):
+class TurnEffect(NamedTuple):
     """The effect of one input on a process.
 
     Attributes
@@ -44,72 +44,74 @@ class Turn(NamedTuple):
         Whether the process stops.
     """
 
-    life: int
+    local: int
     send: tuple[tuple[int, int], ...]
     connect: tuple[int, ...]
     reset: tuple[int, ...]
-    is_over: bool
-    seen: Seen
+    stops: bool
+    seen: Observation
 
 
-class Turns:
+class TurnCache:
     """The interned states and memoised turns of a scope's processes."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: ModelScope) -> None:
         self.scope = scope
-        self.lives: list[Life] = []
+        self.states: list[LocalState] = []
         self.messages: list[Any] = []
         self.fact_sets: list[dict[Key, Hashable]] = [{}]
         self._index = {process: i for i, process in enumerate(scope.processes)}
-        self._life_numbers: dict[Hashable, int] = {}
+        self._state_numbers: dict[Hashable, int] = {}
         self._message_numbers: dict[Hashable, int] = {}
         self._fact_numbers: dict[Hashable, int] = {frozenset(): 0}
-        self._turns: dict[Hashable, Turn] = {}
-        self._folds: dict[tuple[int, Seen], tuple[int, tuple[str, ...]]] = {}
+        self._turns: dict[Hashable, TurnEffect] = {}
+        self._folds: dict[tuple[int, Observation], tuple[int, tuple[str, ...]]] = {}
 
     def __len__(self) -> int:
         return len(self._turns)
 
-    def turn(self, life: int, index: int, cause: Cause) -> Turn:
+    def turn(self, local: int, index: int, cause: Cause) -> TurnEffect:
         """Return the effect of an input on the process at `index`, whose state has the number `local`.
 
         `cause` is ``("message", peer, message)``, ``("connected" | "disconnected" | "refused", peer)``,
         ``("wake",)``, ``("pause",)``, ``("ask", request, count)``, ``("start",)`` or ``("restart",)``.
         """
-        key = (life, index, cause) if life < 0 else (life, cause)
+        key = (local, index, cause) if local < 0 else (local, cause)
         turn = self._turns.get(key)
         if turn is None:
-            turn = self._turns[key] = self._compute(life, index, cause)
+            turn = self._turns[key] = self._compute(local, index, cause)
         return turn
 
-    def _compute(self, life: int, index: int, cause: Cause) -> Turn:
+    def _compute(self, local: int, index: int, cause: Cause) -> TurnEffect:
         before: Any = None
-        if life < 0:
+        if local < 0:
             subject, now_s = self.scope.make(self.scope.processes[index]), 0.0
         else:
-            known = self.lives[life]
+            known = self.states[local]
             before, now_s = known.subject, known.now_s
-            subject = duplicate(before)
+            subject = clone(before)
             if cause[0] in ("wake", "pause"):
                 now_s = max(now_s, known.wake_at_s or 0.0)
                 now_s += self.scope.pause_s if cause[0] == "pause" else 0.0
         try:
-            message = self._tell(subject, cause, now_s)
+            message = self._feed(subject, cause, now_s)
             output = subject.flush(now_s)
             seen = self.scope.observe(before, subject, message, output)
         except (AssertionError, LookupError, TypeError, ValueError) as error:
             # A core that violates one of its own assertions stops, which is reported too.
-            return Turn(DOWN, (), (), (), True, Seen(faults=(f"broke down: {error!r} of {cause}",)))
+            return TurnEffect(
+                DOWN, (), (), (), True, Observation(faults=(f"broke down: {error!r} of {cause}",))
+            )
         send = tuple(
-            (self._index[peer], self._number_of(message))
+            (self._index[peer], self._intern_message(message))
             for peer, message in output.send
             if peer in self._index
         )
-        connect, reset = self._known(output.connect), self._known(output.reset)
-        number = self._life_of(Life(subject, now_s, output.wake_at_s))
-        return Turn(number, send, connect, reset, bool(output.stop), seen)
+        connect, reset = self._indexes(output.connect), self._indexes(output.reset)
+        number = self._intern_state(LocalState(subject, now_s, output.wake_at_s))
+        return TurnEffect(number, send, connect, reset, bool(output.stop), seen)
 
-    def _tell(self, subject: Any, cause: Cause, now_s: float) -> Any:
+    def _feed(self, subject: Any, cause: Cause, now_s: float) -> Any:
         """Pass an input to a process; return the message if the input is one."""
         match cause:
             case ("start" | "restart",):
@@ -124,26 +126,26 @@ class Turns:
             case ("refused", peer):
                 subject.on_refused(self.scope.processes[peer], now_s)
             case ("ask", number, count):
-                self.scope.asks[number].do(subject, count, now_s)
+                self.scope.requests[number].apply(subject, count, now_s)
         return None
 
-    def _known(self, peers: Iterable[ProcessId]) -> tuple[int, ...]:
+    def _indexes(self, peers: Iterable[ProcessId]) -> tuple[int, ...]:
         return tuple(self._index[peer] for peer in peers if peer in self._index)
 
-    def _life_of(self, life: Life) -> int:
-        key = (identity(life.subject), life.now_s, life.wake_at_s)
-        number = self._life_numbers.setdefault(key, len(self.lives))
-        if number == len(self.lives):
-            self.lives.append(life)
+    def _intern_state(self, local: LocalState) -> int:
+        key = (state_key(local.subject), local.now_s, local.wake_at_s)
+        number = self._state_numbers.setdefault(key, len(self.states))
+        if number == len(self.states):
+            self.states.append(local)
         return number
 
-    def _number_of(self, message: Any) -> int:
-        number = self._message_numbers.setdefault(identity(message), len(self.messages))
+    def _intern_message(self, message: Any) -> int:
+        number = self._message_numbers.setdefault(state_key(message), len(self.messages))
         if number == len(self.messages):
             self.messages.append(message)
         return number
 
-    def fold(self, facts: int, seen: Seen) -> tuple[int, tuple[str, ...]]:
+    def fold(self, facts: int, seen: Observation) -> tuple[int, tuple[str, ...]]:
         """Add an observation to a set of facts; return the new set's number and any violations."""
         if seen == _NOTHING:
             return facts, ()
@@ -152,7 +154,7 @@ class Turns:
             known = self._folds[facts, seen] = self._compute_fold(facts, seen)
         return known
 
-    def _compute_fold(self, facts: int, seen: Seen) -> tuple[int, tuple[str, ...]]:
+    def _compute_fold(self, facts: int, seen: Observation) -> tuple[int, tuple[str, ...]]:
         faults = list(seen.faults)
         after = dict(self.fact_sets[facts])
 
@@ -172,4 +174,4 @@ class Turns:
         return number, tuple(faults)
 
 
-_NOTHING = Seen()
+_NOTHING = Observation()
