@@ -32,7 +32,7 @@ from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
-from crescando.client.transaction import Transaction, WriteBatch
+from crescando.client.write_batch import Transaction, WriteBatch
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import plugin
 from crescando.runtime.interpreter import tune_interpreter

@@ -97,7 +97,7 @@ PLANTED_IMPORTS = [
     ("routing/base", "crescando.consensus.multipaxos.replica"),
     ("roles/storage/core", "crescando.engine.scan"),
     ("client/table", "crescando.routing.base"),
-    ("demo/story", "crescando.engine.base"),
+    ("demo/runner", "crescando.engine.base"),
     ("scopes", "numexpr"),
     ("scopes", "numba"),
     ("scopes", "sqlglot"),

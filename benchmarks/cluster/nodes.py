@@ -14,7 +14,7 @@ import crescando
 from benchmarks.peers.processes import HOST, Group, free_ports
 from benchmarks.report import ROOT, progress
 from crescando.certificates import Authority
-from crescando.nodes.run_directory import RUN_ROOT, find_running
+from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from crescando.warming import compiling
 
 ROUTERS = 3

@@ -22,7 +22,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, chec
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, WatchReply
 from crescando.routing.control import MessageId
-from crescando.routing.happenings import (
+from crescando.routing.events import (
     Available,
     Began,
     Dropped,

@@ -23,7 +23,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.control import DropChange, MessageId
-from crescando.routing.happenings import Dropped, Ended
+from crescando.routing.events import Dropped, Ended
 from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (

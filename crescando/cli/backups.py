@@ -41,8 +41,8 @@ def register(commands: Any) -> None:
 
 
 def _recover(args: argparse.Namespace) -> int:
-    from crescando.nodes.files import client_credentials
-    from crescando.nodes.recover import recover
+    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.recovery.coordinator import recover
 
     file, folder = find_file(args.file)
     with chdir(folder):

@@ -138,8 +138,8 @@ def register(commands: Any) -> None:
 
 
 def _consensus(args: argparse.Namespace) -> int:
+    from crescando.nodes.credentials import client_credentials
     from crescando.nodes.discovery import command_consensus
-    from crescando.nodes.files import client_credentials
 
     file, folder = find_file(args.file)
     with chdir(folder):
@@ -150,7 +150,7 @@ def _consensus(args: argparse.Namespace) -> int:
 
 
 def _doctor(args: argparse.Namespace) -> int:
-    from crescando.nodes.doctor import run_checks
+    from crescando.nodes.launch.doctor import run_checks
 
     if args.what == "spark":
         from crescando.spark.doctor import examine_spark
@@ -194,8 +194,8 @@ def add_cluster_options(command: argparse.ArgumentParser) -> None:
 
 def _up(args: argparse.Namespace) -> int:
     from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.launcher import Launcher
-    from crescando.nodes.lifecycle import READY_S
+    from crescando.nodes.launch.launcher import Launcher
+    from crescando.nodes.server.lifecycle import READY_S
 
     file = read_cluster_file(args.file).leaving_out(args.without)
     timeout_s = READY_S if args.timeout is None else args.timeout
@@ -222,7 +222,7 @@ def _up(args: argparse.Namespace) -> int:
 
 
 def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> int:
-    from crescando.nodes.lifecycle import make_node, run_node
+    from crescando.nodes.server.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
     # Earlier incarnation numbers are unknown here; the wall clock provides a higher one.
@@ -237,14 +237,14 @@ def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> 
 
 def _report_set_aside(file: ClusterFile) -> None:
     from crescando.durability.set_aside import HINT, describe_set_aside
-    from crescando.nodes.doctor import set_aside_here
+    from crescando.nodes.launch.doctor import set_aside_here
 
     if paths := set_aside_here(file):
         _print(f"warning: {describe_set_aside(paths)}; {HINT}")
 
 
 def _report_ready(line: str) -> None:
-    from crescando.nodes.systemd import notify
+    from crescando.nodes.server.systemd import notify
 
     _print(line)
     notify("READY=1")
@@ -252,8 +252,8 @@ def _report_ready(line: str) -> None:
 
 def _up_detached(file: ClusterFile, timeout_s: float) -> int:
     """Start a launcher in the background, and return once the cluster is ready or the launcher has failed."""
-    from crescando.nodes.launcher import launcher_command
-    from crescando.nodes.run_directory import RUN_ROOT, find_running, make_folder
+    from crescando.nodes.launch.launcher import launcher_command
+    from crescando.nodes.launch.run_directory import RUN_ROOT, find_running, make_folder
 
     folder = make_folder(RUN_ROOT, file.name)
     # Append mode, because the log may be truncated while the launcher writes to it.
@@ -283,8 +283,8 @@ def _up_detached(file: ClusterFile, timeout_s: float) -> int:
 
 def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
     """Stop a launcher and its nodes, and remove the run directory in case the launcher did not."""
-    from crescando.nodes.lifecycle import STOP_TIMEOUT_S
-    from crescando.nodes.run_directory import is_locked, remove
+    from crescando.nodes.launch.run_directory import is_locked, remove
+    from crescando.nodes.server.lifecycle import STOP_TIMEOUT_S
 
     launcher.terminate()
     try:
@@ -299,7 +299,7 @@ def _stop_launcher(launcher: subprocess.Popen[bytes], folder: Path) -> None:
 
 def _down(args: argparse.Namespace) -> int:
     from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.run_directory import find_running, stop_cluster
+    from crescando.nodes.launch.run_directory import find_running, stop_cluster
 
     name = None if args.file is None else read_cluster_file(args.file).name
     running = find_running(name)
@@ -319,7 +319,7 @@ def demo_cluster(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
     Yields the store, its replication factor and a function that kills a process. Raises `SpecError` if no
     cluster is running or `table` already exists.
     """
-    from crescando.nodes.run_directory import find_running
+    from crescando.nodes.launch.run_directory import find_running
 
     running = find_running()
     if running is None:
@@ -363,9 +363,9 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
 
 
 def _status(args: argparse.Namespace) -> int:
-    from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import fetch_health
-    from crescando.nodes.rolling import wait_for
+    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.launch.rolling import wait_for
+    from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
     with chdir(folder):
@@ -392,7 +392,7 @@ def find_file(path: Path | None) -> tuple[ClusterFile, Path]:
     Without an explicit path, use the file of the cluster started from this directory, or else `DEFAULT_FILE`.
     """
     from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.run_directory import find_running
+    from crescando.nodes.launch.run_directory import find_running
 
     if path is not None:
         return read_cluster_file(path), Path.cwd()

@@ -45,8 +45,8 @@ def serving(path: Path | None, port: int, host: str = HOST) -> Iterator[str]:
     """Serve the dashboard of a cluster and yield its URL."""
     from crescando.dashboard.server import Dashboard
     from crescando.nodes.clusterfile import read_cluster_file
-    from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import Health, fetch_health
+    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.monitor.health import Health, fetch_health
 
     file, folder = find_file(path)
     certificates = folder / file.certificates

@@ -112,8 +112,8 @@ def _positive(text: str) -> int:
 def _demo(args: argparse.Namespace) -> int:
     from crescando.demo.progress import NoProgress, bars
     from crescando.demo.report import print_report
-    from crescando.demo.story import DemoPlan, open_embedded, run
-    from crescando.demo.verbs import TABLE
+    from crescando.demo.runner import DemoPlan, open_embedded, run
+    from crescando.demo.statements import TABLE
 
     standard = DemoPlan(seed=args.seed)
     quick: bool = args.quick

@@ -49,9 +49,9 @@ def register(commands: Any) -> None:
 
 
 def _restart(args: argparse.Namespace) -> int:
-    from crescando.nodes.files import client_credentials
-    from crescando.nodes.health import fetch_health
-    from crescando.nodes.rolling import RollingRestart
+    from crescando.nodes.credentials import client_credentials
+    from crescando.nodes.launch.rolling import RollingRestart
+    from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
     entries = [file.seat(node) for node in args.nodes]
@@ -73,7 +73,7 @@ def _restart(args: argparse.Namespace) -> int:
 
 
 def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
-    from crescando.nodes.run_directory import find_running
+    from crescando.nodes.launch.run_directory import find_running
 
     running = find_running(file.name)
     # Clusters can share a name, and the one that is checked must be the one that is signalled.

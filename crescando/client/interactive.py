@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Self
 
 from crescando.client.binder.template import Params
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
-from crescando.client.serializable.desk import TransactionDispatcher
+from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, finish_async
 from crescando.client.table import Table
 from crescando.errors import StatementError

@@ -42,10 +42,10 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.prepared import BoundOperation, submit_many
-from crescando.client.serializable.desk import TransactionDispatcher
+from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
-from crescando.client.transaction import WriteBatch
+from crescando.client.write_batch import WriteBatch
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket

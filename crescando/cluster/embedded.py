@@ -36,10 +36,10 @@ from crescando.dashboard import PORT
 from crescando.dashboard.server import Dashboard
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
-from crescando.nodes.health import Health, embedded_health
-from crescando.nodes.inspection import describe_processes
-from crescando.nodes.monitoring import MonitoringServer
-from crescando.nodes.serving import EmbeddedServer
+from crescando.nodes.monitor.endpoints import MonitoringServer
+from crescando.nodes.monitor.health import Health, embedded_health
+from crescando.nodes.monitor.inspection import describe_processes
+from crescando.nodes.server.embedded import EmbeddedServer
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig

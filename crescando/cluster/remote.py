@@ -37,8 +37,8 @@ from crescando.errors import (
     SpecError,
 )
 from crescando.nodes.address_book import AddressBook
+from crescando.nodes.credentials import client_credentials
 from crescando.nodes.discovery import REPLY_S, NodeClient
-from crescando.nodes.files import client_credentials
 from crescando.protocol.discovery import (
     NO_LEADER,
     NODE,

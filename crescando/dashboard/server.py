@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 
 from crescando.dashboard.view import view_of
 from crescando.errors import CrescandoError
-from crescando.nodes.health import Health
-from crescando.nodes.http_server import PLAIN, HttpServer, Response
+from crescando.nodes.monitor.health import Health
+from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
 
 logger = logging.getLogger(__name__)
 

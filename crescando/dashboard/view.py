@@ -7,7 +7,7 @@ from typing import Any
 
 from crescando.administration.plans import describe
 from crescando.administration.status import changes_of
-from crescando.nodes.health import Health, NodeHealth
+from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.types import RING_MAX

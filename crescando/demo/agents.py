@@ -16,7 +16,7 @@ from typing import Any
 from crescando import Session
 from crescando.demo.operations import Operation, is_read
 from crescando.demo.record import NoResult, OperationRecord, ReadResult, WriteCounts
-from crescando.demo.verbs import submit
+from crescando.demo.statements import submit
 from crescando.errors import OperationError, ReadLostError
 
 WINDOW = 128

@@ -20,7 +20,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray, offsets_of
-from crescando.engine.kernels.texts import gather_slices
+from crescando.engine.kernels.strings import gather_slices
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.texts import mix
+from crescando.engine.kernels.strings import mix
 from crescando.engine.statement.partition import canonical_words, hash_strings
 from crescando.engine.statement.shape import Column
 

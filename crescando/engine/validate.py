@@ -20,7 +20,7 @@ from crescando.engine import kernels
 from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.constants import is_float32
-from crescando.engine.kernels.coding import NO_MASK, codes_in_range
+from crescando.engine.kernels.string_codes import NO_MASK, codes_in_range
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions

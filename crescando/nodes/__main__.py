@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.lifecycle import EXIT_FAILED, STOP_TIMEOUT_S, make_node, run_node
+from crescando.nodes.server.lifecycle import EXIT_FAILED, STOP_TIMEOUT_S, make_node, run_node
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

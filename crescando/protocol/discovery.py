@@ -140,7 +140,7 @@ class StartupRequest(msgspec.Struct, frozen=True, array_like=True, tag="ask-star
 
 
 class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
-    """How far a node with a data directory has started; see `crescando.nodes.startup`."""
+    """How far a node with a data directory has started; see `crescando.nodes.recovery.startup`."""
 
     token: str
     phase: int
@@ -171,7 +171,7 @@ class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-conten
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag="recover"):
-    """An administrator requests one step of a recovery from memory; see `crescando.nodes.rescue`."""
+    """An administrator requests one step of a recovery from memory; see `nodes.recovery.participant`."""
 
     attempt: str
     step: int

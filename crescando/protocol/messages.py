@@ -16,7 +16,7 @@ from crescando.engine.write_results import Written
 from crescando.protocol.pins import PinCommand, PinResponse
 from crescando.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
-from crescando.routing.happenings import Event
+from crescando.routing.events import Event
 from crescando.types import KeyRange, Number, ProcessId, Scope
 
 Numbers = Annotated[tuple[Number, ...], msgspec.Meta(max_length=1 << 20)]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from crescando.routing.batch import Message
 from crescando.routing.control import Leave, decode_control
-from crescando.routing.happenings import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
+from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
 from crescando.routing.store import StoreConfig
 from crescando.scopes import merged
 from crescando.types import ProcessId, Scope

@@ -16,8 +16,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from crescando.nodes.doctor import CheckResult, check_java
-from crescando.nodes.inspection import VERSION
+from crescando.nodes.launch.doctor import CheckResult, check_java
+from crescando.nodes.monitor.inspection import VERSION
 from crescando.spark.session import SETTINGS
 
 SOURCE_SINCE = (4, 1)

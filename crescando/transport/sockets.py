@@ -25,13 +25,13 @@ from typing import Any, TypeVar
 
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.registry import Plugin
+from crescando.transport.admission import HALF_OPEN_DIVISOR, ConnectionLimiter, HalfOpenLimiter, files_max
 from crescando.transport.audit import Audit
 from crescando.transport.base import Codec, Decode, Endpoint, NetworkTransport
 from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, CloseReason, error_message
 from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import PROTOCOL_NAME, Credentials
 from crescando.transport.framing import Body, FrameKind
-from crescando.transport.gate import HALF_OPEN_DIVISOR, ConnectionLimiter, HalfOpenLimiter, files_max
 from crescando.transport.handshake import (
     CLIENT,
     CLUSTER,
@@ -53,9 +53,9 @@ from crescando.transport.handshake import (
     plugin_mismatch,
 )
 from crescando.transport.identity import certificate_of
+from crescando.transport.keepalive import Keepalive
 from crescando.transport.link import Dial, Pair, SocketChannel, SocketLink
 from crescando.transport.redial import RedialBackoff
-from crescando.transport.tending import Keepalive
 from crescando.transport.tls import TlsStream
 from crescando.types import ProcessId
 

@@ -16,7 +16,7 @@ from crescando.errors import ClosedError, CrescandoError
 from crescando.protocol.messages import WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, EventHistory
 from crescando.routing.control import MessageId
-from crescando.routing.happenings import Dropped, Ended, Event, EventBody, Joined, TableChanged
+from crescando.routing.events import Dropped, Ended, Event, EventBody, Joined, TableChanged
 from crescando.types import ProcessId
 from tests.scale import scaled
 

@@ -25,7 +25,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.roles.supervisor.core import SuperTiming
-from crescando.routing.happenings import Began, Dropped, Joined, Left, TableChanged
+from crescando.routing.events import Began, Dropped, Joined, Left, TableChanged
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.cluster.stores import COUNTERS, N_COUNTERS, events_until, with_counters

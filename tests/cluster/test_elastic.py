@@ -15,7 +15,7 @@ from crescando.errors import MoveDroppedError, SpecError
 from crescando.protocol.requests import Isolation
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.roles.supervisor.repair import HealingPolicy
-from crescando.routing.happenings import Began, Dropped, Ended, Failed
+from crescando.routing.events import Began, Dropped, Ended, Failed
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.cluster.mixed_load import SCHEMA, Mixed

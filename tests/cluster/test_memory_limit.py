@@ -11,7 +11,7 @@ from crescando import agg
 from crescando.composition import hosting
 from crescando.composition.memory_budget import MemoryBudget
 from crescando.errors import MemoryFullError
-from crescando.routing.happenings import Dropped
+from crescando.routing.events import Dropped
 from crescando.spec import ClusterSpec, HealingPolicy, RouterLimits, StorageLimits, SuperTiming
 from tests.cluster.test_failures import wait_for
 from tests.durability.sample import stage

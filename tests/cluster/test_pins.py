@@ -26,7 +26,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.nodes.clusterfile import NodeEntry
-from crescando.nodes.health import Health, NodeHealth
+from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.protocol import pins as pinned_values
 from crescando.protocol.discovery import ProcessState
 from crescando.protocol.pins import HoldingRequest

@@ -15,7 +15,7 @@ from crescando.consensus.multipaxos.messages import Fetch
 from crescando.engine.kv import KvEngine
 from crescando.errors import PluginError, RemoteProtocolError, SessionRefusedError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.lifecycle import make_node
+from crescando.nodes.server.lifecycle import make_node
 from crescando.protocol import codec as wire
 from crescando.protocol.messages import Ping
 from crescando.routing.rubberband.config import Rubberband

@@ -13,7 +13,7 @@ from crescando.cli.main import main
 from crescando.dashboard import server
 from crescando.dashboard.view import view_of
 from crescando.errors import ClosedError, DeadlineError, SpecError
-from crescando.nodes.health import embedded_health
+from crescando.nodes.monitor.health import embedded_health
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.spec import ClusterSpec, HealingPolicy, SuperTiming
 from crescando.types import ProcessId

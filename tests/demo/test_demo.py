@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from crescando.demo import story
+from crescando.demo import runner
 from crescando.demo.flights import load_flights
 from crescando.demo.progress import NoProgress
 from crescando.demo.report import DemoReport
-from crescando.demo.story import DemoPlan, run
+from crescando.demo.runner import DemoPlan, run
 from tests.demo.fake import FakeStore, Faults
 
 PLAN = DemoPlan(seed=7, operations=1_500, agents=4, rows=4_000)
@@ -24,7 +24,7 @@ _flights = cache(load_flights)
 
 @pytest.fixture(autouse=True)
 def _read_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(story, "load_flights", _flights)
+    monkeypatch.setattr(runner, "load_flights", _flights)
 
 
 def run_against(faults: Faults, plan: DemoPlan = PLAN) -> DemoReport:

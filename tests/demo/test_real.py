@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from crescando.demo.progress import NoProgress
-from crescando.demo.story import DemoPlan, run
+from crescando.demo.runner import DemoPlan, run
 from crescando.engine.base import Cancelled, Results
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry

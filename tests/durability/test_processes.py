@@ -10,7 +10,7 @@ import pytest
 
 import crescando
 from crescando.durability.disk import LocalDisk
-from crescando.nodes.remote_disk import serve_file
+from crescando.nodes.recovery.remote_disk import serve_file
 from crescando.protocol.discovery import ReadFile
 from tests.durability import torture
 from tests.nodes.clusters import PATIENCE_S, until

@@ -9,7 +9,7 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.doctor import run_checks
+from crescando.nodes.launch.doctor import run_checks
 from tests.durability.torture_volumes import BATCH, ROOT, Hosts
 from tests.scale import full_only
 

@@ -24,7 +24,7 @@ import crescando
 from crescando import agg
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.run_directory import RUN_ROOT, find_running, is_alive
+from crescando.nodes.launch.run_directory import RUN_ROOT, find_running, is_alive
 from crescando.spec import ClusterSpec, Durability
 from tests.durability import torture_backups, torture_volumes
 from tests.durability.sample import stage

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import crescando
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.files import client_credentials
-from crescando.nodes.health import fetch_health
+from crescando.nodes.credentials import client_credentials
+from crescando.nodes.monitor.health import fetch_health
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 
 ROOT = Path(__file__).parents[2]

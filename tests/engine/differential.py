@@ -21,7 +21,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
-from crescando.engine.transactions import atomic_units
+from crescando.engine.write_batches import atomic_units
 from crescando.engine.write_results import Count, WriteReport
 from crescando.errors import ReadFailedError
 from crescando.schema import TableSchema

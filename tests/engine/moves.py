@@ -16,9 +16,9 @@ import msgspec
 
 from crescando.engine.base import Image, TransferChunk
 from crescando.engine.digest import combine, digest_columns
-from crescando.engine.statement.arcs import in_scope
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.owned_ranges import in_scope
 from crescando.engine.statement.shape import Kind, Operation
 from crescando.protocol import codec as wire
 from crescando.schema import TableSchema

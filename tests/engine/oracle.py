@@ -22,7 +22,7 @@ from typing import Any
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.engine.statement.partition import position_of
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape, Term
-from crescando.engine.transactions import STEP_ROWS
+from crescando.engine.write_batches import STEP_ROWS
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
 

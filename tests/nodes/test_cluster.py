@@ -21,7 +21,7 @@ from crescando.certificates import Authority
 from crescando.cli.main import main
 from crescando.errors import CredentialsError, DeadlineError, SessionRefusedError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.run_directory import RunRecord, find_running, is_alive
+from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
 from tests.scale import scaled
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from crescando.nodes.run_directory import is_alive
+from crescando.nodes.launch.run_directory import is_alive
 from tests.cluster.test_memory_limit import LIMIT, accepts, count, create, fill, rows
 from tests.durability.torture import ROOT, Site
 from tests.nodes.clusters import until

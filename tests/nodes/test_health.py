@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from crescando.nodes import health
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.discovery import NodeReply
+from crescando.nodes.monitor import health
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Leave, Suspect, encode_message

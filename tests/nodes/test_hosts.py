@@ -18,7 +18,7 @@ import pytest
 
 from crescando.certificates import Authority
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
-from crescando.nodes.lifecycle import EXIT_STOPPED
+from crescando.nodes.server.lifecycle import EXIT_STOPPED
 from tests.nodes.clusters import PATIENCE_S
 from tests.nodes.hosts import Host, hosts, why_not
 from tests.scale import scaled

@@ -15,11 +15,11 @@ import pytest
 
 from crescando.cli import clusters
 from crescando.cli.main import main
-from crescando.nodes import lifecycle as running
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.launcher import Launcher, _Child, _Restart
-from crescando.nodes.lifecycle import EXIT_FAILED, EXIT_OK, run_node
-from crescando.nodes.run_directory import RunRecord, find_running, is_alive
+from crescando.nodes.launch.launcher import Launcher, _Child, _Restart
+from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive
+from crescando.nodes.server import lifecycle as running
+from crescando.nodes.server.lifecycle import EXIT_FAILED, EXIT_OK, run_node
 from crescando.roles.membership import LEFT
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 

@@ -10,7 +10,7 @@ import pytest
 import crescando
 from crescando.errors import ClosedError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.monitoring import MonitoringServer
+from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.spec import ClusterSpec, HealingPolicy
 from tests.nodes.clusters import PATIENCE_S, until
 from tests.nodes.scraping import get, scrape

@@ -14,7 +14,7 @@ from crescando.certificates import Authority
 from crescando.cli.clusters import connected
 from crescando.cli.main import main
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.run_directory import RUN_ROOT, find_running
+from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.scraping import get, scrape
 

@@ -13,11 +13,11 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
 from crescando.errors import DeadlineError, SpecError
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.handover import handover_moves, holds_last_copy
-from crescando.nodes.health import Health, NodeHealth
-from crescando.nodes.readiness import member_readiness, router_readiness
-from crescando.nodes.rolling import RollingRestart
-from crescando.nodes.systemd import notify
+from crescando.nodes.launch.rolling import RollingRestart
+from crescando.nodes.monitor.health import Health, NodeHealth
+from crescando.nodes.monitor.readiness import member_readiness, router_readiness
+from crescando.nodes.server.handover import handover_moves, holds_last_copy
+from crescando.nodes.server.systemd import notify
 from crescando.protocol.discovery import ProcessState
 from crescando.routing.batch import Message
 from crescando.routing.control import Join, Ready, Suspect, encode_message

@@ -15,10 +15,10 @@ from crescando.durability.salvage import Salvage, dump
 from crescando.engine.scan import ScanEngine
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.errors import CrescandoError
-from crescando.nodes import recover
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.files import client_credentials
-from crescando.nodes.rescue import RESTORE, START, StorageHolding
+from crescando.nodes.credentials import client_credentials
+from crescando.nodes.recovery import coordinator
+from crescando.nodes.recovery.participant import RESTORE, START, StorageHolding
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.durability.torture import Site
@@ -64,7 +64,7 @@ def test_two_of_three_routers_restart(tmp_path, monkeypatch, capsys):
 
         assert main(["certs", "issue", "client/reader"]) == 0
         with pytest.raises(CrescandoError, match="administ"):
-            recover.recover(site.file, client_credentials(site.file.certificates, "reader"))
+            coordinator.recover(site.file, client_credentials(site.file.certificates, "reader"))
         capsys.readouterr()
         assert main(["recover", "--from-storages", "--json"]) == 0
 
@@ -91,7 +91,7 @@ def serves(table):
 @pytest.mark.parametrize("after", [RESTORE, START])
 def test_interrupted_recovery_refills_a_lost_replica(tmp_path, monkeypatch, after):
     site = diskless(tmp_path, monkeypatch, routers=1, storages=3, standby=1)
-    perform = recover._Coordinator._step
+    perform = coordinator._Coordinator._step
 
     async def interrupted(self, step, *arguments):
         replies = await perform(self, step, *arguments)
@@ -104,7 +104,7 @@ def test_interrupted_recovery_refills_a_lost_replica(tmp_path, monkeypatch, afte
             filled(store)
         crash(site, "r1", "s2")
         with monkeypatch.context() as patch:
-            patch.setattr(recover._Coordinator, "_step", interrupted)
+            patch.setattr(coordinator._Coordinator, "_step", interrupted)
             assert main(["recover", "--from-storages"]) == 2
         assert main(["recover", "--from-storages"]) == 0
         with site.connect() as store:
@@ -150,7 +150,7 @@ def test_report_names_differing_replicas_missed_loads_and_lost_ranges():
     behind = StorageHolding("s1.1", 5, State(), (arc,), ((arc, 10, b"a"),))
     ahead = StorageHolding("s2.1", 9, State(jobs=((1, "nightly", 0),)), (arc,), ((arc, 12, b"b"),))
 
-    report = recover.assess({"s1": behind, "s2": ahead})
+    report = coordinator.assess({"s1": behind, "s2": ahead})
 
     assert "s1 missed the commit of load job 'nightly'" in report.uncertain[0]
     assert "0x0..0xf differed (s2 had 12 rows, s1 had 10 rows)" in report.uncertain[1]

@@ -15,10 +15,10 @@ import crescando
 from crescando.cli.clusters import url_of
 from crescando.cli.main import main
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.files import certificate_for, client_credentials
-from crescando.nodes.health import fetch_health
-from crescando.nodes.lifecycle import EXIT_DATA_LOST
-from crescando.nodes.run_directory import find_running
+from crescando.nodes.credentials import certificate_for, client_credentials
+from crescando.nodes.launch.run_directory import find_running
+from crescando.nodes.monitor.health import fetch_health
+from crescando.nodes.server.lifecycle import EXIT_DATA_LOST
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
 from tests.scale import full_only
 

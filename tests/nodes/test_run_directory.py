@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from crescando.errors import SpecError
-from crescando.nodes import logs
-from crescando.nodes.logs import last_lines, truncate_logs
-from crescando.nodes.run_directory import (
+from crescando.nodes.launch import logs
+from crescando.nodes.launch.logs import last_lines, truncate_logs
+from crescando.nodes.launch.run_directory import (
     RunRecord,
     find_running,
     is_locked,

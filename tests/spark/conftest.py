@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from crescando.nodes.doctor import check_java
+from crescando.nodes.launch.doctor import check_java
 from crescando.warming import VARIABLE
 from tests.client.partitioners import distribution
 

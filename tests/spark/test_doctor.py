@@ -12,7 +12,7 @@ from pyspark.sql import SparkSession
 
 from crescando.cli.main import main
 from crescando.errors import SpecError
-from crescando.nodes.doctor import CheckResult
+from crescando.nodes.launch.doctor import CheckResult
 from crescando.spark import configure, doctor
 from crescando.spark.session import SETTINGS
 from tests.spark.conftest import PATIENCE_S

@@ -25,9 +25,9 @@ from crescando.errors import RemoteProtocolError
 from crescando.protocol import codec as wire
 from crescando.protocol.authorization import PERMITS
 from crescando.transport import connection as connections
+from crescando.transport.admission import ConnectionLimiter, HalfOpenLimiter
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.framing import Body, FrameKind, Framer, header
-from crescando.transport.gate import ConnectionLimiter, HalfOpenLimiter
 from crescando.transport.handshake import (
     PROTOCOL,
     REASON_CHARACTERS_MAX,

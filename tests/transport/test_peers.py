@@ -20,7 +20,7 @@ pytest.importorskip("cryptography")
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from crescando.protocol import codec as wire
-from crescando.transport import sockets, tending
+from crescando.transport import keepalive, sockets
 from crescando.transport.audit import LINES_MAX, Audit
 from crescando.transport.credentials import Credentials, FileCredentials
 from crescando.transport.framing import FrameKind
@@ -493,7 +493,7 @@ def test_a_renewed_certificate_is_used_without_a_restart(
     forger: Forger, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """New sessions show the new one at once, and the old ones come to an end (K25)."""
-    monkeypatch.setattr(tending, "RENEWAL_S", 0.05)
+    monkeypatch.setattr(keepalive, "RENEWAL_S", 0.05)
     path = forger.authority.issue("router/r7", lifetime=datetime.timedelta(hours=1))
     router = ProcessId("router", "r7", 1)
     near = Site(loop, router, FileCredentials(path))
@@ -610,7 +610,7 @@ def test_a_session_ends_with_the_certificate_that_began_it(
         def time() -> float:
             return (datetime.datetime.now(datetime.UTC) + DAY).timestamp()
 
-    monkeypatch.setattr(tending, "time", Tomorrow)
+    monkeypatch.setattr(keepalive, "time", Tomorrow)
     until(loop, lambda: bool(near.witness.told("closed")))
 
     assert near.witness.log == [("opened", A), ("closed", A)]

@@ -20,7 +20,7 @@ from crescando.client.data.columns import (
 from crescando.client.data.decimals import arrow_decimals, units_from_arrow
 from crescando.engine import kernels
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
-from crescando.engine.kernels.coding import NO_MASK, factorize_strings
+from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType

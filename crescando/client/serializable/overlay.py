@@ -19,7 +19,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding
 from crescando.client.serializable.reads import ReadSet, RecordedRead, Sender
 from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
-from crescando.client.transaction import rows_of
+from crescando.client.write_batch import rows_of
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import merge_neighbours, union

@@ -12,7 +12,7 @@ from typing import TypeVar
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
-from crescando.client.serializable.desk import TransactionDispatcher
+from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.errors import ClosedError, ConflictError, DeadlineError
 
 T = TypeVar("T")

@@ -28,14 +28,14 @@ from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
 from crescando.client.futures.workers import Workers
-from crescando.client.serializable.desk import TransactionDispatcher
+from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
 from crescando.client.sql.literals import lift
-from crescando.client.sql.one_state import run_at_one_position
+from crescando.client.sql.one_position import run_at_one_position
 from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.client.sql.running import StatementHandle, StatementRun

@@ -34,7 +34,7 @@ from crescando.client.sql.plans import ParamValues, PlanContext, constant
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.translate import check_args
 from crescando.client.sql.writes import WritePlan, WriteScope, coerced
-from crescando.client.transaction import BATCH_ROWS_MAX, combine_writes
+from crescando.client.write_batch import BATCH_ROWS_MAX, combine_writes
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import with_name_check

@@ -28,7 +28,8 @@ from crescando.engine.columns.string_heap import (
     offsets_of,
     shrink_offsets,
 )
-from crescando.engine.kernels.borders import (
+from crescando.engine.kernels.searching import search_order
+from crescando.engine.kernels.string_offsets import (
     GROUP,
     GROUP_BYTES,
     LENGTH_MAX,
@@ -37,8 +38,7 @@ from crescando.engine.kernels.borders import (
     slices_of,
     write_offsets,
 )
-from crescando.engine.kernels.searching import search_order
-from crescando.engine.kernels.texts import (
+from crescando.engine.kernels.strings import (
     HEAP_PADDING,
     find_codes,
     fingerprint_slices,

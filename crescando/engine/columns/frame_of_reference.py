@@ -20,8 +20,8 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import Mask
-from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_bytes, widen, widen_bytes
+from crescando.engine.kernels.string_codes import NO_MASK
 from crescando.schema import DataType
 
 Numbers = NDArray[Any]

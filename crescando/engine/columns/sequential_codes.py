@@ -16,13 +16,13 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.encoded import EncodedColumn
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.kernels.counting import (
+from crescando.engine.kernels.sequential_codes import (
     decode_sequential,
     encode_sequential,
     find_sequential,
     take_sequential,
 )
+from crescando.engine.kernels.string_codes import NO_MASK
 
 I32 = NDArray[np.int32]
 

@@ -14,8 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.kernels.coding import ALL_ASCII, BAD_OFFSETS, check_strings
-from crescando.engine.kernels.texts import gather_slices, gather_terminated, partition_slices, take_slices
+from crescando.engine.kernels.string_codes import ALL_ASCII, BAD_OFFSETS, check_strings
+from crescando.engine.kernels.strings import gather_slices, gather_terminated, partition_slices, take_slices
 from crescando.errors import TypeMismatchError
 
 U8 = NDArray[np.uint8]

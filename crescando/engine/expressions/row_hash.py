@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.expressions.values import Value, distinct_codes, merge_errors
-from crescando.engine.kernels.texts import mix
+from crescando.engine.kernels.strings import mix
 from crescando.engine.statement.partition import canonical_words
 from crescando.schema import DataType
 

@@ -26,7 +26,7 @@ from crescando.engine.expressions.decimals import format_decimal, parse_decimal
 from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
 from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, errors_where
-from crescando.engine.kernels.texts import equal_slices
+from crescando.engine.kernels.strings import equal_slices
 from crescando.engine.statement.functions import STRING_LENGTH_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
 from crescando.schema import DataType
 

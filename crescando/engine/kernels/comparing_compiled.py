@@ -28,7 +28,7 @@ from crescando.engine.kernels.comparing import (
     OUTSIDE,
     Columns,
 )
-from crescando.engine.kernels.lanes import count_bits
+from crescando.engine.kernels.simd import count_bits
 
 _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""

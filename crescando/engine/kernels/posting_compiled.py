@@ -8,7 +8,7 @@ import numpy as np
 from numba import njit, types
 
 from crescando.engine.kernels.base import I32, I64, U64
-from crescando.engine.kernels.lanes import count_bits
+from crescando.engine.kernels.simd import count_bits
 
 _ONE, _SIXTY_THREE = np.uint64(1), np.uint64(63)
 

@@ -14,7 +14,9 @@ from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U64, Mask
 from crescando.engine.kernels.jit import compiled
-from crescando.engine.kernels.lanes import (
+from crescando.engine.kernels.posting_compiled import rank_of
+from crescando.engine.kernels.probing import FEW, GOLDEN, HASH_HIGH, HASH_LOW
+from crescando.engine.kernels.simd import (
     LANES,
     append_rows,
     test_between,
@@ -23,8 +25,6 @@ from crescando.engine.kernels.lanes import (
     test_few,
     test_hashed,
 )
-from crescando.engine.kernels.posting_compiled import rank_of
-from crescando.engine.kernels.probing import FEW, GOLDEN, HASH_HIGH, HASH_LOW
 from crescando.engine.kernels.unaligned import prefetch
 
 KEY_TYPES = ("uint8", "uint16", "int8", "int16", "int32", "int64")

@@ -14,8 +14,8 @@ from numba.extending import intrinsic
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64
-from crescando.engine.kernels.lanes import count_bits
 from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM
+from crescando.engine.kernels.simd import count_bits
 
 _kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
 _intrinsic: Callable[[Any], Any] = intrinsic

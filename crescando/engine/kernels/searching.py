@@ -12,8 +12,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U64, Mask, kernel
-from crescando.engine.kernels.borders import slices_of
-from crescando.engine.kernels.texts import compare_slices, load_prefixes
+from crescando.engine.kernels.string_offsets import slices_of
+from crescando.engine.kernels.strings import compare_slices, load_prefixes
 
 _ALL = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 

@@ -13,7 +13,7 @@ from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U64, Mask
-from crescando.engine.kernels.borders_compiled import length_of, start_of
+from crescando.engine.kernels.string_offsets_compiled import length_of, start_of
 from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
 _LOCKSTEP = 32

@@ -26,18 +26,18 @@ from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.pieces import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.kv.pinned import KvPin
+from crescando.engine.kv.range_snapshot import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scalar.operators import canonical
-from crescando.engine.statement.arcs import check_owned, checked_ranges
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, last_position, singles
+from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
-from crescando.engine.transactions import WriteBatchFailures, atomic_units
 from crescando.engine.validate import StaleShape, validate_parameters
+from crescando.engine.write_batches import WriteBatchFailures, atomic_units
 from crescando.engine.write_results import Count, Written, join_written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import DataType, TableSchema

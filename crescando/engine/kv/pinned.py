@@ -8,7 +8,7 @@ from typing import Any
 from crescando.engine.base import ReadFault, Strips
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.pieces import VALUE_BYTES
+from crescando.engine.kv.range_snapshot import VALUE_BYTES
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read, subrange_of
 from crescando.engine.plan import ShapePlan

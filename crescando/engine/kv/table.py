@@ -25,7 +25,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.partition import carries_positions, row_positions
 from crescando.engine.statement.ranges import key_constant, number_of
 from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape
-from crescando.engine.transactions import STEP_ROWS
+from crescando.engine.write_batches import STEP_ROWS
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema

@@ -38,7 +38,6 @@ from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.working_memory import MemoryExceeded, halve
 from crescando.engine.scan.write.capture import ChangeRecorder
 from crescando.engine.scan.write.writer import WriteTally
-from crescando.engine.statement.arcs import check_owned, checked_ranges
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import (
     DataEntry,
@@ -50,6 +49,7 @@ from crescando.engine.statement.operations import (
     last_position,
     merge,
 )
+from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
 from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot

@@ -15,7 +15,7 @@ from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.read.paging import PAGE_BYTES
 from crescando.engine.scan.write.writer import WriteTally
 from crescando.engine.statement.operations import OperationArrays
-from crescando.engine.transactions import WriteBatchFailures
+from crescando.engine.write_batches import WriteBatchFailures
 from crescando.engine.write_results import Written, join_written, split_written
 from crescando.types import ProcessId
 

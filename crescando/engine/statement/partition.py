@@ -27,7 +27,7 @@ from crescando.engine.columns.derived_positions import PositionRule
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.kernels.texts import hash_slices, hash_words
+from crescando.engine.kernels.strings import hash_slices, hash_words
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError

@@ -18,7 +18,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import ColumnData, EncodedColumn
 from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.texts import compact_codes
+from crescando.engine.kernels.strings import compact_codes
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import SegmentData
 from crescando.engine.storage.segment_set import SegmentSet

@@ -31,7 +31,7 @@ from crescando.engine.columns.sequential_codes import SequentialCodes
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.arcs import in_scope
+from crescando.engine.statement.owned_ranges import in_scope
 from crescando.engine.storage.locator import Locator
 from crescando.schema import DataType
 from crescando.types import Scope

@@ -21,7 +21,7 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.arcs import NONE, WHOLE, coverage, range_index_of
+from crescando.engine.statement.owned_ranges import NONE, WHOLE, coverage, range_index_of
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope

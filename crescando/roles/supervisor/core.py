@@ -33,7 +33,7 @@ from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
 from crescando.routing.control import Expel, Suspect, Trust
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
-from crescando.routing.happenings import Began, EventBody
+from crescando.routing.events import Began, EventBody
 from crescando.routing.history import events_of
 from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId

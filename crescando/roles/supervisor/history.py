@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from crescando.protocol.messages import Watch, WatchReply
-from crescando.routing.happenings import Event, EventBody
+from crescando.routing.events import Event, EventBody
 from crescando.types import NO_POSITION, ProcessId
 
 EVENTS_MAX = 4096

@@ -26,15 +26,15 @@ import numpy as np
 
 from crescando.consensus.base import Ballot
 from crescando.process import earliest
-from crescando.routing.avoiding import best_routes
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Delivery, Submission, submission_error
-from crescando.routing.ecast.allowance import ReadQuota
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import DeliverRead, ReadRefused, SnapshotReadRequest
 from crescando.routing.ecast.mseq import MSeq
+from crescando.routing.ecast.read_quota import ReadQuota
 from crescando.routing.ecast.split import split
 from crescando.routing.ecast.stability import Outbox
+from crescando.routing.replica_choice import best_routes
 from crescando.types import MessageKind, ProcessId, instance_of
 
 C = TypeVar("C", bound=Config)

@@ -23,10 +23,10 @@ from crescando.consensus.membership import Change
 from crescando.process import Output, earliest
 from crescando.routing.base import Config
 from crescando.routing.batch import Submission, submission_error
-from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.laggards import LagMonitor
 from crescando.routing.ecast.leases import Leases
 from crescando.routing.ecast.limits import RouterLimits
+from crescando.routing.ecast.log import RouterLog
 from crescando.routing.ecast.messages import (
     ConfigRequest,
     ConfigState,
@@ -49,10 +49,10 @@ from crescando.routing.ecast.messages import (
 )
 from crescando.routing.ecast.mseq import Departure, LearnedBatch, MSeq
 from crescando.routing.ecast.notices import stable_notices
+from crescando.routing.ecast.peers import RouterPeers
 from crescando.routing.ecast.presence import LeaderPresence
 from crescando.routing.ecast.proposer import Proposer
 from crescando.routing.ecast.reads import ReadRouter
-from crescando.routing.ecast.record import RouterLog
 from crescando.routing.ecast.snapshot import RouterSnapshot
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import NO_POSITION, ProcessId

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from crescando.routing.batch import Message
 from crescando.routing.control import DropChange, MessageId, Ready
-from crescando.routing.happenings import (
+from crescando.routing.events import (
     Began,
     Dropped,
     Ended,

@@ -43,10 +43,10 @@ from crescando.routing.batch import Message, submission
 from crescando.routing.control import Command
 from crescando.routing.tables import TableConfig
 from crescando.testing.conformance.decisions import Decision, Target, decide, describe_target, target_of
-from crescando.testing.conformance.elsewhere import WalkRecord, replay_in_subprocess
 from crescando.testing.conformance.messages import Draw, draw_message, including
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.testing.conformance.scopes import scope_violation
+from crescando.testing.conformance.second_process import WalkRecord, replay_in_subprocess
 from crescando.types import MessageKind, ProcessId
 
 HISTORY_LENGTH = 6

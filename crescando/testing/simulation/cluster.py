@@ -40,9 +40,9 @@ from crescando.routing.rubberband.messages import decode_message
 from crescando.routing.rubberband.ring import Ring
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.held import EngineSample, sample_engine
 from crescando.testing.checks.isolation import ReadBounds, SeenPositions
 from crescando.testing.checks.judge import ReferenceLog
+from crescando.testing.checks.samples import EngineSample, sample_engine
 from crescando.testing.checks.trace import RecordedBroadcast, RecordedMulticast
 from crescando.testing.checks.workload import SCHEMA, ModelStep, Workload
 from crescando.testing.harness.factories import Factories

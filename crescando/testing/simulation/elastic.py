@@ -42,7 +42,7 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.judge import ConfigJudge, Judge
-from crescando.testing.checks.layouts import subtract_ranges
+from crescando.testing.checks.timeline import subtract_ranges
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, Fault, draw_faults
 from crescando.testing.harness.node import SimulatedNode

@@ -20,8 +20,8 @@ from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.rubberband.config import Rubberband
 from crescando.spec import ClusterSpec
-from crescando.testing.checks.held import read_rows
 from crescando.testing.checks.judge import ConfigJudge
+from crescando.testing.checks.samples import read_rows
 from crescando.testing.checks.workload import KEYS
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.harness.verdict import Verdict

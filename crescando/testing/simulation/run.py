@@ -22,10 +22,10 @@ from crescando.testing.checks.checkers import (
     check_scopes,
     check_verdicts,
 )
-from crescando.testing.checks.held import check_samples, read_rows, rows_in
 from crescando.testing.checks.isolation import Key, ReadBounds, check_direct_reads
 from crescando.testing.checks.judge import ConfigJudge, Judge, ReferenceLog, build_log
-from crescando.testing.checks.layouts import ConfigTimeline, build_timeline
+from crescando.testing.checks.samples import check_samples, read_rows, rows_in
+from crescando.testing.checks.timeline import ConfigTimeline, build_timeline
 from crescando.testing.checks.workload import TableModel
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, Fault, draw_faults

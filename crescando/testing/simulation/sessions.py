@@ -31,8 +31,8 @@ from crescando.routing.store import StoreConfig
 from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
-from crescando.testing.checks.layouts import build_timeline
 from crescando.testing.checks.serial import Point
+from crescando.testing.checks.timeline import build_timeline
 from crescando.testing.checks.trace import RecordedBroadcast, Trace
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.faults import Fault

@@ -20,7 +20,7 @@ from crescando.routing.control import MessageId
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.changes import RingChange
 from crescando.routing.rubberband.config import Rubberband
-from crescando.testing.checks.layouts import subtract_ranges
+from crescando.testing.checks.timeline import subtract_ranges
 from crescando.types import KeyRange, ProcessId, Scope
 
 STEPS = (

@@ -14,7 +14,7 @@ from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.spec import ClusterSpec, Durability, StorageLimits
 from crescando.testing.checks.checkers import Violations
-from crescando.testing.checks.held import read_rows
+from crescando.testing.checks.samples import read_rows
 from crescando.testing.checks.serial import Attempt, Point, TableView, check_serial
 from crescando.testing.checks.workload import SCHEMA, Row, Workload
 from crescando.testing.harness.faults import Fault, draw_faults

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.kernels import texts as plain
+from crescando.engine.kernels import strings as plain
 from crescando.engine.statement.partition import position_rule, ring_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Block, Segment

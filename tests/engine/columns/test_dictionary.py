@@ -14,8 +14,8 @@ from crescando.engine.columns import dictionary
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.string_heap import StringArray, offsets_of
 from crescando.engine.kernels import searching
-from crescando.engine.kernels import texts as plain
-from crescando.engine.kernels.borders import end_of, grouped_size, slices_of, write_offsets
+from crescando.engine.kernels import strings as plain
+from crescando.engine.kernels.string_offsets import end_of, grouped_size, slices_of, write_offsets
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import code_dtype

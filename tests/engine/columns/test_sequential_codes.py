@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crescando.engine.columns.sequential_codes import SequentialCodes
-from crescando.engine.kernels import counting
-from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels import sequential_codes
+from crescando.engine.kernels.string_codes import NO_MASK
 from crescando.engine.storage.export import select_rows
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
@@ -39,7 +39,7 @@ def _arrivals(rng: np.random.Generator, n: int, share: float, after: int) -> Any
 @pytest.mark.parametrize("seed", range(60))
 def test_both_kernels_count_alike(seed: int) -> None:
     rng = np.random.default_rng(seed)
-    sets = counting, compiled_module(counting)
+    sets = sequential_codes, compiled_module(sequential_codes)
     held = [(np.full(20, seed, np.uint64), np.full(20, 7, np.int32)) for _ in sets]
     first, last = 0, 0
     for _ in range(6):

@@ -11,8 +11,8 @@ import pytest
 from crescando.engine.columns import dictionary
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.kernels import borders
-from crescando.engine.kernels.borders import end_of, grouped_size, slices_of, write_offsets
+from crescando.engine.kernels import string_offsets
+from crescando.engine.kernels.string_offsets import end_of, grouped_size, slices_of, write_offsets
 from tests.engine.compiled import compiled_module, using
 
 
@@ -37,12 +37,12 @@ def test_borders_are_found_in_every_form(dtype: Any, most: int) -> None:
         assert end_of(offsets, first + 25) == starts[first + 25]
     codes = np.append(rng.permutation(300), np.arange(300))
 
-    for find in (slices_of, compiled_module(borders).slices_of):
+    for find in (slices_of, compiled_module(string_offsets).slices_of):
         found, sizes = find(offsets, codes)
         assert found.tolist() == starts[codes].tolist()
         assert sizes.tolist() == lengths[codes].tolist()
     weights = []
-    for each in (borders, compiled_module(borders)):
+    for each in (string_offsets, compiled_module(string_offsets)):
         weight = np.ones(600, np.int64)
         each.add_lengths(weight, offsets, np.where(codes % 3, codes, -1).astype(np.int32))
         weights.append(weight.tolist())

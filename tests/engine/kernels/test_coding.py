@@ -12,7 +12,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.pages import allocate_array
 from crescando.engine.columns.string_heap import StringArray
-from crescando.engine.kernels import coding
+from crescando.engine.kernels import string_codes
 from crescando.engine.scan.write import inserts as incoming
 from crescando.engine.scan.write.inserts import to_stored
 from crescando.engine.statement.shape import Column
@@ -29,18 +29,18 @@ def kernel_set(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 LISTS = [
-    ([0], b"", coding.ALL_ASCII),
-    ([0, 0, 0], b"", coding.ALL_ASCII),
-    ([0, 3, 3, 11], b"abcdefgh\0\x7fz", coding.ALL_ASCII),
-    ([0, 3, 10], b"abcdefgh\0\xc3", coding.NON_ASCII),
-    ([0, 3, 17], b"abcdefghabcdefgh\x80", coding.NON_ASCII),
-    ([0, 17], b"\xffbcdefghabcdefghi", coding.NON_ASCII),
-    ([1, 3], b"abc", coding.BAD_OFFSETS),
-    ([0, 2], b"abc", coding.BAD_OFFSETS),
-    ([0, 4], b"abc", coding.BAD_OFFSETS),
-    ([0, 2, 1, 3], b"abc", coding.BAD_OFFSETS),
-    ([0, 9, 3], b"abc", coding.BAD_OFFSETS),
-    ([3], b"abc", coding.BAD_OFFSETS),
+    ([0], b"", string_codes.ALL_ASCII),
+    ([0, 0, 0], b"", string_codes.ALL_ASCII),
+    ([0, 3, 3, 11], b"abcdefgh\0\x7fz", string_codes.ALL_ASCII),
+    ([0, 3, 10], b"abcdefgh\0\xc3", string_codes.NON_ASCII),
+    ([0, 3, 17], b"abcdefghabcdefgh\x80", string_codes.NON_ASCII),
+    ([0, 17], b"\xffbcdefghabcdefghi", string_codes.NON_ASCII),
+    ([1, 3], b"abc", string_codes.BAD_OFFSETS),
+    ([0, 2], b"abc", string_codes.BAD_OFFSETS),
+    ([0, 4], b"abc", string_codes.BAD_OFFSETS),
+    ([0, 2, 1, 3], b"abc", string_codes.BAD_OFFSETS),
+    ([0, 9, 3], b"abc", string_codes.BAD_OFFSETS),
+    ([3], b"abc", string_codes.BAD_OFFSETS),
 ]
 
 
@@ -50,13 +50,18 @@ def test_lists_are_examined(
     offsets: list[int], data: bytes, found: int, dtype: type, kernel_set: None
 ) -> None:
     heap = np.frombuffer(data, np.uint8)
-    assert kernels.selected(coding.check_strings)(heap, np.array(offsets, dtype)) == found
+    assert kernels.selected(string_codes.check_strings)(heap, np.array(offsets, dtype)) == found
 
 
 def test_offsets_that_end_below_zero_do_not_fit(kernel_set: None) -> None:
     heap = np.frombuffer(b"abc", np.uint8)
-    assert kernels.selected(coding.check_strings)(heap, np.array([0, -1, 3])) == coding.BAD_OFFSETS
-    assert kernels.selected(coding.check_strings)(heap, np.array([0, -(1 << 62), 3])) == coding.BAD_OFFSETS
+    assert (
+        kernels.selected(string_codes.check_strings)(heap, np.array([0, -1, 3])) == string_codes.BAD_OFFSETS
+    )
+    assert (
+        kernels.selected(string_codes.check_strings)(heap, np.array([0, -(1 << 62), 3]))
+        == string_codes.BAD_OFFSETS
+    )
 
 
 def draw(seed: int) -> tuple[Any, Any, int]:
@@ -65,7 +70,7 @@ def draw(seed: int) -> tuple[Any, Any, int]:
     codes = rng.integers(0, n_texts, N).astype(np.int32)
     if n_texts == N and seed % 2:
         codes = np.arange(N, dtype=np.int32)
-    valid = coding.NO_MASK if seed % 3 == 0 else rng.random(N) < (0.0, 0.5, 0.9, 1.0)[seed % 4]
+    valid = string_codes.NO_MASK if seed % 3 == 0 else rng.random(N) < (0.0, 0.5, 0.9, 1.0)[seed % 4]
     if len(valid):
         # Whatever lies under NULL is nobody's business.
         codes[~valid] = rng.choice((-7, 0, n_texts, 1 << 30))
@@ -76,19 +81,19 @@ def draw(seed: int) -> tuple[Any, Any, int]:
 def test_codes_are_looked_at_as_python_would(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
     present = [row for row in range(N) if not len(valid) or valid[row]]
-    assert kernels.selected(coding.codes_in_range)(codes, valid, n_texts)
-    used, is_in_order = kernels.selected(coding.used_codes)(codes, valid, n_texts)
+    assert kernels.selected(string_codes.codes_in_range)(codes, valid, n_texts)
+    used, is_in_order = kernels.selected(string_codes.used_codes)(codes, valid, n_texts)
     assert used.dtype == np.int64
     assert used.tolist() == sorted({int(codes[row]) for row in present})
     assert is_in_order == (not len(valid) and codes.tolist() == list(range(n_texts)))
     known = np.random.default_rng(seed).permutation(n_texts).astype(np.int32)
-    spread = kernels.selected(coding.remap_codes)(known, codes, valid)
+    spread = kernels.selected(string_codes.remap_codes)(known, codes, valid)
     assert spread.dtype == np.int32
     assert spread.tolist() == [known[codes[row]] if row in set(present) else 0 for row in range(N)]
     for row, wrong in ((present[0], n_texts), (present[-1], -1)) if present else ():
         bad = codes.copy()
         bad[row] = wrong
-        assert not kernels.selected(coding.codes_in_range)(bad, valid, n_texts)
+        assert not kernels.selected(string_codes.codes_in_range)(bad, valid, n_texts)
 
 
 ODD = [b"", b"\0", b"\0\0", b"a\0", b"\0a", b"1234567", b"12345678", b"12345678\0", b"123456789", b"x" * 40]
@@ -120,8 +125,8 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: Non
             if items
             else StringArray(np.zeros(0, np.uint8), np.zeros(1, np.uint32), True)
         )
-        mask = coding.NO_MASK if valid is None else valid
-        numbers, firsts = kernels.selected(coding.factorize_strings)(
+        mask = string_codes.NO_MASK if valid is None else valid
+        numbers, firsts = kernels.selected(string_codes.factorize_strings)(
             texts.heap, texts.offsets.astype(dtype), mask
         )
         assert numbers.dtype == np.int32
@@ -134,7 +139,9 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: Non
 def test_any_number_of_texts_is_numbered(n_distinct: int, kernel_set: None) -> None:
     items = [b"%x" % (i * 7919 % n_distinct) for i in range(2 * n_distinct)]
     texts = StringArray.of(items)
-    numbers, firsts = kernels.selected(coding.factorize_strings)(texts.heap, texts.offsets, coding.NO_MASK)
+    numbers, firsts = kernels.selected(string_codes.factorize_strings)(
+        texts.heap, texts.offsets, string_codes.NO_MASK
+    )
     assert (numbers.tolist(), firsts.tolist()) == numbered(items, None)
 
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.kernels import borders, grouping, packing, posting, probing
+from crescando.engine.kernels import grouping, packing, posting, probing, string_offsets
 from crescando.engine.kernels.probing import FEW
 from crescando.engine.scan.match import index as index_module
 from crescando.engine.scan.match.composite import CompositeIndex
@@ -391,7 +391,7 @@ def test_lengths_are_added_alike(dtype: type, seed: int) -> None:
     rng = np.random.default_rng(seed)
     offsets = np.append(0, np.cumsum(rng.integers(0, 50, 30))).astype(dtype)
     codes = rng.integers(-1, 30, 200 * seed, dtype=np.int32)
-    _same(borders.add_lengths, rng.integers(0, 9, len(codes)), offsets, codes)
+    _same(string_offsets.add_lengths, rng.integers(0, 9, len(codes)), offsets, codes)
 
 
 def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:

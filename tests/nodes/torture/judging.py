@@ -28,10 +28,10 @@ from crescando.testing.checks.checkers import (
     check_scopes,
     step_of,
 )
-from crescando.testing.checks.held import rows_in
 from crescando.testing.checks.isolation import ReadBounds as Known
 from crescando.testing.checks.isolation import SeenPositions, check_direct_reads
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
+from crescando.testing.checks.samples import rows_in
 from crescando.testing.checks.trace import Trace
 from crescando.testing.checks.workload import TableModel, Workload
 from crescando.types import KeyRange, ProcessId

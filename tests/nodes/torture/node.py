@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import crescando.nodes.node
+import crescando.nodes.server.node
 from crescando.composition.assembly import Assembly
 from crescando.consensus.base import BroadcastOutput
 from crescando.consensus.multipaxos.messages import Decided
@@ -75,5 +75,5 @@ def recording(spec: ClusterSpec) -> Assembly:
 
 
 if __name__ == "__main__":
-    crescando.nodes.node.Assembly = recording  # type: ignore[misc, assignment]
+    crescando.nodes.server.node.Assembly = recording  # type: ignore[misc, assignment]
     sys.exit(main())

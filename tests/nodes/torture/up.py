@@ -6,7 +6,7 @@ import signal
 import sys
 
 from crescando.nodes.clusterfile import read_cluster_file
-from crescando.nodes.launcher import Launcher
+from crescando.nodes.launch.launcher import Launcher
 from tests.nodes.clusters import PATIENCE_S
 
 

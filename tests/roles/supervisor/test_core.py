@@ -14,7 +14,7 @@ from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import gather, submission
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
-from crescando.routing.happenings import Event, Joined
+from crescando.routing.events import Event, Joined
 from crescando.routing.rubberband import ConfigMessage, Join, Rubberband, Suspect, Trust, decode_message
 from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.healing import RingHealer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crescando.protocol.messages import Watch, WatchReply
 from crescando.roles.supervisor.history import EVENTS_MAX, REPLY_EVENTS_MAX, WATCHERS_MAX, EventHistory
-from crescando.routing.happenings import Event, Failed, Joined
+from crescando.routing.events import Event, Failed, Joined
 from crescando.types import ProcessId
 from tests.routing.worlds import storage
 

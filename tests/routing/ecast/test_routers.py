@@ -6,8 +6,8 @@ from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.fellows import NOTIFY_S
 from crescando.routing.ecast.messages import Pulse, RouterHello, Routers, RouterWelcome
+from crescando.routing.ecast.peers import NOTIFY_S
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import CreateTable, Rubberband
 from crescando.types import ProcessId

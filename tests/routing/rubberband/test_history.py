@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from crescando.routing.base import Refusal
-from crescando.routing.happenings import (
+from crescando.routing.events import (
     Available,
     Began,
     Dropped,

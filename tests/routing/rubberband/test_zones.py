@@ -9,7 +9,7 @@ import pytest
 from crescando.administration.plans import plan_for
 from crescando.administration.requests import ChangeRequest
 from crescando.errors import PluginError
-from crescando.nodes.handover import handover_moves
+from crescando.nodes.server.handover import handover_moves
 from crescando.registry import select
 from crescando.routing.base import Refusal
 from crescando.routing.control import CreateTable, Join, Leave, Ready, Suspect

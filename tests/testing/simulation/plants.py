@@ -15,9 +15,9 @@ from crescando.consensus.multipaxos.replica import Replica
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.backlog import Backlog, RefusedInstances
-from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.messages import Deliver
 from crescando.routing.ecast.mseq import MSeq
+from crescando.routing.ecast.peers import RouterPeers
 from crescando.routing.ecast.router import Router
 from crescando.testing.harness.factories import Factories
 from crescando.types import MessageKind, ProcessId

@@ -26,10 +26,10 @@ from crescando.routing.batch import Message, Submission, submission
 from crescando.routing.control import Leave, Suspect, encode_message
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast import proposer as proposer_module
-from crescando.routing.ecast.allowance import ReadQuota
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.backlog import Backlog
 from crescando.routing.ecast.outgoing import SendQueue
+from crescando.routing.ecast.read_quota import ReadQuota
 from crescando.routing.ecast.stability import SendWindow
 from crescando.types import MessageKind, ProcessId
 from tests.scale import full_only

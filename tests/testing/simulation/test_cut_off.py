@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crescando.consensus.multipaxos.timing import PaxosTiming
-from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.limits import RouterLimits
+from crescando.routing.ecast.peers import RouterPeers
 from crescando.testing.ordering.groups import GroupsScenario
 from crescando.testing.ordering.run import run_order_seed
 from crescando.testing.ordering.world import OrderSpec, OrderWorld

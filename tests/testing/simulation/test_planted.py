@@ -17,11 +17,11 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.records import Completion
 from crescando.roles.storage.leased_reads import LeasedReads
-from crescando.routing.ecast import record as record_module
+from crescando.routing.ecast import log as record_module
 from crescando.routing.ecast.application import Application
-from crescando.routing.ecast.fellows import RouterPeers
 from crescando.routing.ecast.messages import Deliver, Resume, RouterWelcome, SnapshotReadRequest, Stable
 from crescando.routing.ecast.mseq import MSeq
+from crescando.routing.ecast.peers import RouterPeers
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.stability import entry_of
 from crescando.testing.harness.factories import Factories

@@ -43,7 +43,7 @@ def unchecked(is_skipped):
                 overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
-        monkeypatch.setattr("crescando.client.serializable.desk.commit", planted)
+        monkeypatch.setattr("crescando.client.serializable.dispatcher.commit", planted)
 
     return plant
 

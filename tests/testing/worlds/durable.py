@@ -25,8 +25,8 @@ from crescando.roles.storage.bulk.migration_worker import writes_of
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep, LogConfig
 from crescando.spec import ClusterSpec, Durability
 from crescando.testing.checks.checkers import Violations, step_of
-from crescando.testing.checks.held import read_rows
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
+from crescando.testing.checks.samples import read_rows
 from crescando.testing.checks.workload import Row, TableModel
 from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.node import SimulatedNode

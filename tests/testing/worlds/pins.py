@@ -34,7 +34,7 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import Pin
 from crescando.testing.checks.checkers import Violations, step_of
-from crescando.testing.checks.held import rows_in
+from crescando.testing.checks.samples import rows_in
 from crescando.testing.checks.workload import Row, TableModel
 from crescando.testing.simulation.elastic import ElasticCluster
 from crescando.testing.simulation.run import SPAN_S, Reference

@@ -28,8 +28,8 @@ from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.matcher import Matcher
 from crescando.engine.scan.read.collector import Collector
-from crescando.engine.statement.arcs import NONE, PART, coverage, in_scope
 from crescando.engine.statement.operations import by_shape
+from crescando.engine.statement.owned_ranges import NONE, PART, coverage, in_scope
 from crescando.engine.statement.shape import ColumnRef, Operation, Shape
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot
 from crescando.engine.storage.table import ScanTable

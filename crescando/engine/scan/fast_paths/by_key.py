@@ -22,8 +22,8 @@ from crescando.engine.plan import ShapePlan, make_plan
 from crescando.engine.scan.match.keys import compare_physically, split_key
 from crescando.engine.scan.read import paging
 from crescando.engine.scan.write.writer import fit_to_column
-from crescando.engine.statement.arcs import WHOLE, coverage
 from crescando.engine.statement.operations import DataEntry
+from crescando.engine.statement.owned_ranges import WHOLE, coverage
 from crescando.engine.statement.partition import carries_positions, position_of
 from crescando.engine.statement.shape import Column, ColumnRef, Kind, Operation, Parameter, Row, Shape, Term
 from crescando.engine.storage.locator import hash_key

@@ -20,7 +20,7 @@ from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS
 from crescando.engine.scan.match.sampling import TableSample
 from crescando.engine.scan.read.paging import fit_one_page
 from crescando.engine.scan.read.rowset import AllRows, TopRows
-from crescando.engine.statement.arcs import PART, WHOLE, coverage
+from crescando.engine.statement.owned_ranges import PART, WHOLE, coverage
 from crescando.engine.statement.shape import ColumnRef, Operation
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import ScanTable

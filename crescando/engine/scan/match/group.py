@@ -16,8 +16,8 @@ from numpy.typing import NDArray
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.plan import ShapePlan
-from crescando.engine.statement.arcs import NONE, PART, WHOLE, coverage
 from crescando.engine.statement.operations import OperationArrays
+from crescando.engine.statement.owned_ranges import NONE, PART, WHOLE, coverage
 from crescando.engine.storage.segment import Block
 from crescando.types import FULL_RING, KeyRange, Scope
 

@@ -28,18 +28,18 @@ from crescando.engine.expressions.values import (
     merge_errors,
     normalise_zero,
 )
-from crescando.engine.kernels.coding import NO_MASK, remap_codes, used_codes
-from crescando.engine.kernels.texts import mix
+from crescando.engine.kernels.string_codes import NO_MASK, remap_codes, used_codes
+from crescando.engine.kernels.strings import mix
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.index import PointIndex
 from crescando.engine.scan.match.keys import Located, is_worth_locating, locate
-from crescando.engine.statement.arcs import range_index_of
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.owned_ranges import range_index_of
 from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions
 from crescando.engine.statement.shape import Column, Kind, Row
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, ScanTable
-from crescando.engine.transactions import STEP_ROWS
+from crescando.engine.write_batches import STEP_ROWS
 from crescando.schema import DataType
 from crescando.types import KeyRange
 

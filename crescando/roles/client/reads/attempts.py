@@ -23,7 +23,7 @@ import msgspec
 
 from crescando.engine.base import Partials, Rows
 from crescando.process import earliest
-from crescando.roles.client.reads.retry import AdaptiveTimeout
+from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
 from crescando.roles.client.tracking.reassembly import ReadReply

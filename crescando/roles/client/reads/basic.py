@@ -33,13 +33,13 @@ from crescando.roles.client.reads.attempts import (
     backoff_s,
 )
 from crescando.roles.client.reads.config_cache import ConfigCache
-from crescando.roles.client.reads.retry import DISCONNECTED, ReplicaRanks
+from crescando.roles.client.reads.latency import DISCONNECTED, ReplicaRanks
 from crescando.roles.client.tracking.payload import ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
-from crescando.routing.avoiding import best_routes, split_reads
 from crescando.routing.base import Config, Refusal
 from crescando.routing.ecast.messages import ReadRefused
+from crescando.routing.replica_choice import best_routes, split_reads
 from crescando.scopes import subtract
 from crescando.types import ProcessId
 

@@ -13,7 +13,7 @@ import pytest
 from crescando.engine import load_state as records
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv import loads as kv_loads
-from crescando.engine.kv import pieces as kv_pieces
+from crescando.engine.kv import range_snapshot as kv_pieces
 from crescando.engine.scan.bulk import publish as showing
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.bulk import staging

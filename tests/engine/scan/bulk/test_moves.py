@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.kv import pieces as kv_pieces
+from crescando.engine.kv import range_snapshot as kv_pieces
 from crescando.engine.kv import table as kv_tables
 from crescando.engine.scan.bulk import range_snapshot as pieces
-from crescando.engine.statement import arcs
+from crescando.engine.statement import owned_ranges
 from crescando.engine.storage import segment as segments
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
@@ -153,14 +153,16 @@ def stale_arc(patch: pytest.MonkeyPatch) -> None:
 
 def border_twice(patch: pytest.MonkeyPatch) -> None:
     def planted(position: Any, scope: Any) -> Any:
-        return arcs.in_scope(position, tuple((low, min(high + 1, (1 << 64) - 1)) for low, high in scope))
+        return owned_ranges.in_scope(
+            position, tuple((low, min(high + 1, (1 << 64) - 1)) for low, high in scope)
+        )
 
     patch.setattr(segments, "in_scope", planted)
 
 
 def border_nowhere(patch: pytest.MonkeyPatch) -> None:
     def planted(position: Any, cuts: Any) -> Any:
-        found = arcs.range_index_of(position, cuts)
+        found = owned_ranges.range_index_of(position, cuts)
         highs = np.array([arc.high for arc in cuts], np.uint64)
         found[np.isin(position, highs) & (position < (1 << 64) - 1)] = -1
         return found

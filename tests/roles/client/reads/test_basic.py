@@ -24,7 +24,7 @@ from crescando.protocol.messages import BasicRefused, CancelReads, Inquire, Inqu
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
 from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S
-from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
+from crescando.roles.client.reads.latency import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent

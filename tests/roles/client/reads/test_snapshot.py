@@ -16,7 +16,7 @@ from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedE
 from crescando.process import Output
 from crescando.protocol.requests import ReadOutcome, SchemaChanged
 from crescando.roles.client.reads.attempts import DEADLINE_S, RETRY_S, TIMEOUT_S
-from crescando.roles.client.reads.retry import AdaptiveTimeout
+from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.reads.snapshot import PAUSE_S, SnapshotReader
 from crescando.roles.client.tracking.reassembly import replies_of
 from crescando.roles.limits import ClientLimits

@@ -18,7 +18,7 @@ from crescando.engine.statement.shape import Column, Operation
 from crescando.schema import DataType
 from crescando.testing.checks.checkers import Violations, step_of
 from crescando.testing.checks.judge import ReferenceLog
-from crescando.testing.checks.layouts import ConfigTimeline, merge_ranges, receiving, subtract_ranges
+from crescando.testing.checks.timeline import ConfigTimeline, merge_ranges, receiving, subtract_ranges
 from crescando.testing.checks.workload import Row, TableModel, Workload
 from crescando.types import KeyRange, ProcessId
 

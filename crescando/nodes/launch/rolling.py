@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from crescando.administration.status import changes_of
 from crescando.errors import DeadlineError, PluginError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.health import Health
-from crescando.nodes.readiness import ROUTERS_MIN
+from crescando.nodes.monitor.health import Health
+from crescando.nodes.monitor.readiness import ROUTERS_MIN
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
 from crescando.types import ProcessId

@@ -26,11 +26,11 @@ from crescando.durability.disk import LocalDisk
 from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
 from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.files import certificate_for, certificate_path, client_credentials
-from crescando.nodes.health import Health, NodeHealth, fetch_health
-from crescando.nodes.inspection import VERSION
-from crescando.nodes.monitoring import missing_package
-from crescando.nodes.run_directory import RUN_ROOT
+from crescando.nodes.credentials import certificate_for, certificate_path, client_credentials
+from crescando.nodes.launch.run_directory import RUN_ROOT
+from crescando.nodes.monitor.endpoints import missing_package
+from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
+from crescando.nodes.monitor.inspection import VERSION
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import VARIABLE, compiling
 

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, Mask, kernel
-from crescando.engine.kernels.texts import fingerprint_slices, first_equal
+from crescando.engine.kernels.strings import fingerprint_slices, first_equal
 
 NO_MASK: Mask = np.zeros(0, np.bool_)
 

@@ -25,8 +25,8 @@ from crescando.engine.base import Engine
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
-from crescando.nodes.remote_disk import RemoteSource, serve_file
-from crescando.nodes.startup import ProcessStart
+from crescando.nodes.recovery.remote_disk import RemoteSource, serve_file
+from crescando.nodes.recovery.startup import ProcessStart
 from crescando.protocol.discovery import FileContent, ReadFile, Recover, Recovering, StartupRequest
 from crescando.roles.storage.core import Storage
 from crescando.types import KeyRange, ProcessId, Scope

@@ -21,7 +21,7 @@ from typing import IO
 import msgspec
 
 from crescando.errors import DeadlineError, SpecError
-from crescando.nodes.lifecycle import STOP_TIMEOUT_S
+from crescando.nodes.server.lifecycle import STOP_TIMEOUT_S
 
 RUN_ROOT = Path(".crescando")
 """The parent of all run directories, relative to the directory in which a cluster was started."""

@@ -36,7 +36,7 @@ from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeClient
-from crescando.nodes.remote_disk import PeerLostError, RemoteSource, serve_file
+from crescando.nodes.recovery.remote_disk import PeerLostError, RemoteSource, serve_file
 from crescando.protocol.discovery import FileContent, NodeStatus, ReadFile, Startup, StartupRequest, node_of
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.store import decode_config

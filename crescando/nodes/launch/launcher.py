@@ -27,10 +27,17 @@ import msgspec
 from crescando.composition.components import Components
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
-from crescando.nodes.files import certificate_for
-from crescando.nodes.lifecycle import EXIT_OK, READY_S, STOP_TIMEOUT_S
-from crescando.nodes.logs import last_lines, truncate_logs
-from crescando.nodes.run_directory import POLL_S, RUN_ROOT, RunRecord, lock_folder, remove, write_record
+from crescando.nodes.credentials import certificate_for
+from crescando.nodes.launch.logs import last_lines, truncate_logs
+from crescando.nodes.launch.run_directory import (
+    POLL_S,
+    RUN_ROOT,
+    RunRecord,
+    lock_folder,
+    remove,
+    write_record,
+)
+from crescando.nodes.server.lifecycle import EXIT_OK, READY_S, STOP_TIMEOUT_S
 from crescando.roles.membership import LEFT
 from crescando.runtime.children import python_command
 from crescando.warming import compiling

@@ -31,7 +31,7 @@ from crescando.demo.progress import ProgressReporter
 from crescando.demo.record import OperationRecord
 from crescando.demo.replay import SqliteReplay
 from crescando.demo.report import IN_FLIGHT_MIN, DemoReport, Kill
-from crescando.demo.verbs import TABLE, plain_rows, table_schema, to_columns
+from crescando.demo.statements import TABLE, plain_rows, table_schema, to_columns
 from crescando.demo.workload import FlightWorkload
 from crescando.errors import CrescandoError, InvariantError
 from crescando.types import FULL_RING, KeyRange, ProcessId

@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask, kernel
-from crescando.engine.kernels.borders import end_of, slices_of, write_offsets
+from crescando.engine.kernels.string_offsets import end_of, slices_of, write_offsets
 
 _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _MIX_1 = np.uint64(0xBF58_476D_1CE4_E5B9)

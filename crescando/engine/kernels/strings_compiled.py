@@ -12,14 +12,14 @@ from numba import njit, types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask
-from crescando.engine.kernels.borders_compiled import (
+from crescando.engine.kernels.jit import compiled, readable
+from crescando.engine.kernels.string_offsets_compiled import (
     OFFSET_TYPES,
     length_of,
     prefetch_offset,
     start_of,
     write_offset,
 )
-from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import (
     WIDE,
     copy_half,

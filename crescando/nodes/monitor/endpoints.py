@@ -11,9 +11,9 @@ from http import HTTPStatus
 
 from crescando.composition.hosting import Processes
 from crescando.errors import CrescandoError, SpecError
-from crescando.nodes.http_server import PLAIN, HttpServer, Response
-from crescando.nodes.inspection import describe_processes
-from crescando.nodes.metrics import exposition
+from crescando.nodes.monitor.http_server import PLAIN, HttpServer, Response
+from crescando.nodes.monitor.inspection import describe_processes
+from crescando.nodes.monitor.metrics import exposition
 from crescando.protocol.discovery import NodeStatus
 from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread

@@ -29,12 +29,12 @@ from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecErr
 from crescando.nodes.address_book import AddressBook, addresses_of
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry, read_cluster_file
 from crescando.nodes.discovery import NodeClient
-from crescando.nodes.handover import GRACE_S, Handover
-from crescando.nodes.inspection import describe_processes
-from crescando.nodes.monitoring import MonitoringServer
-from crescando.nodes.readiness import readiness_of
-from crescando.nodes.rescue import RecoveryParticipant
-from crescando.nodes.startup import DurableStartup, ProcessStart
+from crescando.nodes.monitor.endpoints import MonitoringServer
+from crescando.nodes.monitor.inspection import describe_processes
+from crescando.nodes.monitor.readiness import readiness_of
+from crescando.nodes.recovery.participant import RecoveryParticipant
+from crescando.nodes.recovery.startup import DurableStartup, ProcessStart
+from crescando.nodes.server.handover import GRACE_S, Handover
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NO_LEADER, ChangeRouters, DiscoveryServer, NodeStatus, node_of
 from crescando.roles.storage.core import Storage

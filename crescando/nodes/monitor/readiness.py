@@ -10,7 +10,7 @@ from typing import Any, cast
 from crescando.administration.status import healing_obstacle
 from crescando.consensus.membership import MembershipHistory
 from crescando.consensus.multipaxos.replica import Replica
-from crescando.nodes.inspection import is_standby_router, lead_of
+from crescando.nodes.monitor.inspection import is_standby_router, lead_of
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Supervisor

@@ -12,8 +12,8 @@ from types import FrameType
 
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile
-from crescando.nodes.files import certificate_for
-from crescando.nodes.node import Node
+from crescando.nodes.credentials import certificate_for
+from crescando.nodes.server.node import Node
 from crescando.roles.membership import LEFT
 from crescando.runtime.interpreter import tune_interpreter
 from crescando.transport.credentials import FileCredentials

@@ -16,7 +16,7 @@ from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, NodeEntry
 from crescando.nodes.discovery import NodeReply, describe_all
-from crescando.nodes.problems import Diagnosis, Problem
+from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig, decode_config

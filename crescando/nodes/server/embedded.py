@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from crescando.composition.components import Components
 from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
-from crescando.nodes.inspection import describe_processes
+from crescando.nodes.monitor.inspection import describe_processes
 from crescando.protocol import codec as wire
 from crescando.protocol.discovery import (
     NODE,

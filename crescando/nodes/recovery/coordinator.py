@@ -20,7 +20,7 @@ from crescando.durability.convert import state_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client
-from crescando.nodes.rescue import FREEZE, QUERY, RESTORE, START, RecoveryPlan, StorageHolding
+from crescando.nodes.recovery.participant import FREEZE, QUERY, RESTORE, START, RecoveryPlan, StorageHolding
 from crescando.protocol.discovery import NodeStatus, Recover, Recovering, node_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import unsupported
