@@ -1,6 +1,6 @@
-"""Keep the module paths of earlier releases importable.
+"""Keep the module paths and names of earlier releases working.
 
-`MOVED` is the only record of old paths. Nothing is imported until an old path is used.
+This file is the only record of them. Nothing is imported until an old path is used.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
+from operator import attrgetter
 from types import ModuleType
 from typing import Any
 
@@ -311,6 +312,541 @@ MOVED: dict[str, tuple[str, ...]] = {
 """Each old module path and the modules that now hold its names, relative to ``crescando``."""
 
 
+RENAMED: dict[str, str] = {
+    "administration.api": "SESSION=CLIENT_NAME",
+    "administration.events": (
+        "ASK_AGAIN_S=POLL_S Chronicle=EventLog KEPT_MAX=RETAINED_MAX told=describe_event"
+    ),
+    "administration.moves": "LOOKS=OUTCOME_POLLS Moves=MoveTracker ORDER_S=SUBMIT_S",
+    "administration.plans": "NOT_ORDERED=PLACEHOLDER_ID share=ring_share",
+    "administration.progress": "Copying=TransferReports State=MoveState",
+    "administration.queries": (
+        "ANSWER_S=REPLY_S COPIES_S=PROGRESS_S FINE=REFINEMENT Questions=AdminQueries Weighed=SizeEstimate "
+        "answer=wait_reply"
+    ),
+    "administration.requests": "MEANT=ARGUMENTS Wish=ChangeRequest able=available_storages",
+    "administration.status": "Place=RingMember extent=describe_data",
+    "certificates": "RENEWAL_PART=RENEWAL_FRACTION",
+    "cli.backups": "add_to=register",
+    "cli.certs": "FIRST_NODE=ADMIN_NODE FOLDER=DEFAULT_DIR add_to=register",
+    "cli.clusters": (
+        "FILE=DEFAULT_FILE LOOK_S=POLL_S add_file=add_cluster_options add_to=register "
+        "demonstrated=demo_cluster"
+    ),
+    "cli.dashboard": "add_to=register",
+    "cli.elastic": "LOOK_S=POLL_S MOVE_S=MOVE_TIMEOUT_S add_to=register",
+    "cli.files": "add_to=register",
+    "cli.plugins": "add_to=register",
+    "cli.restart": "add_to=register",
+    "cli.sql": "add_to=register",
+    "cli.starter": "add_to=register",
+    "client.binder.fast_bind": "QuickFill=FastFill quick_fill=fast_fill AS_GIVEN=PHYSICAL_TYPES",
+    "client.binder.key_ranges": "Reach=RangeResolver",
+    "client.binder.normalize": "form_of=template_key",
+    "client.binder.template": "Plan=BoundPlan",
+    "client.bulk.chunks": (
+        "COLLECTED_BYTES=BUFFER_BYTES COLLECTED_ROWS=BUFFER_ROWS Chunk=LoadChunk Chunks=ChunkBuffer"
+    ),
+    "client.bulk.load": "BROKEN_OFF=INTERRUPTED OPEN_BYTES_MAX=IN_FLIGHT_BYTES_MAX",
+    "client.bulk.pin": (
+        "CLOSE_S=CLOSE_TIMEOUT_S OWNER_S=REPLICA_TIMEOUT_S PAUSE_S=RETRY_S STANDINS_S=EXTRA_REPLICAS_S "
+        "TORN_BYTES=BUFFER_BYTES"
+    ),
+    "client.bulk.tickets": "NUMBER_MAX=ATTEMPT_NUMBER_MAX begin_of=make_begin named=with_job",
+    "client.data.columns": (
+        "Deal=RowSplit checked=check_nullable deal=split_column text_column=string_column unite=concatenate"
+    ),
+    "client.data.constant": "DIGITS_READ_MAX=INPUT_DIGITS_MAX fit=to_stored whole_as_float=exact_float",
+    "client.data.intake": "Intake=TypedRows take_in=convert_rows",
+    "client.execution.backend": "Flight=OperationFuture",
+    "client.execution.clauses": "ordered=sort_and_slice Rows=RowEvaluator",
+    "client.execution.dispatcher": (
+        "Desk=Dispatcher Flight=OperationFuture KEPT_MAX=LEASES_MAX PER_LEASE=RENEWALS_PER_LEASE "
+        "Progress=LeaseRenewals Sent=SentOperation Source=Rebindable"
+    ),
+    "client.execution.inserts": "PARTS=PARTS_PER_PASS PIECE_BYTES=PART_BYTES",
+    "client.execution.unread": "Write=UnreadWrite failure=describe_failure",
+    "client.expressions.parameters": (
+        "filled=fill_slot gather=list_values settle=type_constant settle_list=type_list"
+    ),
+    "client.feeds.matching": "Changes=TableChanges Group=SubscriptionGroup",
+    "client.feeds.tap": "REST_SHARE=PAUSE_FACTOR",
+    "client.futures.eventloop": "waits_here=current_waits",
+    "client.futures.promise": "ASKING=CALLBACK_LOCK lock_of_process=fork_safe_lock",
+    "client.futures.slices": "GIVE_WAY_S=YIELD_S STRETCH=SLICE_SIZE stretches=yielding_slices",
+    "client.futures.waiting": "passed=timeout_error",
+    "client.prepared": "Statement=ResolvedStatement",
+    "client.serializable.commit": "validate=validate_read_only",
+    "client.serializable.dispatcher": "TransactionDesk=TransactionDispatcher",
+    "client.serializable.layout": "Layout=TableLayout",
+    "client.serializable.overlay": "Change=RowChange Held=LocalRows",
+    "client.serializable.reads": "Read=RecordedRead Reads=ReadSet",
+    "client.serializable.retry": "Attempts=RetryPolicy",
+    "client.sql.analytic.compiler": "Compiler=QueryCompiler",
+    "client.sql.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
+    "client.sql.analytic.pushdown": "Scan=TableScan",
+    "client.sql.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
+    "client.sql.analytic.scope": "Field=CompiledField Scope=NameScope Source=FromItem",
+    "client.sql.analytic.terms": "Writer=TermWriter",
+    "client.sql.executor": "LONG=CACHED_LENGTH_MAX",
+    "client.sql.insert": "Insert=InsertPlan",
+    "client.sql.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
+    "client.sql.running": "Run=StatementRun",
+    "client.sql.translate": "Scope=TableScope only=check_args",
+    "client.sql.writes": "Change=UpdateOrDelete Write=WritePlan",
+    "client.write_batch": (
+        "Draft=BatchDispatcher ROWS_TOGETHER=BATCH_ROWS_MAX StepFlight=BatchedWrite together=combine_writes"
+    ),
+    "cluster.closing": "Ended=HasShutdownHook",
+    "cluster.remote": "LOOK_AGAIN_S=RETRY_S ROUTERS_S=ROUTER_CHANGE_S SILENT_S=UNRESPONSIVE_S",
+    "cluster.standbys": "LETTERS=NODE_PREFIXES",
+    "composition.assembly": "Names=InitialProcesses",
+    "composition.durable": "resumed=resume_assembly",
+    "composition.hosting": "Hosted=HostedProcess watch=meter_layers",
+    "composition.naming": "Name=ProcessName",
+    "consensus.membership": "Memberships=MembershipHistory MembershipsState=MembershipState",
+    "consensus.multipaxos.attestation": "REMEMBERED=DIGESTS_MAX",
+    "consensus.multipaxos.detector": "Detector=FailureDetector GAPS=GAP_FACTOR PATIENCE=TIMEOUT_FACTOR_MAX",
+    "consensus.multipaxos.leader": "Open=OpenInstance",
+    "consensus.multipaxos.messages": "Canvass=PreVote CanvassReply=PreVoteReply Petition=JoinRequest",
+    "consensus.multipaxos.reconfiguration": "Reconfiguration=MembershipPolicy",
+    "consensus.multipaxos.replica": "FREQUENT=FREQUENT_HANDLERS",
+    "demo.checker": "N_FAULTS_TOLD=MESSAGES_MAX Replica=ReplicaRows Verdict=CheckSummary",
+    "demo.flights": "Field=FlightColumn",
+    "demo.operations": "KNOWN_DELAYS=DELAY_AGGREGATES SHOWN=SELECTED",
+    "demo.progress": "Silence=NoProgress Telling=ProgressReporter",
+    "demo.record": "Answered=ReadResult Record=OperationRecord Unanswered=NoResult Written=WriteCounts",
+    "demo.replay": "Counts=ExpectedCounts Replay=SqliteReplay Rows=ExpectedRows",
+    "demo.report": "Report=DemoReport",
+    "demo.runner": (
+        "Kills=KillFunction LOOK_EVERY_S=POLL_S Plan=DemoPlan Saboteur=FaultInjector most_of=max_counter "
+        "total_of=sum_counter"
+    ),
+    "demo.statements": (
+        "INSTANT_NAMES=TIMESTAMP_COLUMNS batch_of=to_columns dicts_of=to_dicts instant=to_datetime"
+    ),
+    "demo.workload": "INSTANT=TIME_FORMAT Workload=FlightWorkload",
+    "durability.checkpoint": "read_pieces=read_chunks",
+    "durability.disk": "DRAFT=TEMP_SUFFIX Source=ReadableDisk",
+    "durability.recovery": "Replica=StoredReplica",
+    "engine": "Piece=TransferChunk",
+    "engine.base": "Piece=TransferChunk Reclaiming=ReclaimingEngine",
+    "engine.changes": "taken=take_rows",
+    "engine.columns.derived_positions": "Placed=DerivedPositions Placing=PositionRule",
+    "engine.columns.dictionary": "Pool=Dictionary hash_texts=hash_strings",
+    "engine.columns.encoded": "Bits=BitColumn Lane=ColumnData Packed=EncodedColumn lane_parts=column_buffers",
+    "engine.columns.frame_of_reference": (
+        "Narrowed=FrameOfReference can_narrow=can_encode narrow=choose_encoding unknown=placeholder"
+    ),
+    "engine.columns.pages": "fresh_array=allocate_array with_room=with_capacity",
+    "engine.columns.scaled": "grow_to=scale_up",
+    "engine.columns.sequential_codes": "Counted=SequentialCodes",
+    "engine.columns.sort_keys": "expand=expand_ranges",
+    "engine.columns.string_heap": (
+        "NO_TEXTS=NO_STRINGS Text=StrOrBytes Texts=StringArray narrowed=shrink_offsets"
+    ),
+    "engine.decoding": "Calls=CallBatch layout_of=parameter_types",
+    "engine.expressions.arithmetic": "Raised=Checked merge_causes=division_errors",
+    "engine.expressions.constants": "Lists=InLists Piece=ParameterBatch is_single=is_float32",
+    "engine.expressions.datetimes": "Raised=Checked days_of=month_start",
+    "engine.expressions.decimals": "beyond=exceeds_precision read=parse_decimal write=format_decimal",
+    "engine.expressions.distinct": "best_rows=extreme_rows words=equality_keys",
+    "engine.expressions.frame": "Source=RowSource taken=gather Gathering=GatherSource",
+    "engine.expressions.strings": (
+        "concatenate_texts=concatenate_strings literal_ends=prefix_and_suffix "
+        "literal_heads=literal_prefixes map_texts=map_strings parse_text=parse_string "
+        "used_texts=decode_used"
+    ),
+    "engine.expressions.values": (
+        "first_cause=merge_errors new_pool=new_dictionary one_zero=normalise_zero raised=errors_where "
+        "stretched=broadcast_array with_raised=with_errors"
+    ),
+    "engine.kernels.grouping": "group_places=group_ranks number_codes=factorize_codes",
+    "engine.kernels.posting": "post_direct=build_postings",
+    "engine.kernels.probing": "fold=mix_column pair_up=expand_pairs pair_within=expand_within",
+    "engine.kernels.sequential_codes": (
+        "count_up=encode_sequential find_counted=find_sequential spread_counted=decode_sequential "
+        "take_counted=take_sequential"
+    ),
+    "engine.kernels.string_codes": (
+        "OTHER=NON_ASCII PLAIN_ASCII=ALL_ASCII UNFIT=BAD_OFFSETS are_within=codes_in_range "
+        "examine_list=check_strings number_texts=factorize_strings spread_codes=remap_codes "
+        "used_texts=used_codes"
+    ),
+    "engine.kernels.string_offsets": "group_bytes=grouped_size note_texts=write_offsets",
+    "engine.kernels.strings": (
+        "HEAP_ROOM=HEAP_PADDING deal_slices=partition_slices first_alike=first_equal "
+        "mark_slices=gather_terminated place_codes=insert_codes renumber=compact_codes"
+    ),
+    "engine.kv.loads": "HiddenRows=KvStagedRows",
+    "engine.kv.range_snapshot": (
+        "KvImage=KvRangeSnapshot PIECE_BYTES=CHUNK_BYTES take_in=import_chunk KvRangeSnapshot.piece=chunk "
+        "KvRangeSnapshot.n_pieces=n_chunks"
+    ),
+    "engine.kv.rows": "Row=KvRow",
+    "engine.kv.table": (
+        "Row=KvRow Tally=KvWriteResult fit=cast_for_column identity=hashable_key lies_in=in_scope "
+        "rank=sort_key reported=reported_key"
+    ),
+    "engine.load_state": (
+        "NO_ATTEMPT=BAD_ATTEMPT Records=LoadRegistry Refused=LoadRefused part_of=pack_attempt place=pack_row"
+    ),
+    "engine.parallel": "IN_TURN=SERIAL InTurn=SerialWorkers worth=workers_for",
+    "engine.pinned_reads": "strip_of=subrange_of NOBODY=NO_SENDER",
+    "engine.plan": "Access=ColumnPath Composite=CompositePath Computed=ComputedPath Plan=ShapePlan",
+    "engine.scalar.operators": (
+        "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type"
+    ),
+    "engine.scalar.terms": "SEES_NULL=ACCEPTS_NULL fit=cast_for_column",
+    "engine.scan.bulk.pinned": "LOOK_ROWS=SCAN_ROWS NOBODY=NO_SENDER",
+    "engine.scan.bulk.publish": "Shares=ScanStepCounts show=commit",
+    "engine.scan.bulk.range_snapshot": (
+        "CHUNK_ROWS=SLICE_ROWS PIECE_BYTES=CHUNK_BYTES RowsImage=RowsSnapshot ScanImage=ScanRangeSnapshot "
+        "UNEVEN=SKEW_FACTOR take_in=load_chunk ScanRangeSnapshot.piece=chunk "
+        "ScanRangeSnapshot.n_pieces=n_chunks"
+    ),
+    "engine.scan.bulk.staging": "Loads=ScanLoads",
+    "engine.scan.cycle": "PART_LOOKS_MIN=TASK_COST_MIN",
+    "engine.scan.fast_paths.by_key": "Direct=KeyExecutor",
+    "engine.scan.fast_paths.single_read": "read_alone=try_read",
+    "engine.scan.match.comparisons": "Comparisons=ComparisonTable",
+    "engine.scan.match.group": "Group=ShapeGroup cover=coverage_of number_places=index_groups",
+    "engine.scan.match.index": "PIECE_PAIRS=CHUNK_PAIRS cut=chunk_bounds expand=expand_ranges",
+    "engine.scan.match.join": "Join=ColumnJoin",
+    "engine.scan.match.row_errors": "Failure=RowFailure Failures=RowFailures",
+    "engine.scan.match.sampling": "Sample=TableSample",
+    "engine.scan.read.collector": "Reader=Collector",
+    "engine.scan.read.families": "Readers=Collectors",
+    "engine.scan.read.paging": (
+        "ANSWER_BYTES_MAX=RESULT_BYTES_MAX Cut=PageSpan PIECE_BYTES=PAGE_BYTES are_light=fit_one_page "
+        "cut=paginate sums=result_sizes weights=row_sizes"
+    ),
+    "engine.scan.results": "Answers=ResultBuilder",
+    "engine.scan.task": "Part=ScanTask Search=ScanContext",
+    "engine.scan.write.capture": "Recorder=ChangeRecorder",
+    "engine.scan.write.coalescing": (
+        "Streak=WriteRuns Streaks=Coalescer added=increment_of is_simple=can_coalesce"
+    ),
+    "engine.scan.write.inserts": "Incoming=InsertRows arrive=prepare_inserts own=to_stored",
+    "engine.scan.write.matches": "Events=RowEvents NOTHING=NO_EVENTS Part=EventPart Found=DirtyMatches",
+    "engine.scan.write.replay": "Replay=WriteReplay",
+    "engine.scan.write.write_set": "Images=RowImages Origins=DirtyRows Snapshots=RowVersions",
+    "engine.scan.write.writer": "Tally=WriteTally Writer=RowWriter fit=fit_to_column",
+    "engine.statement.functions": "TEXT_MAX=STRING_LENGTH_MAX",
+    "engine.statement.operations": "Members=OperationArrays Plain=DataEntry",
+    "engine.statement.owned_ranges": (
+        "arc_of=range_index_of check_held=check_owned checked_arcs=checked_ranges cover_arc=coverage "
+        "lie_in=in_scope"
+    ),
+    "engine.statement.partition": (
+        "hash_list=hash_strings placing=position_rule spread_position=bound_position"
+    ),
+    "engine.statement.ranges": "unite=union",
+    "engine.statement.shape": "Call=CallPayload encode_alike=encode_calls Column.texts=strings",
+    "engine.storage.export": "Extract=RowSelection export_hidden=export_staged extract=select_rows",
+    "engine.storage.segment": "Still=SegmentSnapshot Stored=SegmentData",
+    "engine.storage.segment_set": "Holding=SegmentSet",
+    "engine.storage.table": (
+        "Hidden=StagedRows POOL_TEXTS_MIN=GC_STRINGS_MIN STAGED_PART=STAGED_ATTEMPT Table=ScanTable"
+    ),
+    "engine.validate": "validate_piece=validate_chunk with_names=with_name_check",
+    "engine.write_batches": "Transactions=WriteBatchFailures units=atomic_units",
+    "engine.write_results": "Report=WriteReport cut_written=split_written",
+    "files.base": "Batch=RowBatch",
+    "files.fields": "Rule=ColumnRule",
+    "files.layout": "Layout=FileLayout Record=CsvRecord",
+    "files.source": "Block=LineBlock Source=SourceFile",
+    "nodes.address_book": "places_of=addresses_of",
+    "nodes.clusterfile": "Seat=NodeEntry",
+    "nodes.credentials": "file_of=certificate_path",
+    "nodes.discovery": "ANSWER_S=REPLY_S Asking=NodeClient Heard=NodeReply",
+    "nodes.launch.doctor": "CLOCK_S=SKEW_MAX_S Finding=CheckResult examine=run_checks java=check_java",
+    "nodes.launch.launcher": "LIVES_LONG_S=STABLE_S LOGS_S=LOG_CHECK_S Tell=Reporter",
+    "nodes.launch.logs": "cut_logs=truncate_logs",
+    "nodes.launch.run_directory": (
+        "FOLDER=RUN_ROOT LOOK_S=POLL_S Running=RunRecord TAKE_S=LOCK_RETRY_S end_running=stop_cluster "
+        "is_held=is_locked take=lock_folder"
+    ),
+    "nodes.monitor.endpoints": "Monitor=MonitoringServer",
+    "nodes.monitor.health": "look=fetch_health",
+    "nodes.monitor.inspection": "host_of=describe_process stands_by=is_standby_router",
+    "nodes.recovery.coordinator": "Recovered=RecoveryReport",
+    "nodes.recovery.participant": (
+        "ASK=QUERY Holding=StorageHolding Plan=RecoveryPlan Rescue=RecoveryParticipant"
+    ),
+    "nodes.recovery.startup": "Start=ProcessStart",
+    "nodes.server.embedded": "Server=EmbeddedServer",
+    "nodes.server.lifecycle": (
+        "ENDED=EXIT_OK END_S=STOP_TIMEOUT_S FAILED=EXIT_FAILED LOOK_S=POLL_S STOPPED=EXIT_STOPPED "
+        "LOST=EXIT_DATA_LOST"
+    ),
+    "nodes.server.node": "ASK_S=RETRY_S LOOK_S=POLL_S PATIENCE_S=SLOW_WAIT_S",
+    "protocol.authorization": "ASKED=ADMIN_REQUESTS FREE=UNPRIVILEGED without_right=mark_denied",
+    "protocol.codec": "FAULT_CHARACTERS_MAX=ERROR_CHARS_MAX",
+    "protocol.commits": "CHANGED=CONFLICT_MESSAGE Certificate=CommitCertificate",
+    "protocol.discovery": (
+        "Asker=DiscoveryClient Change=ProposeChange Described=NodeStatus Describer=DiscoveryServer "
+        "Hosts=ProcessState NOBODY_LEADS=NO_LEADER PASSING_FAULTS=TRANSIENT_FAULTS Place=ProcessAddress "
+        "Question=DiscoveryRequest Reply=DiscoveryReply Told=OnReply may_pass=is_transient "
+        "AskStartup=StartupRequest"
+    ),
+    "protocol.feeds": "Cut=FeedCut",
+    "protocol.loads": (
+        "AskStaged=StagingRequest Bring=ChunkData Brought=ChunkAck ChunkOrder=ChunkEntry Lack=FetchChunk "
+        "StagedTold=StagingReply Unknown=ChunkUnknown"
+    ),
+    "protocol.messages": (
+        "Answered=OutcomesAck AskPinned=PinRequest Explains=ExplainReply Forget=CancelReads "
+        "Inquired=InquiryReply PinAnswered=PinReply RANGES_WEIGHED=SIZE_RANGES_MAX Retires=RetireRefused "
+        "Taken=PageCredit Watched=WatchReply Weigh=SizeRequest Weighs=SizeReply"
+    ),
+    "protocol.migration": (
+        "AskCopies=ProgressRequest CopiesTold=ProgressReply CopyHead=TransferHeader CopyId=TransferId "
+        "CopyUnknown=TransferUnknown FetchParcels=FetchParts Outcomes=RetainedOutcomes Parcel=TransferPart"
+    ),
+    "protocol.pins": (
+        "Fetch=FetchPinned Fetched=PinnedRows Hold=HoldingRequest Holding=PinHolding Kept=PinHeld "
+        "PinAnswer=PinResponse PinQuestion=PinCommand PinnedArc=PinnedRange Release=ReleasePin "
+        "Renew=RenewPin"
+    ),
+    "protocol.requests": (
+        "Alike=RequestBatch Block=ResultBlock Groups=GroupsPage Piece=ResultPage ReadAtOnce=SinglePageRead "
+        "ReadInParts=MultiPartRead Step=BatchStep"
+    ),
+    "protocol.result_block": (
+        "Block=ResultBlock Piece=ResultPage ROWS_TOGETHER=SLICE_ROWS STRETCHES_KEPT=SLICES_MAX"
+    ),
+    "roles.client.chunk_upload": "AGAIN_S=RETRY_S Beside=ChunkUploader SILENT_S=REPLY_TIMEOUT_S",
+    "roles.client.config_requests": "Configurations=PendingConfigs",
+    "roles.client.liveness": "Contact=StorageWatch LOOKS=POLLS_PER_TIMEOUT Reconnects=Reconnector",
+    "roles.client.outcomes": (
+        "ASKED_MAX=INQUIRY_OPERATIONS_MAX GivenUp=LostOutcome PROMISED=PROMISE_BACKOFF "
+        "ANSWERED_STEP=ACK_STEP Receipts=Acknowledger ANSWERED_S=ACK_INTERVAL_S"
+    ),
+    "roles.client.queue": "Requests=RequestQueue",
+    "roles.client.reads.basic": "Turn=FlushResult",
+    "roles.client.reads.config_cache": "ASK_S=REQUEST_INTERVAL_S KnownLayout=ConfigCache",
+    "roles.client.reads.latency": (
+        "DEVIATION_OF=DEVIATION_WEIGHT MEAN_OF=MEAN_WEIGHT Patience=AdaptiveTimeout AWAY=DISCONNECTED "
+        "Standings=ReplicaRanks WEIGHT=SAMPLE_WEIGHT"
+    ),
+    "roles.client.reads.replica": (
+        "ANSWERS=DIRECT_REPLIES Answer=DirectReply ReplicaReads=ProcessRequests no_session=not_connected"
+    ),
+    "roles.client.tracking.in_flight_batches": "ALONE=HAS_RECORD Run=SentBatch Runs=InFlightTable",
+    "roles.client.tracking.payload": "Packing=SubmissionBuilder Spread=ReplicaOffsets TOGETHER=ENCODE_BATCH",
+    "roles.client.tracking.reassembly": "Answer=ReadReply Parts=PageAssembler answers_of=replies_of",
+    "roles.client.tracking.records": (
+        "Asked=TokenBatch Waiting=TokenRequest Behind=WriteBarrier Executed=ExecutedBatch "
+        "Stable=StableBatch Told=ClientEvent"
+    ),
+    "roles.membership": "Following=ConfigFollower configure=submit_config",
+    "roles.storage.bulk.migration": (
+        "ANSWER_S=CONNECT_TIMEOUT_S Copies=RangeTransfers CopyMessage=TransferMessage"
+    ),
+    "roles.storage.bulk.migration_receiver": "ASK_AGAIN_S=RETRY_S Incoming=IncomingTransfer",
+    "roles.storage.bulk.migration_sender": "Outgoing=OutgoingTransfer",
+    "roles.storage.bulk.migration_worker": (
+        "AreaState=ShadowState Areas=TransferWorker Budget=TimeBudget EndCopy=EndTransfer Hand=ImportChunks "
+        "ImageTaken=SnapshotTaken Made=ExportedChunks Make=ExportChunks Moved=TransferResult "
+        "OpenArea=OpenShadow Recut=SetRanges TakeImage=TakeSnapshot"
+    ),
+    "roles.storage.bulk.pin_worker": (
+        "Fetching=FetchJob PIECE_BYTES=PAGE_BYTES PinnedImages=PinWorker PinsDone=PinResult"
+    ),
+    "roles.storage.bulk.pins": "FETCHES_OF_ONE_MAX=FETCHES_PER_CLIENT_MAX Pins=PinManager",
+    "roles.storage.bulk.staging": (
+        "AGAIN_S=RETRY_S Late=PendingChunk SAID_MAX=HAVE_LOADS_MAX SHOWING=LOAD_CONTROL Staging=LoadStaging "
+        "VAIN_MAX=FAILED_ROUNDS_MAX"
+    ),
+    "roles.storage.cycles": (
+        "COPY_SHARE=BULK_SHARE CopyWork=TransferWork Executed=CycleResult Question=ExplainJob "
+        "Weighing=SizeJob"
+    ),
+    "roles.storage.deliveries": "Arrivals=DeliveryDecoder Stage=StageChunk",
+    "roles.storage.leased_reads": (
+        "HURRIES=URGENT_RENEWALS SCOPES_KEPT_MAX=SCOPE_CACHE_MAX SPARED_MAX=EXEMPT_MAX Serving=LeasedReads "
+        "covers=_is_whole_ranges without_direct=without_unlogged"
+    ),
+    "roles.storage.outbox": "Outbox=ResultOutbox PIECES_OPEN_MAX=PAGES_IN_FLIGHT_MAX",
+    "roles.storage.outcome_cache": (
+        "FORGOTTEN_MAX=CANCELLED_MAX Ledger=OutcomeCache Ledgers=OutcomeCaches WrittenRecord=WriteOutcomes"
+    ),
+    "roles.storage.persistence": "Configured=LogConfig",
+    "roles.storage.scheduler.admission": (
+        "FEW=INTERACTIVE_READS SHORT_FOR=SHORT_CYCLES Waiting=QueueItem Whole=AtomicWork"
+    ),
+    "roles.storage.scheduler.backpressure": "Memory=MemoryGauge Restraint=Backpressure",
+    "roles.storage.scheduler.batches": "Bunch=OperationBatch",
+    "roles.storage.scheduler.budget": (
+        "ALONE=DOMINANT_SHARE CHEAPER=TRIAL_SUCCESS Cost=ShapeCost Costs=CostModel HELD_UP=STALL_RATIO "
+        "LEARNED=LEARNING_RATE LONG=LONG_CYCLE MEAN_OF=SMOOTHING Mean=CycleStats "
+        "SURPRISE_MAX=ERROR_RATIO_MAX TOLD_APART=SLOPE_RATIO_MIN TOLD_APART_LEARNED=SLOPE_LEARNING_RATE "
+        "TOLD_APART_MIN=SLOPE_WEIGHT_MIN TRIED_TIMES=GROWTH UNTRIED=UNTRIED_WEIGHT Load=CycleBudget "
+        "WORTH_SCANS=WORK_PER_SCAN STRETCH_MAX=TARGET_FACTOR_MAX Scan=ScanCost"
+    ),
+    "roles.storage.scheduler.decoding": "KnownShape=DecodedShape Shapes=ShapeCache",
+    "roles.storage.validation": "Certified=PendingCommit",
+    "roles.supervisor.core": "Super=Supervisor",
+    "roles.supervisor.history": "History=EventHistory TOLD_MAX=REPLY_EVENTS_MAX",
+    "roles.supervisor.load_expiry": "AGAIN_S=RETRY_S Orphans=LoadExpiry",
+    "roles.supervisor.repair": "Healing=RepairScheduler",
+    "routing.batch": "fault_of=submission_error",
+    "routing.ecast.backlog": "Refusing=RefusedInstances",
+    "routing.ecast.laggards": "CALLS_MAX=CONNECTS_MAX CALL_S=CONNECT_S Laggards=LagMonitor",
+    "routing.ecast.limits": "LEAST_CREDIT_BYTES=CREDIT_BYTES_MIN",
+    "routing.ecast.log": "Record=RouterLog",
+    "routing.ecast.messages": (
+        "Batch=InstanceBatch Hello=RouterHello Inject=SnapshotReadRequest Quorum=QuorumStatus "
+        "Route=RouteRequest Welcome=RouterWelcome"
+    ),
+    "routing.ecast.mseq": "Learned=LearnedBatch Run=MessageRun",
+    "routing.ecast.notices": "notice_of=follower_notice",
+    "routing.ecast.outgoing": "Outgoing=SendQueue",
+    "routing.ecast.peers": "CALL_S=NOTIFY_S Fellows=RouterPeers",
+    "routing.ecast.read_quota": "Allowance=ReadQuota",
+    "routing.ecast.reads": "Reads=ReadRouter",
+    "routing.ecast.router": "ECAST=ECAST_MESSAGES",
+    "routing.ecast.split": "Shares=RunSplit",
+    "routing.ecast.stability": "Audience=SenderGroup Entry=WindowEntry Placed=RangeAware Window=SendWindow",
+    "routing.events": "Happening=EventBody",
+    "routing.history": "unanswered=unavailable_ranges",
+    "routing.loads": "NAMELESS_MAX=UNNAMED_JOBS_MAX",
+    "routing.membership": "Membership=AppMembership",
+    "routing.placement": "Rule=PlacementRule",
+    "routing.replica_choice": "ALTERNATIVES=OFFSETS_MAX parts_of=split_reads",
+    "routing.rubberband": "Membership=AppMembership",
+    "routing.rubberband.balancing": "PARTS=SUBRANGES",
+    "routing.rubberband.changes": (
+        "Change=RingChange Changes=RingChanges begun=begin_change place_of=index_of receivers=all_copies "
+        "unowned=orphaned_range"
+    ),
+    "routing.rubberband.cover": (
+        "NOBODY=NO_RECEIVERS ROUTES_KEPT_MAX=CACHED_ROUTES_MAX RUNS_KEPT_MAX=CACHED_RUNS_MAX"
+    ),
+    "routing.rubberband.healing": (
+        "NEVER=NO_ATTEMPTS NOT_ORDERED=PLACEHOLDER_ID Wound=FailedMember planned=plan_change "
+        "wounds=failed_members"
+    ),
+    "routing.rubberband.history": "AFTERWARDS=DEPENDENCY_DROPPED happenings_of=ring_events_of",
+    "routing.rubberband.keyspace": "Difference=RingDiff",
+    "routing.rubberband.placement": (
+        "Lightening=BalancingMove MOVERS=MOVES_MAX Weight=RangeSize Weights=RangeSizes lightening=best_move "
+        "loads=rows_per_process"
+    ),
+    "routing.rubberband.planner": "Plan=TransferPlan",
+    "routing.rubberband.transfers": "Transfer=RangeTransfer",
+    "runtime.affinity": "Seat=ThreadAffinity",
+    "runtime.loop": "Agenda=LoopScheduler",
+    "runtime.scan_threads": "Team=HelperPool",
+    "spark.connections": "Place=ConnectionInfo TRIED_S=PROBE_TIMEOUT_S TRUSTED_S=PROBE_AFTER_S",
+    "spark.doctor": "NEEDED=REQUIRED PYTHON_S=PROBE_TIMEOUT_S",
+    "spark.reading": "Piece=ReadPartition condition=parse_where look_up=fetch_schema",
+    "spark.streaming": "Epoch=EpochPart QUERY=QUERY_ID_PROPERTY",
+    "spark.writing": "Staged=TaskResult",
+    "testing.checks.checkers": "check_verdict_of=check_applied interpret=step_of",
+    "testing.checks.groups_judge": "GroupsTwin=GroupsJudge View=GroupsView",
+    "testing.checks.isolation": "Asked=ReadBounds Told=SeenPositions",
+    "testing.checks.judge": "Appended=LogEntry Judgement=ReferenceLog judge_order=build_log",
+    "testing.checks.samples": "Sample=EngineSample answered=read_rows sample=sample_engine",
+    "testing.checks.serial": "Statement=ModelStatement View=TableView",
+    "testing.checks.timeline": (
+        "Fate=ChangeRecord Layouts=ConfigTimeline joined=merge_ranges layouts_of=build_timeline "
+        "outside=subtract_ranges"
+    ),
+    "testing.checks.trace": "Delivered=DeliveryRecord Submitted=SubmissionRecord",
+    "testing.checks.workload": "Model=TableModel Step=ModelStep",
+    "testing.conformance.broadcast": "Law=BroadcastTest",
+    "testing.conformance.channels": "Recorder=RecordingEndpoint",
+    "testing.conformance.config": "MEMORY=HISTORY_LENGTH",
+    "testing.conformance.decisions": "told=describe_target",
+    "testing.conformance.endpoint": "Delivered=DeliveredMessage EndProcess=EndpointProcess Ran=ScheduledRead",
+    "testing.conformance.engine_workload": "Workload=EngineWorkload",
+    "testing.conformance.member": "MemberProcess=BroadcastMember",
+    "testing.conformance.multicast": "Law=MulticastTest System=MulticastSystem",
+    "testing.conformance.reads": "AskedRead=RequestedRead judge_reads=check_reads",
+    "testing.conformance.scopes": "fault_of_scopes=scope_violation",
+    "testing.conformance.second_process": "Walked=WalkRecord replay_elsewhere=replay_in_subprocess",
+    "testing.conformance.stage": "Stage=SimulationStage",
+    "testing.harness.attempt": "Draw=DrawFaults Run=RunSeed",
+    "testing.harness.node": "Node=SimulatedNode Surroundings=NodeHost",
+    "testing.ordering.faults": "OPERATIONS=OPERATOR_ACTIONS",
+    "testing.ordering.groups": "Enter=JoinGroup Groups=GroupsConfig Leave=LeaveGroup Move=MoveToGroup",
+    "testing.ordering.member": "Member=SimulatedMember",
+    "testing.ordering.routers": "LEAST_ROUTERS=ROUTERS_MIN RouterGroup=SimulatedRouters",
+    "testing.ordering.run": "judge_world=check_world",
+    "testing.ordering.situations": "Watch=SituationCounter odd_duplicates=count_misaligned_duplicates",
+    "testing.runs": "Known=WorldSpec",
+    "testing.simulation.applications": "History=Observations Writer=WriterApplication",
+    "testing.simulation.cluster": "SAMPLED=SAMPLE_RATE",
+    "testing.simulation.crash_matrix": "PRESS_S=WRITE_EVERY_S Round=MatrixRound aims=crash_points",
+    "testing.simulation.elastic": "AIMED=CHANGE_FAULTS Aim=CrashPoint judge_elastic=check_elastic",
+    "testing.simulation.run": "Facts=Reference judge_cluster=check_cluster load=schedule_load",
+    "testing.simulation.sessions": "Connection=SimulatedBackend",
+    "testing.simulation.stages": "PIECE_ROWS=CHUNK_ROWS Stages=StepTracker WatchedImage=WatchedSnapshot",
+    "testing.soak": "BOUNDS_FROM_SEEDS=COVERAGE_FROM_SEEDS SEEDS_A_TASK=SEEDS_PER_TASK Tally=SoakTotals",
+    "transport.admission": (
+        "CLIENTS_PART=CLIENTS_DIVISOR Gate=HalfOpenLimiter HALF_OPEN_PART=HALF_OPEN_DIVISOR "
+        "Places=ConnectionLimiter"
+    ),
+    "transport.base": "weight_of=size_of",
+    "transport.causes": (
+        "Cause=CloseReason cause_of=explain_tls_error spoken=guess_protocol words_of=error_message"
+    ),
+    "transport.connection": (
+        "Connection=StreamConnection Handler=ConnectionHandler PARTING_S=HALF_CLOSE_S "
+        "SEAL_BYTES=ENCRYPT_BYTES STRANGER_BYTES_MAX=UNAUTHENTICATED_BYTES_MAX"
+    ),
+    "transport.framing": "Take=FrameHandler",
+    "transport.handshake": (
+        "CLIENT_ROOM_BYTES=CLIENT_OVERHEAD_BYTES Refusal=Refuse Word=HandshakeMessage "
+        "decode_word=decode_handshake encode_word=encode_handshake fault_of=identity_mismatch "
+        "said=format_address"
+    ),
+    "transport.inprocess": "UNWEIGHED=SIZE_CHECK_MIN",
+    "transport.keepalive": "Tending=Keepalive",
+    "transport.link": "Link=SocketLink",
+    "transport.redial": "Redials=RedialBackoff SETTLED_S=STABLE_S",
+    "transport.simulated": "Event=VirtualTimer",
+}
+"""By current module, ``old=new`` for its renamed top-level names and released attributes."""
+
+ENGINE_MEMBERS = {
+    "set_ranges": "set_arcs",
+    "shadow": "beside",
+    "import_chunk": "take_in",
+    "chunk": "piece",
+    "n_chunks": "n_pieces",
+}
+"""The earlier names of the members of an engine and its range snapshots, which plug-ins may implement."""
+
+
+class OldEngineMethods:
+    """Gives the built-in engines their released method and parameter names."""
+
+    def set_arcs(self: Any, arcs: Any) -> None:
+        self.set_ranges(arcs)
+
+    def beside(self: Any, arcs: Any) -> Any:
+        return self.shadow(arcs)
+
+    def take_in(self: Any, piece: Any) -> None:
+        self.import_chunk(piece)
+
+
+def implemented_name(engine: object, name: str) -> str:
+    """Return the name under which an engine plug-in, or its range snapshot, has a member."""
+    old = ENGINE_MEMBERS.get(name)
+    if old is None:
+        return name
+    # The most derived definition wins, since a plug-in may override either name of a built-in engine.
+    for owner in (engine, *type(engine).__mro__):
+        for each in (name, old):
+            if each in getattr(owner, "__dict__", ()):
+                return each
+    return name if hasattr(engine, name) else old
+
+
 def old_names(module: str) -> Callable[[str], Any]:
     """Return a module ``__getattr__`` that resolves the module's former names and submodules."""
 
@@ -354,4 +890,41 @@ class _Importer(MetaPathFinder, Loader):
                 vars(module).update({k: v for k, v in vars(target).items() if not k.startswith("__")})
 
 
+class _AliasFinder(MetaPathFinder):
+    """Has the modules in `RENAMED` loaded as usual, and then given their old names."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if not fullname.startswith(_PREFIX) or fullname.removeprefix(_PREFIX) not in RENAMED:
+            return None
+        finders = (each for each in sys.meta_path if not isinstance(each, _AliasFinder))
+        spec = next(filter(None, (each.find_spec(fullname, path, target) for each in finders)), None)
+        if spec is not None and spec.loader is not None:
+            spec.loader = _AliasLoader(spec.loader)
+        return spec
+
+
+class _AliasLoader(Loader):
+    def __init__(self, loader: Loader) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        names = vars(module)
+        for pair in RENAMED[module.__name__.removeprefix(_PREFIX)].split():
+            old, _, new = pair.partition("=")
+            owner, _, member = old.rpartition(".")
+            if owner:
+                setattr(names[owner], member, property(attrgetter(new)))
+            else:
+                names[old] = names[new]
+                if new in names.get("__all__", ()):
+                    names["__all__"].append(old)
+
+
+sys.meta_path.insert(0, _AliasFinder())
 sys.meta_path.append(_Importer())

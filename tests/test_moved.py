@@ -8,7 +8,13 @@ from importlib import import_module
 
 import pytest
 
-from crescando._moved import MOVED
+import crescando
+from crescando._moved import MOVED, RENAMED
+from crescando.engine import KvEngine
+from crescando.engine.plugin import capabilities
+from crescando.engine.scan import ScanEngine
+from crescando.testing.conformance import check_engine
+from crescando.types import FULL_RING
 
 RELEASED = {
     "cluster:open": "cluster.embedded",
@@ -68,3 +74,64 @@ def test_unknown_names_are_still_errors():
     with pytest.raises(ModuleNotFoundError):
         import_module("crescando.engine.missing")
     assert not hasattr(import_module("crescando.cluster"), "missing")
+
+
+def test_every_renamed_name_is_an_alias():
+    for path, pairs in RENAMED.items():
+        module = import_module(f"crescando.{path}")
+        for old, new in (pair.split("=") for pair in pairs.split() if "." not in pair):
+            assert getattr(module, old) is getattr(module, new), f"{path}.{old}"
+
+
+def test_renamed_names_work_through_old_paths_and_star_imports():
+    names = {}
+    exec("from crescando.engine import *\nfrom crescando.client.flight import Desk", names)
+    assert names["Piece"] is names["TransferChunk"]
+    assert names["Desk"].__name__ == "Dispatcher"
+
+
+@pytest.mark.parametrize("kind", [KvEngine, ScanEngine])
+def test_built_in_engines_take_their_released_methods(kind):
+    with crescando.open() as store:
+        schema = store.create_table("t", like={"k": [1]}, primary_key="k").schema
+    engine = kind()
+    engine.set_arcs(arcs=(FULL_RING,))
+    engine.create_table(schema)
+    snapshot = engine.image((FULL_RING,))
+    assert (snapshot.n_pieces, snapshot.piece) == (snapshot.n_chunks, snapshot.chunk)
+    engine.set_arcs(())
+    assert type(engine.beside(arcs=(FULL_RING,))) is kind
+
+
+class OldSnapshot:
+    def __init__(self, inner):
+        self.n_pieces, self.piece = inner.n_chunks, inner.chunk
+        self.n_rows, self.n_bytes, self.close = inner.n_rows, inner.n_bytes, inner.close
+
+
+class OldEngine:
+    """An engine plug-in that knows only the released names."""
+
+    def __init__(self, workers, inner=None):
+        self.inner = inner = inner or KvEngine()
+        self.set_arcs, self.take_in = inner.set_ranges, inner.import_chunk
+        for name in ("create_table", "drop_table", "alter_table", "execute", "statistics", "weigh", "digest"):
+            setattr(self, name, getattr(inner, name))
+
+    def image(self, scope):
+        return OldSnapshot(self.inner.image(scope))
+
+    def beside(self, arcs):
+        return OldEngine(None, self.inner.shadow(arcs))
+
+    def adopt(self, other):
+        self.inner.adopt(other.inner)
+
+
+def test_engine_plugin_with_the_released_names_conforms():
+    assert check_engine(OldEngine, seeds=[0]) == {"migration"}
+
+
+@pytest.mark.parametrize("name", ["beside", "shadow"])
+def test_subclass_of_an_engine_may_withdraw_a_method_by_either_name(name):
+    assert "migration" not in capabilities(type("Fixed", (KvEngine,), {name: None})())

@@ -599,8 +599,8 @@ class Session:
         ...     with store.pin("seats") as pinned:
         ...         _ = seats.delete(None).result()
         ...         for part in pinned.parts("seats"):
-        ...             for piece in store.read_pinned(pinned.ticket, part, where="no > 7"):
-        ...                 print(piece.rows())
+        ...             for page in store.read_pinned(pinned.ticket, part, where="no > 7"):
+        ...                 print(page.rows())
         [(8, '9F')]
         """
         return pin(self._dispatcher, tables, lease_s, timeout_s)

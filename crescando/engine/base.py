@@ -255,7 +255,7 @@ class TransferChunk(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
 class Image(Protocol):
     """A range snapshot: the rows of some key ranges, unaffected by later writes and read in numbered chunks.
 
-    It includes the rows staged in those ranges and the load records. ``n_rows``, ``n_bytes`` and ``n_pieces``
+    It includes the rows staged in those ranges and the load records. ``n_rows``, ``n_bytes`` and ``n_chunks``
     are its row count, approximate size and chunk count.
     """
 
@@ -426,7 +426,7 @@ class Migration(Protocol):
     """The capability to copy key ranges, for moves, healing and data directories.
 
     The sender takes a range snapshot with `image`. The receiver creates a `shadow` engine, passes it each
-    chunk with `take_in`, replays the later operations on it, and merges it with `adopt`.
+    chunk with `import_chunk`, replays the later operations on it, and merges it with `adopt`.
     """
 
     def image(self, scope: Scope) -> Image:

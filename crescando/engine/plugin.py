@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from crescando._moved import implemented_name
 from crescando.engine.base import (
     BasicEngine,
     BulkLoad,
@@ -44,7 +45,8 @@ _RETURN_HANDLES = frozenset({"image", "pin", "read"})
 
 def missing_methods(engine: object, contract: type) -> list[str]:
     """Return the methods of a protocol that an engine lacks or has set to None."""
-    return [name for name in vars(contract) if name[0] != "_" and not callable(getattr(engine, name, None))]
+    names = (name for name in vars(contract) if name[0] != "_")
+    return [name for name in names if not callable(getattr(engine, implemented_name(engine, name), None))]
 
 
 def capabilities(engine: object) -> frozenset[str]:
@@ -83,12 +85,12 @@ class _PluginProxy:
         self._plugin = plugin
 
     def __getattr__(self, name: str) -> Any:
-        member = getattr(self._inner, name)
+        member = getattr(self._inner, implemented_name(self._inner, name))
         return partial(self._call, name) if callable(member) else member
 
     def _call(self, name: str, *arguments: Any) -> Any:
         try:
-            result = getattr(self._inner, name)(*arguments)
+            result = getattr(self._inner, implemented_name(self._inner, name))(*arguments)
         except Exception as error:
             if name == "read" and isinstance(error, StatementError):
                 raise

@@ -127,7 +127,7 @@ class _RowPlan:
         self._length_max = min(1 << 16, bytes_max // len(columns) // 4 - 8)
 
     def request(self, row: Any) -> Request | None:
-        """Return the request, or None if `take_in` must convert the row or report its error."""
+        """Return the request, or None if `convert_rows` must convert the row or report its error."""
         values = list(map(row.__getitem__, self._names) if type(row) is dict else row)
         length_max = self._length_max
         for index, exact, low, high in self._checks:

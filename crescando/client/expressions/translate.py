@@ -1,4 +1,4 @@
-"""Translates a sqlglot tree into an `Expr`, for statements and expression strings alike.
+"""Translates a sqlglot tree into an `Expr`, for both statements and expression strings.
 
 A node is translated only if its class is listed and all its arguments are understood. Anything else is
 rejected with its position, so a newer sqlglot cannot change the meaning of a string. SQL's ``/`` truncates

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando._moved import OldEngineMethods
 from crescando.engine.base import (
     AccessPath,
     Cancelled,
@@ -55,7 +56,7 @@ _COUNTERS = (
 )
 
 
-class KvEngine:
+class KvEngine(OldEngineMethods):
     """The reference implementation of `Engine`, with one Python dict per table.
 
     Parameters
@@ -96,7 +97,7 @@ class KvEngine:
         return other
 
     def import_chunk(self, chunk: TransferChunk) -> None:
-        """Import one chunk of another engine's range snapshot; see `Engine.take_in`."""
+        """Import one chunk of another engine's range snapshot; see `Engine.import_chunk`."""
         if chunk.records is not None:
             self._loads.restore(chunk.records)
             return

@@ -15,6 +15,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando._moved import OldEngineMethods
 from crescando.engine.base import Cancelled, Engine, Explained, Failed, Results, TransferChunk
 from crescando.engine.changes import Captured
 from crescando.engine.columns.sort_keys import Mask
@@ -80,7 +81,7 @@ _COUNTERS = (
 )
 
 
-class ScanEngine:
+class ScanEngine(OldEngineMethods):
     """The shared-scan implementation of `Engine`.
 
     The parameters affect only performance, never results.
@@ -143,7 +144,7 @@ class ScanEngine:
         return other
 
     def import_chunk(self, chunk: TransferChunk) -> None:
-        """Add a chunk transferred from another engine; see `Engine.take_in`."""
+        """Add a chunk transferred from another engine; see `Engine.import_chunk`."""
         if chunk.records is not None:
             self._loads.restore(chunk.records)
             return

@@ -52,7 +52,7 @@ JAVA_MIN = 17
 class CheckResult:
     """The result of one check.
 
-    `what` is its category, such as ``certificates``, and `mend` the suggested fix, if any. The field names
+    `what` is its category, such as ``certificates``, and `fix` the suggested fix, if any. The field names
     are the keys of ``crescando doctor --json``.
     """
 

@@ -20,7 +20,7 @@ SITUATIONS = (
     "duplicate_at_other_borders",
     "live_sender_suspected",
     "full_window_at_suspicion",
-    "trim_beside_joiner",
+    "trim_during_join",
 )
 """The situations that a long soak must reach often enough. The less obvious ones are:
 
@@ -30,7 +30,7 @@ SITUATIONS = (
   has voted in or learned all earlier ones of that ballot.
 - ``two_leaders_deliver``: a leader sends deliveries after one with a higher ballot has.
 - ``duplicate_at_other_borders``: messages are learned again in a submission with different boundaries.
-- ``trim_beside_joiner``: a member trims its log while a live router is waiting to join. Counted once per
+- ``trim_during_join``: a member trims its log while a live router is waiting to join. Counted once per
   joiner.
 """
 
@@ -85,7 +85,7 @@ class SituationCounter:
             # A joiner itself trims only by installing a snapshot.
             if joiner not in self._counted_joiners and self._world.nodes[joiner].is_alive:
                 self._counted_joiners.add(joiner)
-                self._world.count("trim_beside_joiner")
+                self._world.count("trim_during_join")
 
     def before_suspicion(self, victim: ProcessId) -> None:
         """Detect a suspicion submitted while the leader's window is full and waits for the victim."""

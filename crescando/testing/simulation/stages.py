@@ -26,7 +26,7 @@ from crescando.types import KeyRange, ProcessId, Scope
 STEPS = (
     "ordered",
     "image",
-    "first_piece",
+    "first_chunk",
     "half",
     "taken_in",
     "catching_up",
@@ -39,7 +39,7 @@ STEPS = (
 
 - ``ordered``: a router has learned the change; no process has delivered it.
 - ``image``: a sender has taken its range snapshot.
-- ``first_piece``, ``half``: the first chunk, or half of the snapshot, has been read.
+- ``first_chunk``, ``half``: the first chunk, or half of the snapshot, has been read.
 - ``taken_in``: a receiver has all chunks of a transfer.
 - ``catching_up``: it executes the buffered writes.
 - ``caught_up``: its engine has adopted the rows, but `Ready` is not logged yet.
@@ -269,7 +269,7 @@ class WatchedSnapshot:
     def chunk(self, index: int) -> TransferChunk:
         inner, start = self._cuts[index]
         chunk = self.inner.chunk(inner)
-        self._stages.note("first_piece", self._change, self._engine.owner)
+        self._stages.note("first_chunk", self._change, self._engine.owner)
         if 2 * (index + 1) >= self.n_chunks:
             self._stages.note("half", self._change, self._engine.owner)
         rows = slice(start, start + CHUNK_ROWS)
