@@ -75,7 +75,7 @@ def compiling() -> list[str] | None:
 
 
 def load(directory: Path) -> None:
-    """Load and activate the compiled kernels, compiling them into `place` if necessary."""
+    """Load and activate the compiled kernels, compiling them into `directory` if necessary."""
     import numba
 
     from crescando.warming import locator
@@ -89,7 +89,7 @@ def load(directory: Path) -> None:
 
 
 def main(directory: Path, *, waits: bool = True) -> None:
-    """Compile the kernels into `place`. If another process is doing so, wait for it or return."""
+    """Compile the kernels into `directory`. If another process is doing so, wait for it or return."""
     if hasattr(os, "nice"):
         os.nice(10)
     if cache.is_ready(directory):

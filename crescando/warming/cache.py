@@ -60,7 +60,7 @@ def compiler_lock(directory: Path) -> BaseFileLock:
 
 
 def is_ready(directory: Path) -> bool:
-    """Return whether `place` holds every kernel of this installation, undamaged."""
+    """Return whether `directory` holds every kernel of this installation, undamaged."""
     key, checksums = _read_manifest(directory)
     return key == _key() and all(_checksum(directory / name) == each for name, each in checksums.items())
 
@@ -81,7 +81,7 @@ def clear(directory: Path) -> None:
 
 
 def mark_ready(directory: Path) -> None:
-    """Record that `place` is complete."""
+    """Record that `directory` is complete."""
     manifest = {"key": _key(), "files": {path.name: _checksum(path) for path in _files(directory)}}
     draft = directory / f"{_READY}.tmp"
     draft.write_text(json.dumps(manifest))

@@ -50,7 +50,7 @@ class KernelLocator:
 
 
 def install(directory: Path) -> None:
-    """Make numba keep the kernels in `place`."""
+    """Make numba keep the kernels in `directory`."""
     KernelLocator.directory = directory
     implementation: Any = caching.CacheImpl
     if KernelLocator not in implementation._locator_classes:

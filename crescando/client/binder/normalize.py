@@ -45,7 +45,7 @@ class Uncacheable(Exception):  # noqa: N818  # A signal between two functions, n
 def call_key(where: Any, assignments: Any, options: tuple[Any, ...], constants: list[Value]) -> Hashable:
     """Return the cache key of a call's arguments without parsing them, or raise `Uncacheable`.
 
-    Constants of an expression in `where` and of a dict in `assignments` are appended to `found` instead.
+    Constants of an expression in `where` and of a dict in `assignments` are appended to `constants` instead.
     """
     if type(where) is not str and where is not None:
         where = _expression_key(where, constants)

@@ -134,7 +134,7 @@ class Dispatcher:
         self.lock = threading.Lock()
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
-        """The statement cache. Lookups need no lock; add entries with `remember`."""
+        """The statement cache. Lookups need no lock; add entries with `cache`."""
         self.taps: dict[str, Any] = {}
         """The `feeds.tap.Tap` of each table that has had a subscription."""
 

@@ -419,7 +419,7 @@ def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _BatchSource:
-    """The `Source` of `_write_many`, whose requests cannot be rebound one by one."""
+    """The `Rebindable` of `_write_many`, whose requests cannot be rebound one by one."""
 
     plan: WritePlan
 

@@ -91,7 +91,7 @@ class SqlPlan:
 
 
 class RequestPlan(SqlPlan):
-    """A plan that ends in one request. As its `Source`, it plans again if the table changes in flight."""
+    """A plan that ends in one request. As its `Rebindable`, it plans again if the table changes in flight."""
 
     is_immediate = True
     schema: TableSchema
@@ -122,7 +122,7 @@ class RequestPlan(SqlPlan):
         return super().guard_names()
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
-        """See `Source.rebind`."""
+        """See `Rebindable.rebind`."""
         raise NotImplementedError
 
 

@@ -353,7 +353,7 @@ class WritePlan(RequestPlan):
         return compute
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
-        """See `Source.rebind`."""
+        """See `Rebindable.rebind`."""
         new = self.replanned(catalog)
         # The handle already holds the returned columns and the conflict rule.
         if new._result_form() != self._result_form():

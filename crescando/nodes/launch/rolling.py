@@ -58,7 +58,7 @@ class RollingRestart:
     Parameters
     ----------
     file : ClusterFile
-    look : callable
+    fetch_health : callable
         Polls every node.
     restart : callable
         Causes a node to stop and start again; need not wait for either.

@@ -49,7 +49,7 @@ class StartFollowing:
 
 @dataclass(frozen=True, slots=True)
 class ReadCut:
-    """A delivered `Cut`."""
+    """A delivered `FeedCut`."""
 
     position: int
     sender: ProcessId

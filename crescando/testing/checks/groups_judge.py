@@ -1,7 +1,7 @@
-"""An independent implementation of the `Groups` Config, used as its test oracle.
+"""An independent implementation of the `GroupsConfig`, used as its test oracle.
 
-It shares no code with `Groups`, not even message decoding, and searches exhaustively where `Groups`
-calculates.
+It shares no code with `GroupsConfig`, not even message decoding, and searches exhaustively instead of
+calculating.
 """
 
 from __future__ import annotations

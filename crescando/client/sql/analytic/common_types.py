@@ -56,6 +56,6 @@ def are_decimals(values: Collection[CompiledField]) -> bool:
 
 
 def typed_constant(value: CompiledField, peer_type: DataType) -> tuple[DataType, Any]:
-    """Return the type and physical value of a constant that is combined with a value of type `near`."""
+    """Return the type and physical value of a constant combined with a value of type `peer_type`."""
     constant = cast(Constant, value.constant)
     return type_constant(constant if peer_type.is_integer else compared(peer_type, constant), peer_type)

@@ -53,7 +53,7 @@ _BASE_MAX = 1 << 62
 
 
 class ComparisonTable:
-    """The `Plan.comparisons` of some groups, with operations identified by their batch index.
+    """The `ShapePlan.comparisons` of some groups, with operations identified by their batch index.
 
     Each entry is (slot, low, high, opcode): a closed interval of keys for the column in that slot. An
     operation's entries are consecutive, and the most selective one *leads*. Operations with an empty interval

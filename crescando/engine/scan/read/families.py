@@ -1,6 +1,6 @@
 """Route the matches of a batch's reads to their collectors.
 
-Shapes with the same `Plan.output` form a *family*, whose results one `Collector` gathers and lays out once.
+Shapes with the same `ShapePlan.output` form a *family*, whose results one `Collector` gathers.
 """
 
 from __future__ import annotations

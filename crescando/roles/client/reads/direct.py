@@ -122,7 +122,7 @@ class DirectReads:
             The connected storage processes.
         offset : callable
             Returns a number that spreads reads over the replicas.
-        hopeless : Exception or None
+        quorum_error : Exception or None
             The error to report while the routers have no quorum.
         """
         result = self.basics.flush(

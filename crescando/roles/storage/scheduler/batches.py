@@ -31,7 +31,7 @@ class OperationBatch(msgspec.Struct, eq=False, gc=False):
         The mean estimated time per operation on arrival, excluding scans.
     arrival : int
         Its sequence number among the queued reads.
-    n_entering : int
+    n_admitted : int
         The length of the prefix that the next cycle takes.
     """
 
