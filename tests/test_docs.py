@@ -6,11 +6,13 @@ import re
 import shlex
 import subprocess
 import sys
+import threading
 from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
 
+import crescando
 from crescando.cli.main import main
 
 ROOT = Path(__file__).parent.parent
@@ -121,3 +123,28 @@ def test_every_invariant_that_the_code_names_is_on_its_page() -> None:
         named |= set(re.findall(r"INV-\d+", path.read_text(encoding="utf-8")))
 
     assert named == listed
+
+
+def test_the_traced_statement_calls_the_functions_that_the_manual_names():
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+    section = page.partition("## The path of an operation")[2].partition("\n## ")[0]
+    named = set(re.findall(r"`([A-Z]\w+\.\w+)`", section))
+    called = set()
+
+    def record(frame, event, argument):
+        called.add(frame.f_code.co_qualname)
+
+    threading.setprofile(record)
+    try:
+        with crescando.open() as store:
+            store.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+            store.sql("INSERT INTO t VALUES (7, 0)")
+            called.clear()
+            sys.setprofile(record)
+            store.sql("UPDATE t SET n = n + 1 WHERE id = ?", [7])
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
+
+    assert len(named) > 15
+    assert named - called == set()
