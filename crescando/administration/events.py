@@ -108,6 +108,7 @@ class EventLog:
         self._changed: Future[None] = Future()
         self._events: deque[Occurrence] = deque()
         self._since: int = NO_POSITION
+        """Events are complete above this position and up to `_upto`, inclusive."""
         self._upto: int = NO_POSITION
         self._polling: set[ProcessId] = set()
         self._gaps: dict[ProcessId, int] = {}

@@ -1,4 +1,8 @@
-"""``crescando restart --rolling``."""
+"""``crescando restart --rolling``: restart nodes one at a time while the cluster stays available.
+
+This module chooses how a node is restarted. `RollingRestart` orders the nodes (storage, supervisors, routers,
+the leader last), waits for readiness after each and stops at the first failure. The timeout is per node.
+"""
 
 from __future__ import annotations
 
@@ -73,10 +77,11 @@ def _restart(args: argparse.Namespace) -> int:
 
 
 def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
+    """Return a function that sends SIGTERM to a node, which the local launcher then starts again."""
     from crescando.nodes.launch.run_directory import find_running
 
     running = find_running(file.name)
-    # Clusters can share a name, and the one that is checked must be the one that is signalled.
+    # Clusters can share a name, so make sure that the running one was started from this cluster file.
     if running is None or running.file != str(file.path.resolve()):
         raise SpecError(
             f"the cluster of {file.path} was not started from this directory; specify how to restart a node, "
@@ -97,6 +102,7 @@ def _by_launcher(file: ClusterFile) -> Callable[[NodeEntry], None]:
 
 
 def _by_command(template: str, timeout_s: float) -> Callable[[NodeEntry], None]:
+    """Return a function that runs the ``--exec`` command with ``{node}`` and ``{host}`` substituted."""
     try:
         words = shlex.split(template)
     except ValueError as error:

@@ -1,11 +1,14 @@
 """The engine-independent part of executing bulk load steps (see `statement.load_steps`).
 
-`LoadExecutor` checks each step against the load records and updates them. A subclass stores the staged rows.
+`LoadExecutor` checks each step against the *load records* (metadata on open loads and committed jobs) and
+updates them. A subclass stores the staged rows. `Commit` applies the rows of the *winning attempts*: the one
+try that counts for each writer. An insert that must fail on a duplicate key uses `Seal` and then `Publish`
+instead, so that conflicts are reported before any row is visible.
 
 Invariants:
 
-- A refused step changes nothing. Refusal never depends on stored rows, so all engines that own a key range
-  agree on it.
+- A refused step changes nothing. Refusing a step, unlike rejecting a row, never depends on stored rows, so
+  all engines that own a key range agree on it.
 - An engine without key ranges has no records; it copies them with the first range that it receives.
 """
 
@@ -61,7 +64,7 @@ _REPORTED: dict[type[LoadWork], tuple[LoadCount, ...]] = {
     Seal: _SEALED,
     Abort: (LoadCount.DISCARDED,),
 }
-"""The counts that each kind of step reports."""
+"""The counts that each kind of step reports; see `LoadCount`. That of `Begin` is always 0."""
 
 
 class StepCounts(ABC):
@@ -177,7 +180,7 @@ class LoadExecutor(ABC, Generic[T, C]):
                 self._abort(records.loads.pop(work.load).begin, counts)
         elif isinstance(work, Seal):
             load, _ = records.check_finish(work, self._schema)
-            if load.sealed_at >= 0:  # A retry after the first result was lost.
+            if load.sealed_at >= 0:  # A repeated seal only reports the reserved rows again.
                 self._count_staged(load.begin, LoadCount.RESERVED, counts)
             else:
                 self._seal(load.begin, work, counts)

@@ -214,10 +214,12 @@ class StagedChunk(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadEnd(msgspec.Struct, frozen=True, gc=False):
-    """A request that ends a bulk load: ``commit``, or ``seal`` followed by ``publish``.
+    """A request that commits a bulk load: ``commit``, or ``seal`` followed by ``publish``.
 
     Attributes
     ----------
+    job, epoch
+        As in `LoadBegin`.
     winners : tuple of (int, int, int, int)
         The partition, attempt, chunk count and row count of each attempt to commit.
     staged : int
@@ -234,10 +236,13 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadBegin(msgspec.Struct, frozen=True, gc=False):
-    """A request that begins a bulk load.
+    """A request that begins a bulk load. It is passed to `Backend.begin_load`, not within a `Request`.
 
-    `table` and `columns` are catalog ids, and `version` is the schema version. `job` and `epoch` identify the
-    load, so that a repeat is detected. `write` is the write mode, and `rule` resolves key conflicts.
+    `table` and `columns` are catalog ids, and `version` is the schema version. `job` names the data and
+    `epoch`
+    numbers the loads of a recurring job, so that a repeat is detected. `write` is a `LoadWrite` value, such
+    as
+    ``insert``, and `rule` a `LoadRule` value, which resolves key conflicts.
     """
 
     table: int
@@ -268,25 +273,29 @@ which every process that accepts client messages needs room.
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """One data operation, write batch or load step, ready to be submitted."""
+    """An operation that is ready to be submitted, in one of these forms:
+
+    - A read or write: `shape` and `parameters`.
+    - A write batch: its first write as above, and the others in `steps`.
+    - A transaction's commit: all checks and writes in `steps`, and its `CommitCertificate` in `entry`.
+    - A change feed's read: the feed's encoded request in `entry`.
+    - A load step: `load`, which the client core replaces with the `entry` to log.
+    """
 
     shape: Shape
     parameters: Any
-    """A tuple of constants or columns, or one `Row`."""
+    """A tuple of constants or columns, or the `engine.statement.shape.Row` of a one-row insert."""
     ranges: tuple[KeyRange, ...]
     """Disjoint, ascending ring ranges that the operation can touch; never empty."""
     isolation: Isolation = "sequential"
     """Applies to reads; a write is always sequential."""
     steps: tuple[BatchStep, ...] = ()
-    """The writes of a write batch after the first."""
     load: StagedChunk | LoadEnd | None = None
     """Set for a step of a bulk load. `shape` then only identifies the table."""
     entry: bytes = b""
-    """An encoded payload that replaces the shape and parameters: a load step's log entry, a feed's cut (a
-    read), or the certificate of a commit, whose steps are then all in `steps`.
-    """
+    """An encoded payload that is logged in place of the shape and parameters."""
     is_config: bool = False
-    """Whether `entry` is a configuration message."""
+    """Whether `entry` is a configuration message, as it is for a `LoadEnd`."""
     schema: TableSchema | None = None
     """The schema to which it was bound. Not sent; the client checks it, since a new cluster reuses ids."""
 

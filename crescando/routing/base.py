@@ -120,6 +120,7 @@ class VectorConfig(Config, Protocol):
 
 
 _FIRST = np.zeros(1, np.int64)
+"""The shared `Routes.group` of a single message."""
 _FIRST.flags.writeable = False
 
 
@@ -179,7 +180,7 @@ def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | 
         # The same message may both add a process and declare it failed.
         non_members = _non_members(after, _non_members(config, suspected))
         return _non_member_refusal(config, non_members) if non_members else (after, suspected)
-    except Exception as error:  # noqa: BLE001  # A plug-in may raise anything, and was asked before.
+    except Exception as error:  # noqa: BLE001  # Even `Refusal`, which only `destset` may raise.
         return _error_refusal(config, error)
 
 
@@ -240,7 +241,7 @@ class StableEvent(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ExpelledEvent:
-    """Reports that this process was expelled at `position`. Its messages above `learned` are void.
+    """Reports that this process was expelled at `position`. Its messages numbered above `learned` are void.
 
     If `is_outdated` is true, the process is still a member but must stop because it lost the state that it
     confirmed up to `position`. In that case, none of its messages is known to be void.
@@ -286,8 +287,11 @@ MulticastEvent = Delivery | StableEvent | ExpelledEvent | ReadsEvent
 class Multicast(Protocol):
     """An application process's multicast endpoint, which submits and delivers messages.
 
-    An implementation guarantees *correct routing* (valid, minimal, complete, gap-free, submit-ordered,
-    delivery-ordered and terminated) and *quiescence*.
+    An implementation guarantees *correct routing*, which `testing.checks.checkers` verifies:
+
+    - The log holds only submitted messages, in each sender's order and without gaps.
+    - A message is delivered only to its destset, to every live process in it, and in log order.
+    - Every message of a live sender gets an outcome, after which no work remains for it (*quiescence*).
     """
 
     @property
@@ -333,7 +337,11 @@ class Multicast(Protocol):
         ...
 
     def lift_credit(self, lift: bool) -> None:
-        """Keep delivering while confirmations are withheld; called only while a commit awaits votes."""
+        """Ask for deliveries beyond this process's credit, or stop doing so.
+
+        A storage process that pauses to certify a commit withholds confirmations, but must still receive the
+        votes.
+        """
         ...
 
     def take_events(self) -> list[MulticastEvent]:

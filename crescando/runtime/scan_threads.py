@@ -20,11 +20,11 @@ from crescando.runtime.affinity import ThreadAffinity
 T = TypeVar("T")
 
 _local = threading.local()
-"""Per thread, `helped_s`: the total CPU time by which its helpers have outlasted it."""
+"""Per thread, `helped_s`: over all its jobs, the CPU time that the busiest thread used beyond its own."""
 
 
 def worked_s() -> float:
-    """Return the calling thread's CPU time, plus the time by which its helpers have outlasted it."""
+    """Return the CPU time on the calling thread's critical path: its own, plus `helped_s`."""
     return time.thread_time() + float(getattr(_local, "helped_s", 0.0))
 
 
@@ -53,7 +53,7 @@ class ScanThreads:
         return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
-        """Queue work and its callback. Neither runs after `close`."""
+        """Queue work and its callback. Work that has not started by `close` is dropped without a callback."""
         self._work.put((work, done))
 
     def close(self, timeout_s: float) -> None:
@@ -95,6 +95,7 @@ class HelperPool:
         self.width = width
         self._jobs: SimpleQueue[_Job[Any] | None] = SimpleQueue()
         self._affinities: list[ThreadAffinity] = []
+        """One per helper, used to wake it on a CPU other than the caller's."""
         self._helpers = [
             threading.Thread(
                 target=_run_helper,
@@ -176,7 +177,7 @@ class _Job(Generic[T]):
             self._done.put(None)
 
     def results(self) -> list[T]:
-        """Wait for all tasks; return their results, or raise the exception of the first that failed."""
+        """Wait for all tasks; return their results, or raise the exception of the lowest failed index."""
         for _ in self._tasks:
             self._done.get()
         if self._errors:

@@ -1,7 +1,8 @@
-"""The driver's current ``CRESCANDO_URL`` and ``CRESCANDO_TLS``, as seen from Spark's planner processes.
+"""Pass the Spark driver's current ``CRESCANDO_URL`` and ``CRESCANDO_TLS`` to Spark's planner processes.
 
-Planners inherit the environment that the JVM started with, so they miss later changes. They ask
-the driver instead, over a local socket in a private directory.
+Planners are the Python workers that plan a data source's reads and writes. They inherit the environment that
+the JVM started with, so they miss later changes. They query the driver instead, over a local socket whose
+address it stores in a file (see `spark.files.once`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ ENVIRONMENT = {"url": "CRESCANDO_URL", "tls": "CRESCANDO_TLS"}
 REPLY_S = 60.0
 
 _ADDRESS = "driver"
+"""The key under which the listener's address is stored."""
 
 
 def local_defaults() -> dict[str, str]:
@@ -34,7 +36,7 @@ def local_defaults() -> dict[str, str]:
 
 
 def publish() -> None:
-    """Make this process's variables available to the planners of the running application."""
+    """Start the driver's listener and store its address; called when a `configure`d session is created."""
     once(_ADDRESS, lambda: _serve(os.getpid()))
 
 
@@ -54,6 +56,8 @@ def _serve(pid: int) -> str:
 
 def driver_defaults(given: Mapping[str, object]) -> dict[str, str]:
     """Return, in a planner, the driver's defaults for the options that are not given.
+
+    If the driver has not called `publish`, use this process's environment and log a warning.
 
     Raises
     ------

@@ -15,7 +15,10 @@ from crescando.transport.base import QUEUE_BYTES, Channel, Endpoint, Transport, 
 from crescando.types import ProcessId
 
 QUEUE_MAX = 65_536
-"""Limit on messages in flight in one direction; far above what flow control allows."""
+"""Limit on undelivered messages in one direction; far above what flow control allows.
+
+A send beyond this limit or `QUEUE_BYTES` closes the connection.
+"""
 
 SIZE_CHECK_MIN = 16
 """Sizes are not estimated while an inbox is shorter than this, because its process is keeping up."""
@@ -74,7 +77,7 @@ class _Inbox:
 
 
 class InProcessChannel(Channel):
-    """One end of an in-process connection."""
+    """One end of an in-process connection. `inbox` is the owner's; `send` appends to the other end's."""
 
     def __init__(self, hub: InProcessHub, owner: ProcessId, peer: ProcessId, inbox: _Inbox) -> None:
         self.peer = peer
@@ -110,7 +113,10 @@ class InProcessChannel(Channel):
             other._end()
 
     def _has_room_for(self, message: Any) -> bool:
-        """Count a message towards the queue limits, which reset whenever the inbox is drained."""
+        """Count an incoming message, or return False if the queue limits are exceeded.
+
+        The counts restart whenever the inbox is drained, which `_counted_since` detects.
+        """
         if self._counted_since != self.inbox.n_drained:
             self._counted_since = self.inbox.n_drained
             self._n_queued = self._queued_bytes = self._largest = 0

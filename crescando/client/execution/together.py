@@ -31,13 +31,17 @@ class TableChangedError(StatementError, SchemaChanged):
 
 
 def are_consecutive(positions: Sequence[int]) -> bool:
-    """Return whether no other operation lies between some log positions."""
+    """Return whether log positions have no gap; those of different instances normally have one."""
     return max(positions) - min(positions) < len(positions)
 
 
 class ConsistentReads:
-    """Takes the place of a `SentOperation` in a `ReadHandle` of several reads. Each wait sends them anew."""
+    """Several reads that a `ReadHandle` treats as one `SentOperation`.
 
+    Nothing is sent until the handle waits, and each wait sends the reads again.
+    """
+
+    # Attributes of `SentOperation` that handles read; `_value` stays None, so no result is ever ready.
     number = 0
     _value = None
 
@@ -47,7 +51,7 @@ class ConsistentReads:
         self._is_cancelled = False
 
     def done(self) -> bool:
-        """Return True, so that the handle waits through `outcome_steps`."""
+        """Return True although nothing was sent: there is no promise to wait for before `outcome_steps`."""
         return True
 
     def cancel(self) -> None:
@@ -57,7 +61,10 @@ class ConsistentReads:
             self._backend.cancel(waiting)
 
     def outcome_steps(self) -> Steps[list[ReadOutcome]]:
-        """Send the reads and return their outcomes."""
+        """Send the reads until their positions are consecutive, yielding each promise to wait for.
+
+        Return their outcomes, or raise `ConflictError` after `ATTEMPTS` attempts.
+        """
         for _ in range(ATTEMPTS):
             sent = tuple(Pending() for _ in self._requests)
             self._backend.submit_batch(self._requests, sent)

@@ -1,4 +1,7 @@
-"""Run a function in new transactions until one commits or the deadline passes."""
+"""Run a function in new transactions until one commits or the deadline passes.
+
+`home` is the session's own dispatcher, which each attempt wraps in a `TransactionDispatcher`.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +43,15 @@ class RetryPolicy:
         """Begin the next attempt."""
         dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s)
         if self._timeout_s < self._home.timeout_s:
-            # Handles wait for the session's timeout, which would outlast the deadline.
+            # A handle waits for the session's longer timeout, so a timer must enforce the deadline.
             self._watch(weakref.ref(dispatcher), WATCH_S)
         return dispatcher
 
     def _watch(self, attempt: weakref.ref[TransactionDispatcher], pause_s: float) -> None:
-        """Expire an attempt at the deadline. Growing pauses keep timers from outliving short attempts."""
+        """Expire an attempt at the deadline, checking at doubling intervals until it ends.
+
+        Timers cannot be cancelled, so one set for the deadline would remain long after a short attempt.
+        """
         dispatcher, left_s = attempt(), self._end_s - time.monotonic()
         if dispatcher is None or dispatcher.is_ended:
             return
@@ -89,7 +95,7 @@ class RetryPolicy:
 
 
 def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
-    """Run the steps that end a transaction, blocking until they are done."""
+    """Block on the steps that end a transaction, and roll it back unless its commit was sent."""
     try:
         return wait(steps, timeout_s, what=_WHAT, flush=dispatcher.backend.flush)
     except DeadlineError as error:

@@ -1,4 +1,4 @@
-"""Makes all subqueries of a write read the same log position.
+"""Make the subqueries of a write see one database state, by reading at consecutive log positions.
 
 Subqueries do not depend on each other. Each is first started only to collect its reads, which are then sent
 together. When the write runs its subqueries, they receive these outcomes instead of reading again.
@@ -23,7 +23,10 @@ from crescando.protocol.requests import ReadOutcome, Request
 def run_at_one_position(
     write: SqlPlan, subqueries: Iterable[SqlPlan], run: StatementRun, params: Params
 ) -> Any:
-    """Execute a write whose subqueries all read the same log position."""
+    """Execute a write after reading its subqueries together.
+
+    If that read fails or is lost, the subqueries run separately and may see different states.
+    """
     dispatcher = run.dispatcher
     try:
         run.dispatcher = collector = _ReadCollector(dispatcher)
@@ -32,7 +35,7 @@ def run_at_one_position(
                 each.run(run, params)
         run.dispatcher, requests = dispatcher, collector.requests
         if len(requests) > 1:
-            # Run separately, a subquery reports its own error, or reads an oversized table in pages.
+            # The fallback lets each subquery report its own error, or read an oversized table in pages.
             with suppress(ReadFailedError, ReadLostError):
                 outcomes = run.track(read_together(dispatcher, requests)).result(run.left_s)
                 run.dispatcher = _Replayer(run, requests, outcomes)

@@ -1,7 +1,7 @@
-"""Vectorised building blocks of grouping: numbering distinct rows, and choosing each group's extreme row.
+"""Vectorised building blocks of grouping: assigning group ids, and choosing each group's extreme row.
 
-No hashing is involved, so rows share a number only if all their values are equal, where NULL equals NULL, NaN
-equals NaN and 0.0 equals -0.0. Numbers follow the sort order of the integer keys, not the order of the rows.
+No hashing is involved, so rows share an id only if all their values are equal, where NULL equals NULL, NaN
+equals NaN and 0.0 equals -0.0. Ids follow the sort order of the integer keys, not the order of the rows.
 """
 
 from __future__ import annotations
@@ -25,10 +25,7 @@ def equality_keys(value: Value) -> list[I64]:
 
 
 def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
-    """Number the distinct rows of one or more integer columns.
-
-    Return the first row of each distinct combination, and each row's number.
-    """
+    """Group the rows of integer columns; return each group's first row and each row's group id."""
     if len(columns[0]) == 0:
         none = np.zeros(0, np.int64)
         return none, none
@@ -56,6 +53,7 @@ def _rebase(column: I64) -> tuple[I64, int]:
 
 
 def _densify(number: I64, span: int) -> tuple[I64, I64]:
+    """Factorise one column of values below `span`, by a lookup table or, if it is sparse, by sorting."""
     n = len(number)
     if span > 16 * n + 1024:
         _, first, dense = np.unique(number, return_index=True, return_inverse=True)
@@ -64,13 +62,13 @@ def _densify(number: I64, span: int) -> tuple[I64, I64]:
     seen[number] = True
     dense = (np.cumsum(seen) - 1)[number]
     first = np.empty(int(np.count_nonzero(seen)), np.int64)
-    # Assign in reverse: the last assignment wins, so each number gets its first row.
+    # Assign in reverse: the last assignment wins, so each group gets its first row.
     first[dense[::-1]] = np.arange(n - 1, -1, -1)
     return first, dense
 
 
 def extreme_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:
-    """Return for each non-empty group the first row with its least or greatest key."""
+    """Return the first row with the least or greatest key of each group. Empty groups are omitted."""
     best = np.full(n_groups, KEY_MIN if greatest else KEY_MAX, np.int64)
     (np.maximum if greatest else np.minimum).at(best, groups, keys)
     at = (keys == best[groups]).nonzero()[0]

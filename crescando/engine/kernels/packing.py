@@ -1,5 +1,7 @@
-"""Kernels for frame-of-reference encoding, which stores a value as the narrow number ``(value - base) /
-scale``.
+"""NumPy versions of the kernels for frame-of-reference encoding; `packing_compiled` has the compiled ones.
+
+A column *value* is stored as the narrow *number* ``(value - base) / scale``. The ``pack`` functions encode,
+and the ``widen`` functions decode.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from crescando.engine.kernels.base import I64, Mask, kernel
 
 @kernel
 def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> None:
-    """Write ``numbers / divisor`` as floats, with a single rounding."""
+    """Decode floats stored as scaled integers: write ``numbers / divisor``, with a single rounding."""
     np.copyto(into, numbers)
     into /= divisor
 

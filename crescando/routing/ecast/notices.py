@@ -44,9 +44,11 @@ def stable_notices(
     acknowledged: Mapping[ProcessId, int],
     credit: int,
 ) -> list[tuple[ProcessId, Stable]]:
-    """Return a notice for each sender that has a new outcome or has departed.
+    """Return a notice for each sender that has a new outcome or is no longer a member.
 
-    `acknowledged` is the number up to which each sender has confirmed receiving its outcomes.
+    `acknowledged` is the message number up to which each sender has confirmed receiving its outcomes.
+    `credit` is
+    the number of unstable bytes that each may have.
     """
     notices: list[tuple[ProcessId, Stable]] = []
     for sender in senders:
@@ -62,7 +64,11 @@ def stable_notices(
 
 
 def follower_notice(learned: int, window: SendWindow[C], refusing: RefusedInstances) -> StableUpTo:
-    """Return the notice that lets followers drop the stable instances up to `learned`."""
+    """Return the notice that lets followers drop all instances up to `learned`, except the unstable ones.
+
+    The stable instances need not be a prefix. The notice also carries the facts about losses, refusals and
+    destinations that a follower cannot derive after dropping them.
+    """
     return StableUpTo(
         instance=learned,
         lost=tuple((sender, n) for sender, numbers in window.lost.items() for n in sorted(numbers)),

@@ -1,5 +1,8 @@
 """Queue the leader's incoming submissions and combine them fairly into consensus proposals.
 
+Here a *turn* is one sender's contribution to a batch. A proposal is *open* until it is learned. A destination
+is *slow* while it has more than `RouterLimits.lag_bytes` unconfirmed.
+
 Sources: RB13 §5.5 (congestion control); fair queueing with two lists, of new and of backlogged senders.
 
 Invariants:
@@ -72,11 +75,13 @@ class Proposer(Generic[C]):
         self._backlogged: Turns = OrderedDict()
         self._blocked: dict[ProcessId, None] = {}
         self._blocked_by: tuple[frozenset[ProcessId], C | None] = (frozenset(), None)
+        # Totals over the queues of the senders that are not blocked.
         self._ready_messages = 0
         self._ready_bytes = 0
         self._owes_turn = False
         self._taken: dict[ProcessId, int] = {}
         self._open: deque[tuple[int, int]] = deque()
+        """The data bytes and configuration bytes of each open proposal, oldest first."""
         self._open_data = self._open_config = 0
         for batch in broadcast.open_values():
             self._count_open(*_sizes(batch))
@@ -84,7 +89,7 @@ class Proposer(Generic[C]):
                 self._taken[submission.sender] = submission.last
 
     def taken(self, sender: ProcessId) -> int:
-        """Return a sender's last number that is queued or proposed, or 0."""
+        """Return the number of a sender's last queued or proposed message, or 0."""
         return self._taken.get(sender, 0)
 
     @property
@@ -192,6 +197,7 @@ class Proposer(Generic[C]):
         return proposed
 
     def _should_propose(self) -> bool:
+        """Propose at once if no instance is open; otherwise let a batch grow to the eager thresholds."""
         if not self._ready_messages or not self.broadcast.n_open:
             return self._ready_messages > 0
         return (

@@ -1,13 +1,16 @@
 """Plan the ring changes that replace failed storage processes (RB13 §6.5).
 
-The supervisor calls `RingHealer` and submits the result. Planning has no state of its own.
+The supervisor calls `RingHealer` and submits the result. Planning has no state of its own. A *failed* process
+has been expelled; an *unresponsive* one (`Rubberband.pending`) remains a member as a last replica.
 
 Invariants:
 
 - Failed members are looked up on the *target* ring, after all queued changes. A process whose repair has
   begun is therefore not repaired twice, but is retried if that change is dropped.
-- A repair is planned for the current layout. If another change is logged first, it is refused and replanned.
-- No repair lowers the configured replication, violates the placement or involves an unresponsive process.
+- A repair names the layout version that it was planned for. If another change is logged first, the repair is
+  refused and replanned.
+- No repair lowers the configured replication, violates the placement rule or involves an unresponsive
+  process.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
 
 STEPS_MAX = 2_000
-"""Search limit for one plan. It is low, because planning blocks the supervisor's message handling."""
+"""Search steps for one transfer plan. Few, because planning blocks the supervisor's message handling."""
 
 PLACEHOLDER_ID = MessageId(ProcessId("super", "healer"), 0)
 """Stands in for the message id while a planned change is validated."""
@@ -59,14 +62,14 @@ def failed_members(config: Rubberband) -> tuple[FailedMember, ...]:
 
 
 def obstacle(config: Rubberband) -> str:
-    """Return why the placement keeps a failed process from being replaced, or an empty string."""
+    """Return why the placement rule keeps a failed process from being replaced, or an empty string."""
     if config.placement is None:
         return ""
     for _, process in failed_members(config):
         try:
             problems = [config.violation(Replace(process, by)) for by in config.standbys]
         except PluginError as error:
-            # Clients can read the status without having the plug-in.
+            # A client that reads the status may not have the placement plug-in installed.
             return f"cannot determine which standbys may replace {process.node}: {error}"
         if all(problems):
             reason = problems[0] if problems else f"there is no standby that {config.placement} allows"
@@ -97,12 +100,16 @@ class RingHealer:
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NO_ATTEMPTS,
     ) -> Reconfigure | None:
-        """Return the change that repairs the most urgent failure that can be repaired, or None.
+        """Return the repair of the most urgent failure for which one can be planned, or None.
+
+        Each failure has at most one candidate: replacement by the least tried standby or, only if no standby
+        is
+        eligible, removal from the ring.
 
         Parameters
         ----------
         may_shrink : frozenset of ProcessId
-            Failed processes that may be removed from the ring if no standby is available.
+            Failed processes that may be removed from the ring.
         avoided : frozenset of ProcessId
             Standbys not to use, because they are full or not responding.
         tried : mapping

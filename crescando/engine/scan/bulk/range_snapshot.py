@@ -45,7 +45,10 @@ SLICE_ROWS = 1 << 10
 
 
 class _RowSpan(NamedTuple):
-    """Consecutive rows of a segment snapshot, including any that are deleted or outside `scope`."""
+    """Consecutive rows of a segment snapshot, including any that are deleted or outside `scope`.
+
+    A `scope` of None covers the whole segment.
+    """
 
     snapshot: SegmentSnapshot
     start: int
@@ -73,6 +76,7 @@ class RowsSnapshot:
         ]
         self.snapshots = [snapshot for snapshot, _ in chosen]
         self.n_rows = 0
+        # The ring position, plus a value and a validity flag per column.
         fixed_bytes = 8 + sum(PHYSICAL[kind].itemsize + 1 for _, kind in self._types)
         # A chunk carries each string once, so a small dictionary costs less per row.
         string_bytes = (
@@ -164,9 +168,9 @@ class RowsSnapshot:
 
 
 class ScanRangeSnapshot:
-    """A snapshot of all tables within a scope; see `engine.base.Image`.
+    """A snapshot of all tables within a scope; implements `engine.base.Image`.
 
-    The load records, if there are any, form the first chunk.
+    The bulk load records, if there are any, form the first chunk.
     """
 
     def __init__(self, tables: Iterable[ScanTable], scope: Scope, records: LoadRecords) -> None:

@@ -2,11 +2,12 @@
 
 Invariants:
 
-- A read waits until its session's earlier writes have their outcomes, so that what it must see is a log
-  position. A replica answers only after it has executed up to that position.
+- A read waits for the outcomes of its session's earlier writes. It then carries the highest log position that
+  the session has observed, and a replica answers only after executing up to that position.
 - An attempt fails if a replica refuses it, disconnects or times out. The retry chooses replicas again, by the
   newest Config and by their latency rank.
-- A read fails at its deadline or, if the routers have no quorum, as soon as one attempt has failed.
+- A read fails at its deadline, or if a fresh Config refuses it. If the routers have no quorum, it fails as
+  soon as it needs a retry or a Config.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ class BasicReader(RetryingReader):
         self._offsets = ReplicaOffsets(me.incarnation + 1)
         self._ranks = ReplicaRanks()
         self._doubted_at_reply: int | None = None
-        """The number of Config replies received when a write last ended without a known position."""
+        """`config_cache.n_replies` when a write last ended without a known position.
+
+        Reads wait for a later reply, because the leader's position in it is an upper bound on the write's.
+        """
 
     def on_write_position_unknown(self) -> None:
         """Note that a write's position is unknown, so that reads first ask the leader for a bound on it."""
@@ -100,7 +104,11 @@ class BasicReader(RetryingReader):
         reachable: Collection[ProcessId],
         quorum_error: Exception | None,
     ) -> FlushResult:
-        """Send the reads that are ready, and fail those that cannot succeed; see `DirectReads.flush`."""
+        """Send the reads that are ready, and fail those that cannot succeed; see `DirectReads.flush`.
+
+        `lowest` is the number of the session's first operation without an outcome, and `seen` the highest log
+        position that it has observed.
+        """
         result = FlushResult()
         if self._in_flight or self._waiting or self._delayed:
             self._requeue(now_s)

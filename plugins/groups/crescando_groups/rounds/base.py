@@ -1,7 +1,9 @@
-"""The part of a round-based protocol that runs within one group.
+"""The part of a round-based atomic multicast protocol that runs within one group.
 
-In each round, every group seals a *bundle* (batch) of its members' messages, and an `Exchange` combines the
-bundles of all groups. A *local* message addresses only its sender's group and needs no round.
+A *group* is a set of members with its own consensus log. In each round, every group *seals* (closes) a
+*bundle* of its members' messages, and an `Exchange` combines the bundles of all groups. A *local* message
+addresses only its sender's group and needs no round. An optional `Schedule` pipelines rounds by deciding
+when each is sealed and delivered.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ Value = Message | int
 class RoundProtocol(GroupMulticast):
     """Executes the group's log, whose markers fix the order of local messages relative to rounds.
 
-    A local message is delivered at its position in the log; any other joins the next bundle. Execution
+    A local message is delivered at its position in the log; any other waits for a bundle. Execution
     waits at a delivery marker until the round is complete. Without a schedule, rounds do not overlap and
     the marker that seals a bundle also delivers its round.
 
@@ -42,6 +44,7 @@ class RoundProtocol(GroupMulticast):
         self.n_sealed = self.n_delivered = 0
         self._decided: deque[Value] = deque()
         self._bundle: deque[Message] = deque()
+        # The last markers that this member submitted, which may not be decided yet.
         self._last_seal = self._last_delivery = 0
         members = context.topology.groups[context.group]
         self._log: Log[Value] = Log(context, "log", members, Value, self._decided.extend)
@@ -52,6 +55,7 @@ class RoundProtocol(GroupMulticast):
         self._log.submit(message)
 
     def _step(self) -> float | None:
+        """Execute the decided values and, as the leader, submit markers; return the next wake-up time."""
         while self._decided:
             if not self._execute(self._decided[0]):
                 return None
@@ -88,6 +92,10 @@ class RoundProtocol(GroupMulticast):
         return bundle
 
     def _submit_markers(self) -> float | None:
+        """Submit the markers that are due, and return when the next one is.
+
+        A bundle is sealed if messages are waiting or the exchange needs one, even an empty one.
+        """
         schedule, now_s, wakes = self._schedule, self.context.now_s, []
         if self._last_seal <= self.n_sealed and (self._bundle or self.exchange.is_wanted):
             if schedule and now_s < schedule.seal_at_s:
