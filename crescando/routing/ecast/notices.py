@@ -47,8 +47,7 @@ def stable_notices(
     """Return a notice for each sender that has a new outcome or is no longer a member.
 
     `acknowledged` is the message number up to which each sender has confirmed receiving its outcomes.
-    `credit` is
-    the number of unstable bytes that each may have.
+    `credit` is the number of unstable bytes that each may have.
     """
     notices: list[tuple[ProcessId, Stable]] = []
     for sender in senders:

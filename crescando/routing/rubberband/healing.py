@@ -103,8 +103,7 @@ class RingHealer:
         """Return the repair of the most urgent failure for which one can be planned, or None.
 
         Each failure has at most one candidate: replacement by the least tried standby or, only if no standby
-        is
-        eligible, removal from the ring.
+        is eligible, removal from the ring.
 
         Parameters
         ----------
