@@ -1,4 +1,8 @@
-"""Change capture for change feeds: the rows that writes changed, with their old and new values."""
+"""Change capture for change feeds: the rows that writes changed, with their old and new values.
+
+An engine that implements `ChangeCapture` records `Events` while it executes. The storage role collects them
+and keeps them in the table's *change log*, from which it serves subscribers.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
 """Vectorised MessagePack decoding of operation payloads into parameter columns.
 
 A storage process uses this for large deliveries, to avoid a Python object per operation. It handles the
-output of `encode_call` for single operations with scalar parameters. For any other input the functions
-return None, and the caller decodes the payloads one at a time.
+output of `statement.shape.encode_call` (a *call*) for single operations with scalar parameters. For any other
+input the functions return None, and the caller decodes the payloads one at a time.
 
-A *marker* is the first byte of a MessagePack value. Out-of-bounds reads are always detected: every value
-must begin inside its payload, and the last value must end exactly where the payload does.
+A *marker* is the first byte of a MessagePack value. Out-of-bounds reads are always detected: every value must
+begin inside its payload, and the last value must end exactly where the payload does.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from crescando.schema import DataType
 U8 = NDArray[np.uint8]
 
 SHAPES_MAX = 0x80
-"""Shape indexes must be below this, so that each is encoded in one byte."""
+"""Shape indexes below this take one byte; `read_calls` returns None for larger ones."""
 
 PARAMETERS_MAX = 64
 """With more parameters than this, vectorised decoding gains nothing because the columns are short."""

@@ -165,6 +165,7 @@ class LoadExecutor(ABC, Generic[T, C]):
         return None if found is None else found.schema
 
     def _apply(self, work: LoadWork, position: int, counts: C) -> None:
+        """Check a step against the records, then apply it; raise `LoadRefused` before changing anything."""
         records = self._records
         if isinstance(work, Begin):
             records.begin(work, position, self._schema(work.table))

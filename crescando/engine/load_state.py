@@ -146,7 +146,7 @@ class LoadRegistry:
         self.loads[load.begin.load] = msgspec.structs.replace(load, sealed_at=position)
 
     def commit(self, end: Commit | Publish, position: int) -> None:
-        """Close a load and record its job's epoch as committed."""
+        """Close a load and record its job's epoch as committed. Above `JOBS_MAX`, forget the oldest job."""
         del self.loads[end.load]
         self.jobs.pop(end.job, None)
         self.jobs[end.job] = CommittedJob(end.job, end.epoch, position)

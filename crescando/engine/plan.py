@@ -20,7 +20,7 @@ from crescando.engine.validate import parameters_in, parameters_of, terms_of, va
 from crescando.schema import TableSchema
 
 PATHS_MAX = 16
-"""Maximum column paths, and computed paths, per plan.
+"""Maximum column paths, and computed paths, per plan; further conjuncts are evaluated without an index.
 
 A predicate may have thousands of conjuncts, and each path lists the remaining ones.
 """
@@ -127,7 +127,7 @@ class ShapePlan:
     residual : tuple of Term
         The conjuncts that `comparisons` do not cover.
     output : bytes
-        Equal for reads that can share a collector; empty if the output has parameters or a limit.
+        Equal for reads that can share a `scan.read.collector`; empty with output parameters or a limit.
     tested, assigned, used : frozenset of int
         Ids of the columns in the predicate, of those written, and of all that occur.
     is_insert : bool

@@ -1,4 +1,8 @@
-"""Create a storage node's engine from a plug-in, wrapped so that it offers the full `Engine` interface."""
+"""Create a storage node's engine from a plug-in, wrapped so that it offers the full `Engine` interface.
+
+An engine has a *capability* if it implements every method of that protocol. Using a missing one raises
+`CapabilityError`, or fails the load step. The built-in engines are not wrapped.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Validation of write batches: several writes that share one message and one log position.
+"""Write batches (several writes that share one message and log position): grouping and refusal.
+
+The engines validate each write and record failures in `WriteBatchFailures`; nothing is validated here.
 
 Invariants:
 

@@ -58,10 +58,12 @@ U32 = NDArray[np.uint32]
 U64 = NDArray[np.uint64]
 
 CODES_MAX = (1 << 31) - 1
-"""Codes are int32."""
+"""Codes are int32; interning more strings raises `InvariantError`."""
 
 DECODED_MAX = 4_096
-"""Up to this many strings, a dictionary caches them as Python objects. Larger ones group their offsets."""
+"""Up to this many strings are cached as Python objects. Larger dictionaries decode on each request, and may
+store their offsets in the grouped layout of `kernels.string_offsets`.
+"""
 
 _COPY_BYTES = 1 << 20
 """A dictionary is rebuilt in steps of about this size, which bounds temporary memory."""
@@ -99,8 +101,7 @@ class Dictionary:
     """An append-only list of distinct strings, in which a string's index is its code.
 
     Without initial `strings` it starts with the empty string, because NULL rows carry code 0, which must
-    exist.
-    `binary` selects bytes instead of UTF-8 strings; initial strings override it.
+    exist. `binary` selects bytes instead of UTF-8 strings; initial strings override it.
     """
 
     __slots__ = (
@@ -124,9 +125,9 @@ class Dictionary:
         self._heap: U8 = _NO_BYTES
         self._offsets: NDArray[Any] = np.zeros(1, np.uint32)
         self._n_strings = 0
-        self.longest = 0
+        self.longest = 0  # In bytes.
         self._table: U32 = np.zeros(_SLOTS_MIN, np.uint32)
-        self._n_hashed = 0
+        self._n_hashed = 0  # Strings in `_table`, the hash table; the others are added on demand.
         self._sorted = _NOT_SORTED
         self._ranks: I32 = _NO_RANKS
         self._strings: StringArray | None = None
@@ -210,9 +211,7 @@ class Dictionary:
             self._resize(max(_size_for_estimate(total), 2 * size if size > _SLOTS_MIN else 0))
 
     def intern(self, strings: Iterable[Any]) -> NDArray[Any]:
-        """Return the code of each Python string, adding new ones. A lone surrogate raises
-        `TypeMismatchError`.
-        """
+        """Return each Python string's code, adding new ones. A lone surrogate raises `TypeMismatchError`."""
         return self.intern_array(StringArray.of(strings))
 
     def intern_array(self, strings: StringArray) -> NDArray[Any]:
@@ -252,6 +251,7 @@ class Dictionary:
         return kernels.selected(slices_of)(self._offsets, np.ascontiguousarray(codes, np.int64))
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
+        """Add the absent strings and return all codes. A hash table that a view shares is copied first."""
         self._update_table()
         if self._views and any(
             (view := each()) is not None and view._table is self._table for each in self._views

@@ -1,7 +1,8 @@
-"""A snapshot of a dictionary, which another thread may read while the dictionary grows.
+"""A snapshot of a dictionary, which a deferred scan reads in another thread while the dictionary grows.
 
-A dictionary only appends to its heap and offsets, so a view shares them. Its hash table is updated in
-place, so the dictionary copies it before adding a string while a view shares it.
+A dictionary only appends to its heap and offsets, so a view shares them. Its hash table is updated in place,
+so the dictionary copies it before adding a string while a view shares it. The scan replays the writes between
+its reads; if one needs a string that the view lacks, the view becomes a private copy.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The interface of encoded columns, and the bit-packed Boolean column.
 
 A segment stores each column either as a plain NumPy array or as an `EncodedColumn`. Both are indexed by a
-slice
-or an array of rows and return decoded values, so readers need not know the encoding.
+slice or an array of rows and return decoded values, so readers need not know the encoding.
 
 A segment snapshot shares its columns with the segment. Appending leaves the existing rows intact, but the
 segment must copy a shared column before it overwrites any of them.
@@ -82,9 +81,7 @@ class BitColumn(EncodedColumn):
         return bool(self.packed.item(row >> 3) >> (row & 7) & 1)
 
     def put(self, rows: I64 | slice, values: Mask | None) -> None:
-        """Write the given rows' bits, or set them if `values` is None. Other bits of their bytes are
-        preserved.
-        """
+        """Write the given rows' bits, or set them if `values` is None. All other bits are preserved."""
         if not isinstance(rows, slice):
             current = self[rows]
             if not np.count_nonzero(~current if values is None else current != values):

@@ -1,12 +1,11 @@
 """Frame-of-reference encoding, which stores a numeric column in fewer bytes than its type has.
 
 A stored *number* stands for the value ``base + scale * number``, which wraps around as the column's type
-does.
-For float64 columns `scale` is negative and the value is ``number / -scale``; this suits amounts of money, and
-is used only if it reproduces every value bit for bit.
+does. For float64 columns `scale` is negative and the value is ``number / -scale``; this suits amounts of
+money, and is used only if it reproduces every value bit for bit.
 
-The first values choose `base` and `scale`. If later ones do not fit, the column is re-encoded with a greater
-width or a finer scale, which can happen only a few times.
+The first values choose `base` and `scale`. If later ones do not fit, the segment re-encodes the column with a
+greater width or a finer scale, which can happen only a few times. If none fits, it uses a plain array.
 """
 
 from __future__ import annotations
@@ -186,11 +185,11 @@ def choose_encoding(
     existing_valid: Mask | None,
     capacity: int,
 ) -> FrameOfReference | None:
-    """Choose an encoding that fits both the `existing` values and the incoming `values`, of which there are
-    some.
+    """Choose an encoding that fits both the `existing` values and the non-empty incoming `values`.
 
-    `previous` is the current encoding of the existing values, if any; its base is kept. Return a column of
-    `capacity` rows that contains only the existing values, or None if no narrower encoding fits.
+    The coarsest scale that fits is used, with its narrowest width. `previous` is the current encoding of the
+    existing values, if any; its base is kept. Return a column of `capacity` rows that contains only the
+    existing values, or None if no encoding fits.
     """
     if previous is None:
         (base, scales), min_width = _base_and_scales(kind, values, valid), 1

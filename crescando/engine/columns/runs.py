@@ -1,7 +1,8 @@
-"""Run-length encoding for the columns that record where each staged row came from.
+"""Run-length encoding for the two hidden columns that record where a load's staged rows came from.
 
-The rows of a chunk share one partition and have consecutive ordinals, so a chunk is one run in both
-columns. Stored row by row, they can take several times as much memory as the rows themselves.
+They hold the writer's partition and attempt, and the chunk and row number (see `storage.table.StagedRows`).
+Adjacent rows of a chunk form a run in both. Stored row by row, the two columns can take several times as much
+memory as the rows themselves.
 """
 
 from __future__ import annotations

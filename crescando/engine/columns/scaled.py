@@ -1,8 +1,8 @@
 """Exact comparison, rescaling and rounding of fixed-point arrays.
 
 A decimal is stored in *units*: as an integer multiple of ``10**-scale``. An integer has scale 0. All rows of
-an
-array share one scale, at most 18. Every result is exact or correctly rounded, and no intermediate overflows.
+an array share one scale, at most 18. Every result is exact or correctly rounded, and no intermediate
+overflows.
 """
 
 from __future__ import annotations
@@ -37,8 +37,7 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
     """Compute ``floor(floats * 10**scale)`` exactly.
 
     Return the result, and masks of the rows that were inexact, below int64 and above int64. NaN counts as
-    above,
-    and rows out of range yield 0.
+    above, and rows out of range yield 0.
     """
     wide = floats.astype(np.float64, copy=False)
     factor = float(10**scale)

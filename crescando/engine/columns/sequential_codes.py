@@ -111,8 +111,7 @@ class SequentialCodes(EncodedColumn):
         return codes
 
     def find(self, keys: I64, start: int, stop: int) -> tuple[I64, I64]:
-        """Return the rows in ``start:stop`` whose code is in `keys`, ascending, and each code's index in
-        `keys`.
+        """Return the rows in ``start:stop`` with a code in `keys`, ascending, and their indexes into `keys`.
 
         `keys` must be sorted and distinct. The compiled kernel uses binary search instead of a scan.
         """

@@ -1,9 +1,8 @@
 """Order keys, which map stored numbers to int64 in the same order, and exact comparison across numeric types.
 
 NaN equals NaN and exceeds +inf, and -0.0 equals 0.0. Integers, decimals and floats are compared by their
-exact
-values, never after rounding. A comparison of a column with a constant becomes a closed interval of order
-keys, which is all that a predicate index needs.
+exact values, never after rounding. A comparison of a column with a constant becomes a closed interval of
+order keys, which is all that a predicate index needs.
 """
 
 from __future__ import annotations
@@ -92,8 +91,7 @@ def key_intervals(
     """Convert ``column op constant`` into a closed interval of the column's order keys, for each constant.
 
     `op` is one of ``= < <= > >=``. The constants are non-NULL stored values of any comparable type. Scales
-    are 0
-    except for decimals. Return the lower and upper bounds; an interval is empty where ``low > high``.
+    are 0 except for decimals. Return the lower and upper bounds; an interval is empty where ``low > high``.
     """
     if column_is_float:
         at, above, below = _locate_in_floats(constants, constant_scale)
@@ -122,15 +120,14 @@ def key_intervals(
 
 
 def _step(at: I64, move: Mask, by: int) -> tuple[I64, Mask]:
-    """Shift the bounds in `move` by one key; also return where that would overflow, leaving an empty
-    interval.
-    """
+    """Shift the bounds in `move` by one key; also return where that overflows, which leaves no match."""
     end = KEY_MIN if by < 0 else KEY_MAX
     impossible = move & (at == end)
     return at + np.where(move & ~impossible, by, 0), impossible
 
 
 def _locate_in_units(constants: NDArray[Any], scale: int, column_scale: int) -> tuple[I64, Mask, Mask]:
+    """Return each constant's nearest key in an exact column, and where that key is above or below it."""
     none = np.zeros(len(constants), np.bool_)
     if constants.dtype.kind == "f":
         at, inexact, too_low, too_high = floor_units(constants, column_scale)

@@ -1,8 +1,7 @@
 """`StringArray`, the memory and wire format of a list of strings: one byte heap plus offsets.
 
 Elements are UTF-8, or arbitrary bytes if the array is *binary*. They become Python objects only on request,
-in
-bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is rejected on entry.
+in bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is rejected on entry.
 """
 
 from __future__ import annotations

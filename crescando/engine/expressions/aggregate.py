@@ -131,7 +131,7 @@ class Accumulator:
         self._limbs: list[Limbs] = []
         self._digits: list[I64] = []
         self._values: list[Value] = []
-        self._n_pending = 0
+        self._n_pending = 0  # Entries appended since `_reduce`, which left `_n_reduced`.
         self._n_reduced = 0
         self._may_repeat = False
         """Whether a group may have two equal values."""
@@ -224,9 +224,7 @@ class Accumulator:
             self._reduce()
 
     def renumber(self, numbers: I64, *, merges: bool = True) -> None:
-        """Renumber group i to ``numbers[i]``, or drop it if that is negative. `merges` means numbers may
-        repeat.
-        """
+        """Renumber group i to ``numbers[i]``, or drop it if that is negative. `merges` allows repeats."""
         drops = np.count_nonzero(numbers < 0)
         self._may_repeat |= merges
         for index, chunk in enumerate(self._groups):

@@ -214,6 +214,7 @@ def truncate(array: Array, digits: Array | None) -> Checked:
 
 
 def _quantize(array: Array, digits: Array | None, *, toward_zero: bool) -> Checked:
+    """Round in float arithmetic where that is certain to be right, and the other rows with `Decimal`."""
     places = np.zeros(1, np.int64) if digits is None else np.clip(digits.astype(np.int64), -400, 400)
     array, places = np.broadcast_arrays(array, places)
     is_integer = array.dtype.kind != "f"

@@ -22,8 +22,7 @@ def convert(value: Value, target: DataType) -> Value:
     """Cast numbers to another numeric type; a value that already has the type is returned as is.
 
     Casts to integers truncate and check the range. Casts to decimals round ties away from zero. Casts to
-    floats
-    round to nearest, and a finite number that would become infinite is an error.
+    floats round to nearest, and a finite number that would become infinite is an error.
     """
     if value.type is target:
         return value

@@ -1,8 +1,7 @@
 """The parameters of all operations of one shape, converted to columns.
 
 Converting once per batch lets a predicate be evaluated for many operations by array indexing, without a
-Python
-call per operation. The conversion also checks the parameters' types.
+Python call per operation. The conversion also checks the parameters' types.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Vectorised truncation, field extraction and arithmetic for dates and timestamps.
 
 Dates are days and timestamps microseconds since 1970-01-01, in UTC and the proleptic Gregorian calendar.
-Results
-outside the years 1 to 9999 are row errors. NULL and failed rows may hold any data, so no input may raise.
+Results outside the years 1 to 9999 are row errors. NULL and failed rows may hold any data, so no input may
+raise.
 """
 
 from __future__ import annotations
@@ -126,9 +126,7 @@ _DATE_FIELDS: dict[str, Callable[[I64], I64]] = {
 
 
 def extract(part: str, kind: DataType, data: Array) -> I64:
-    """Return a field of dates or timestamps. ``dow`` counts from Sunday = 0, and ``epoch`` is in
-    microseconds.
-    """
+    """Return a field of dates or timestamps. ``dow`` counts from Sunday = 0; ``epoch`` is in microseconds."""
     if part in _DATE_FIELDS:
         return _by_day(_DATE_FIELDS[part], _days(kind, data))
     if part == "epoch":

@@ -1,11 +1,9 @@
 """Vectorised decimal arithmetic, and conversion to and from decimals.
 
 Decimals are stored in *units*, as integer multiples of ``10**-scale``. An operator's result has up to 18
-digits
-and a scale that depends only on the operand types (see `engine.statement.functions`). A result that needs
-more
-digits is an OVERFLOW error for its row, and is never rounded to fit. Division returns the nearest float64;
-casts to decimals and ``round`` round ties away from zero. NULL and failed rows may hold any data.
+digits and a scale that depends only on the operand types (see `engine.statement.functions`). A result that
+needs more digits is an OVERFLOW error for its row, and is never rounded to fit. Division returns the nearest
+float64; casts to decimals and ``round`` round ties away from zero. NULL and failed rows may hold any data.
 """
 
 from __future__ import annotations

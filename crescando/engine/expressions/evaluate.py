@@ -1,5 +1,8 @@
 """The vectorised evaluator of typed expressions (`Term`), in SQL's three-valued logic extended with ERROR.
 
+`evaluate` walks the tree and computes each operator on whole arrays with NumPy. On enough rows, float
+arithmetic (`fused`) and the predicates of `satisfied` (`predicates`) use numexpr, with the same results.
+
 A failure such as division by zero is a per-row value, so results do not depend on evaluation order:
 
 - AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
@@ -446,14 +449,13 @@ class _BranchMerger:
     """Builds the result of CASE, COALESCE, GREATEST or LEAST by selecting one branch for each row.
 
     Branches are cast to the result type and merged one at a time, so thousands of them need the memory of
-    one.
-    Rows that no branch fills are NULL.
+    one. Rows that no branch fills are NULL.
     """
 
     def __init__(self, kind: DataType) -> None:
         self._kind = kind
         self._dictionary: Dictionary | None = None
-        self._is_private = False
+        self._is_private = False  # Whether `_dictionary` was created here and so may grow.
         self._data: NDArray[Any] = np.zeros(1, np.int64 if kind.is_textual else PHYSICAL[kind])
         self._valid: Mask = np.zeros(1, np.bool_)
         self._error: Errors = np.zeros(1, np.uint8)
@@ -485,6 +487,7 @@ class _BranchMerger:
         return Value(self._kind, broadcast_array(self._data, shape), valid, error, self._dictionary)
 
 
+# Handlers in `_SPECIAL` evaluate their own arguments; those in `_STRICT` receive them evaluated.
 _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
     "and": _and,
     "or": _or,

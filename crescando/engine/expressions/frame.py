@@ -42,7 +42,6 @@ class GatherSource:
 
 def gather(source: RowSource, column_id: int, rows: I64) -> Value:
     """Return the given rows of one column of any source."""
-    # Avoid decoding the whole column where possible.
     return (
         source.take(column_id, rows)
         if isinstance(source, GatherSource)
@@ -77,8 +76,7 @@ class Frame:
     """Rows of a source, each paired with an operation.
 
     `rows` gives the source row of each frame row, or is None for all rows in order. `operations` gives each
-    frame
-    row's operation as an index into `constants`, or is a single index for all of them.
+    frame row's operation as an index into `constants`, or is a single index for all of them.
     """
 
     __slots__ = ("_columns", "constants", "evaluator", "n_rows", "operations", "rows", "source")

@@ -23,8 +23,7 @@ OPERATORS_MIN = 3
 """Below this, one temporary array per operator is cheaper than a call (measured)."""
 
 OPERANDS_MAX = 16
-"""numexpr rejects a few dozen operands. NumPy evaluates the top of a wider tree, and its subtrees are fused.
-"""
+"""numexpr rejects a few dozen operands, so NumPy evaluates the top of a wider tree and fuses its subtrees."""
 
 ROWS_MIN = 32_768
 """Below this, NumPy is faster because its temporaries stay in the cache (measured)."""

@@ -2,8 +2,7 @@
 
 Each chunk of rows is grouped on its own, and its groups are appended under provisional numbers. Once their
 count has doubled, they are *compacted*: grouped again, so that equal ones merge. The client merges the
-results
-of several scopes likewise, with `merge_groups`.
+results of several scopes likewise, with `merge_groups`.
 
 NULL forms a group, NaN equals NaN, and -0.0 equals 0.0. The order of groups is unspecified.
 """
@@ -29,8 +28,7 @@ from crescando.engine.statement.shape import Aggregate, Column
 
 GROUPS_MAX = 1 << 22
 """The most groups, or distinct values, that one read may have in one process's scope, which bounds memory to
-a
-few hundred MiB. A read that exceeds it fails without affecting the others.
+a few hundred MiB. A read that exceeds it fails without affecting the others.
 """
 
 _PENDING_MIN = 1 << 16
@@ -49,8 +47,8 @@ class Grouping:
         self._operations: list[I64] = []
         self._keys: list[list[Value]] = []
         self._n_groups = 0 if n_keys else n_operations
-        self._n_compacted = 0
-        self._n_checked = 0
+        self._n_compacted = 0  # Groups after the last compaction.
+        self._n_checked = 0  # Entries at the last count by `over_limit`.
         only_counts = not n_keys and all(aggregate.term is None for aggregate in aggregates)
         self.counts = np.zeros(n_operations, np.int64) if only_counts else None
         """The row count of each read if all aggregates are ungrouped count(*), which needs no accumulator."""
@@ -170,12 +168,10 @@ class Grouping:
         return [concatenate([keys[index] for keys in self._keys], lengths) for index in range(self._n_keys)]
 
     def finish(self, slots: I64, n_slots: int) -> tuple[I64, list[Value], list[States]]:
-        """Finish accumulating, and return the offsets, keys and partial states of all groups, ordered by
-        read.
+        """Finish accumulating; return the offsets, keys and partial states of all groups, ordered by read.
 
         `slots` gives each read's position in the output, or a negative number to omit it. The groups of slot
-        s are
-        ``offsets[s]:offsets[s + 1]``. The list of keys is empty if nothing was grouped.
+        s are ``offsets[s]:offsets[s + 1]``. The list of keys is empty if nothing was grouped.
         """
         if self.counts is not None:
             counts = np.zeros(n_slots + 1, np.int64)
@@ -187,6 +183,7 @@ class Grouping:
         return offsets, keys, [accumulator.states() for accumulator in self._accumulators]
 
     def _reorder(self, slots: I64, n_slots: int, *, keeps_operations: bool) -> I64:
+        """Sort the groups by their read's slot, drop those with a negative one, and return the offsets."""
         group_slots = slots[self._owners()]
         order = np.argsort(group_slots, kind="stable")
         order = order[int(np.count_nonzero(group_slots < 0)) :]

@@ -1,4 +1,8 @@
-"""LIKE patterns as matchers that never backtrack, so that no pattern is slow."""
+"""Match LIKE patterns without backtracking, in time bounded by string length times pattern length.
+
+`Automata` matches short patterns against many encoded strings in a kernel. `like_matcher` handles any
+pattern, one Python string at a time, and is the fallback.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from crescando.engine.kernels.base import U32
 from crescando.engine.kernels.query_sets import run_automata
 
 STRING_BYTES_MAX = 1_024
-"""The longest string for automata; the NumPy kernel makes one pass for each byte."""
+"""The longest string for automata, since the NumPy kernel makes a pass per byte; see `like_matcher`."""
 
 _WORD_BITS = 32
 _CONTINUATION = slice(0x80, 0xC0)

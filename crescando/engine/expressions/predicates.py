@@ -1,8 +1,11 @@
 """Find the rows where a predicate is TRUE, with fused numexpr programs.
 
+`evaluate.satisfied` tries this if `is_fused`, and uses the NumPy evaluator otherwise or if a row has an
+error.
+
 NOT is pushed down to the leaves, where a NULL satisfies neither a test nor its negation; this preserves
-three-valued logic. numexpr compares only what it compares exactly: integers of one scale, dictionary codes
-or ranks, and floats with explicit NaN tests. NumPy evaluates every other leaf to a Boolean operand.
+three-valued logic. numexpr compares only what it compares exactly: integers of one scale, dictionary codes or
+ranks, and floats with explicit NaN tests. NumPy evaluates every other leaf to a Boolean operand.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Conversion of stored values to Python objects."""
+"""Convert stored values (days, microseconds, scaled integers) to Python dates, datetimes and decimals."""
 
 from __future__ import annotations
 

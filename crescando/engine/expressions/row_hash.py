@@ -1,7 +1,8 @@
 """The operator ``row_hash(seed, value, ...)``, whose sum over rows is the digest of a transaction's read.
 
-A sum is independent of row order and adds up across key ranges. Each read has a random seed, so no pair
-of rows collides systematically: strings enter through BLAKE2, and NULL takes a step of its own.
+Certification computes the sum again to detect changed rows. `hash_row` is the scalar form and `hash_rows` the
+vectorised one. A sum is independent of row order and adds up across key ranges. Each read has a random seed,
+so no pair of rows collides systematically: strings enter through BLAKE2, and NULL takes a step of its own.
 """
 
 from __future__ import annotations

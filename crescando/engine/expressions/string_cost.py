@@ -1,6 +1,7 @@
 """Estimate the cost of string functions and partition a frame's rows by it.
 
-One unit of cost is one byte of a result or one byte comparison of a pattern search.
+`evaluate` uses the chunks to bound the memory of intermediate strings, and the scan (through `string_work`)
+to stay cancellable. One unit of cost is one byte of a result or one byte comparison of a pattern search.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ Evaluate = Callable[[Term, Frame], Value]
 
 CHUNK_COST = 1 << 24
 
-GROWING = frozenset(("repeat", "lpad", "rpad", "replace", "concat"))
+GROWING = frozenset(("repeat", "lpad", "rpad", "replace", "concat"))  # Results can exceed the arguments.
 _COSTLY = GROWING | {"like", "ilike"}
 _RESULT_MAX = 4.0 * STRING_LENGTH_MAX
-_FORMATTED_MAX = 48.0
+_FORMATTED_MAX = 48.0  # Bytes of a value cast to a string.
 
 
 def calls(terms: Sequence[Term], operators: frozenset[str]) -> list[Apply]:
@@ -98,7 +99,10 @@ class _Estimate:
 
 
 def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I64] | None:
-    """Implement `string_work.chunks`. `evaluate` is a parameter to avoid an import cycle."""
+    """Split a frame's rows into chunks of about `CHUNK_COST`, or return None if one chunk suffices.
+
+    Rows with equal arguments share a chunk and count once. `evaluate` is passed to avoid an import cycle.
+    """
     costly, n_rows = calls(terms, _COSTLY), frame.n_rows
     if not costly or n_rows == 0:
         return None

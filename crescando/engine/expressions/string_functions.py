@@ -1,7 +1,8 @@
 """String functions with PostgreSQL's semantics, shared by both engines.
 
-Each function takes non-NULL Python values and returns its result or the `Cause` of a row
-error. Lengths count code points and are checked before a result is allocated.
+Each of `FUNCTIONS` takes non-NULL Python values and returns its result or the `Cause` of a row error;
+`map_distinct` applies one to whole columns. Lengths count code points. A result that would grow beyond
+`STRING_LENGTH_MAX` is an OVERFLOW, detected before it is allocated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Divide expensive string work into chunks, between which a read can be cancelled."""
+"""Divide expensive string work into chunks, so that a scan can check for cancelled reads more often.
+
+This binds `string_cost.partition` to the evaluator. `scan.cycle` splits a block into as many parts as there
+are chunks.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Vectorised LIKE, case conversion, length, concatenation, substring and casts for dictionary-encoded
-strings.
+"""Vectorised LIKE, case conversion, length, concatenation, substring and casts for encoded strings.
 
 Functions take a dictionary and codes, and work per distinct string where that is cheaper than per row. String
 results get a new dictionary. Positions and lengths count code points. LIKE has no default escape character,
@@ -147,7 +146,7 @@ def substrings(
 def like(
     dictionary: Dictionary, codes: Array, patterns: Dictionary, pattern_codes: Array
 ) -> NDArray[np.bool_]:
-    """Return whether each row's string matches its LIKE pattern."""
+    """Return whether each row matches its LIKE pattern, by affixes, an automaton or else `like_matcher`."""
     if len(pattern_codes) == 1:
         (pattern,) = patterns.decode(pattern_codes)
         ends = prefix_and_suffix(pattern)
@@ -245,9 +244,7 @@ def _match_affixes(
 def _match_affix_lists(
     dictionary: Dictionary, codes: I64, prefixes: list[str], suffixes: list[str], number: I64
 ) -> NDArray[np.bool_]:
-    """Return whether each string starts with ``prefixes[number]`` and the rest ends with
-    ``suffixes[number]``.
-    """
+    """Return whether each string matches ``prefix%suffix``, with the pair that its `number` selects."""
     heap, starts, sizes = dictionary.slices(codes)
     stops = starts + sizes
     literals = [StringArray.of(each) for each in (prefixes, suffixes)]

@@ -32,12 +32,10 @@ Errors = NDArray[np.uint8]
 
 @dataclass(slots=True)
 class Value:
-    """A vector of one type. Each array has one element per row, or a single one for a constant; see
-    `broadcast`.
+    """A vector of one type. Each array has one element per row, or a single one for a constant.
 
     `data` holds stored values, which for strings are codes in `dictionary`. `valid` is None if no row is
-    NULL, and
-    `error` is None if no row failed.
+    NULL, and `error` is None if no row failed.
     """
 
     type: DataType
@@ -208,9 +206,7 @@ def distinct_codes(codes: NDArray[Any], n_strings: int) -> tuple[I64, I64]:
 
 
 def overlay(value: Value, rows: I64, other: Value) -> Value:
-    """Return a copy of `value` with `rows` replaced by `other`. Both share a type and dictionary, without
-    errors.
-    """
+    """Return a copy of `value` with `rows` from `other`; both share a type and dictionary, without errors."""
     data = value.data.copy()
     data[rows] = other.data
     valid = value.valid

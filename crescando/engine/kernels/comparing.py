@@ -1,9 +1,9 @@
-"""Table-driven comparison of stored columns with the constants of many operations.
+"""NumPy versions of the kernels that compare stored columns with the constants of many operations.
 
-Operation p has the *program* ``table[starts[p]:starts[p + 1]]``. Each instruction is a row
-``(column, low, high, kind)``: an index into the list of columns, a closed interval of keys, and one of
-the kinds below. Each test narrows the rows that the previous ones left.
-A test whose column is None is skipped.
+`scan.match` builds the tests. Operation p has the *program* ``table[starts[p]:starts[p + 1]]``. Each
+instruction is a row ``(column, low, high, kind)``: an index into the list of columns, a closed interval of
+order keys (see `columns.sort_keys`), and one of the kinds below. Each test narrows the rows that the previous
+ones left; a *union* is an OR of such sequences. A test whose column is None is skipped.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ COMPARE, INSIDE, OUTSIDE, HAS_BIT, IS_NULL, NOT_NULL, OR_BEGIN, OR_NEXT, OR_END 
 it is arbitrary on NULL. `OR_BEGIN`, `OR_NEXT` and `OR_END` delimit the branches of a union."""
 
 DEPTH_MAX = 8
-"""The deepest nesting of unions."""
+"""The deepest nesting of unions; `scan.match.programs` does not translate deeper ones into instructions."""
 
 NAN_KEY = (1 << 63) - 2
 

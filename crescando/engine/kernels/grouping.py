@@ -1,4 +1,4 @@
-"""Kernels that group, renumber and scatter rows by small integer keys."""
+"""NumPy versions of the kernels that group, renumber and scatter rows by small integer keys."""
 
 from __future__ import annotations
 

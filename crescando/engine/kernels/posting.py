@@ -1,4 +1,7 @@
-"""The kernel that builds a direct predicate index, which maps dense constants to their operations."""
+"""The NumPy version of the kernel that builds a direct predicate index for `scan.match.index`.
+
+The index is a bitmap over a dense range of constants, with a *posting list* of operations for each set bit.
+"""
 
 from __future__ import annotations
 

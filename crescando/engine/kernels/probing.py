@@ -1,8 +1,9 @@
-"""Kernels that probe a predicate index with a column and pair the matching rows with operations.
+"""NumPy versions of the kernels that probe a predicate index and pair the matching rows with operations.
 
-`keys` are a column's integers in their stored width; constants are int64. The ``find_*`` kernels return the
-matching rows and, for each, its *entry*: the index of its constant or interval. Rows are in ascending order,
-so the results for parts of a block can be concatenated without sorting.
+`scan.match.index` builds the indexes. `keys` are a column's integers in their stored width; constants are
+int64. The ``find_*`` kernels return the matching rows and, for each, its *entry*: the index of its constant
+or interval. Rows are in ascending order, so the results for parts of a block can be concatenated without
+sorting.
 """
 
 from __future__ import annotations
@@ -19,8 +20,7 @@ GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 
 HASH_LOW, HASH_HIGH = np.uint64(0x9E37_79B1), np.uint64(0x85EB_CA6B)
 """Multipliers for the two halves of a key. The hash has 32 bits because 32-bit multiplication vectorises
-well.
-Both are primes: the first, near 2**32 divided by the golden ratio, is from xxHash, and the second from
+well. Both are primes: the first, near 2**32 divided by the golden ratio, is from xxHash, and the second from
 murmur3.
 """
 
@@ -88,9 +88,8 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
     """Find the rows that equal a constant, in a hash table guarded by a bitmap.
 
     Bit ``hash_keys(constant, shift)`` of `bits`, which has ``2**(26 - shift)`` words, is set for every
-    constant.
-    `constants` are distinct and sorted by hash; ``constants[heads[i]:heads[i + 1]]`` have their bits in word
-    i.
+    constant. `constants` are distinct and sorted by hash; ``constants[heads[i]:heads[i + 1]]`` have their
+    bits in word i.
     """
     hashed = hash_keys(keys, shift)
     rows = _test(bits, hashed).nonzero()[0]

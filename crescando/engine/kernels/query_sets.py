@@ -1,6 +1,7 @@
-"""Kernels that list, group and aggregate the rows of many operations, and match many patterns, at once.
+"""NumPy versions of the kernels that list, group and aggregate the rows of many operations at once.
 
-A bitmap has one bit per table row, and each operation has its own. A *cell* is the slot of one group.
+Each operation has a bitmap of its matching rows. A *cell* is the slot of one group. `run_automata` matches
+many LIKE patterns at once for `expressions.patterns`.
 """
 
 from __future__ import annotations
@@ -70,9 +71,8 @@ def factorize_hashed(
     """Number the distinct (parent, key) pairs in order of first occurrence, starting at `n_used`.
 
     `table` is a hash table of (key, ``parent << 32 | number``) rows, where -1 marks a free slot. Its size is
-    a
-    power of two. The first position of each new pair goes to `firsts`, and the kernel stops early if that is
-    full. Return how many of `numbers` were filled, and the count of new pairs.
+    a power of two. The first position of each new pair goes to `firsts`, and the kernel stops early if that
+    is full. Return how many of `numbers` were filled, and the count of new pairs.
     """
     last, shift = len(table) - 1, np.uint64(65 - len(table).bit_length())
     mixed = (keys.view(np.uint64) ^ parents.view(np.uint64) * HASH_PARENT) * HASH_KEY
@@ -126,8 +126,7 @@ def run_automata(heap: U8, starts: I64, lengths: I64, moves: U32, initial: U32) 
     """Run bit-parallel automata over strings, and return their final states; shape (words, strings).
 
     On byte b, state i is entered from state i - 1 if bit i of ``moves[b, 0]`` is set, and stays active if bit
-    i of
-    ``moves[b, 1]`` is set.
+    i of ``moves[b, 1]`` is set.
     """
     states, active = np.tile(initial, (len(starts), 1)), np.arange(len(starts))
     for at in range(int(lengths.max(initial=0))):

@@ -1,4 +1,7 @@
-"""Kernels that aggregate and copy columns in their stored encoding. A *cell* is the slot of one group."""
+"""NumPy versions of the kernels that aggregate and copy columns in their stored encoding.
+
+A *cell* is the slot of one group. A *limb* is a 32-bit digit of an exact sum; see `expressions.aggregate`.
+"""
 
 from __future__ import annotations
 
@@ -57,9 +60,7 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
 def copy_widened(
     into: NDArray[Any], positions: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
-    """Set ``into[positions] = base + scale * numbers[rows]``; two-dimensional `numbers` have three bytes
-    each.
-    """
+    """Set ``into[positions] = base + scale * numbers[rows]``; rows of 2-D `numbers` have three bytes."""
     values = np.empty(len(rows), into.dtype)
     (packing.widen if numbers.ndim == 1 else packing.widen_bytes)(numbers[rows], base, scale, values)
     into[positions] = values

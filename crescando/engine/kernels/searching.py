@@ -1,4 +1,4 @@
-"""Batched binary search in a dictionary's sort order.
+"""The NumPy version of the kernel for batched binary search in a `Dictionary`'s sort order.
 
 Strings are ordered bytewise, so a prefix sorts before its extensions. The search first compares the leading
 eight bytes as integers, so that most steps do not read the heap.

@@ -1,4 +1,4 @@
-"""Kernels for sequential codes, which store a column of ascending dictionary codes in one bit per row.
+"""NumPy versions of the kernels for sequential codes, which store ascending dictionary codes as a bitmap.
 
 Row r owns bit ``r % 64`` of ``words[r // 64]``, which is set if its code exceeds all earlier ones. The row
 decodes to ``bases[r // 64]`` plus the number of set bits in that word up to and including its own. Rows with
@@ -22,10 +22,8 @@ def encode_sequential(
     """Append `codes` to `words` and `bases`, starting at row `first`.
 
     `last` is the highest code of the earlier rows, or 0. An empty `valid` means that no row is NULL; NULL
-    rows
-    decode to an arbitrary code no greater than the highest. Return the new highest code, and the exception
-    rows
-    in ascending order.
+    rows decode to an arbitrary code no greater than the highest. Return the new highest code, and the
+    exception rows in ascending order.
     """
     n = len(codes)
     before = first % _WORD_BITS

@@ -1,7 +1,8 @@
-"""Kernels that validate and dictionary-encode incoming string columns.
+"""NumPy versions of the kernels that validate and dictionary-encode incoming string columns.
 
-Each compiled kernel makes about one pass, because a bulk load brings many columns of a few thousand rows.
-An empty `valid` mask (`NO_MASK`) means that no row is NULL. The codes of NULL rows are arbitrary.
+Each compiled kernel makes about one pass, because a bulk load brings many columns of a few thousand rows. An
+empty `valid` mask (`NO_MASK`) means that no row is NULL. The codes of NULL rows are arbitrary. For *plain*
+offsets, see `string_offsets`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Kernels that read and write the offsets of strings in a heap.
+"""NumPy versions of the kernels that read and write the offsets of a `Dictionary`'s strings in its heap.
 
 Strings are stored back to back in code order. The dtype of `offsets` selects one of two layouts, and every
 function here accepts both:

@@ -1,12 +1,11 @@
-"""Kernels that hash, compare, copy, sort and intern strings.
+"""NumPy versions of the kernels that hash, compare, copy and intern strings, and a string sort.
 
 A string is a *slice*, a start and a length, of a flat byte array called the *heap*. A slice may be empty or
-lie
-at the very end. Nothing is decoded: comparison is bytewise, which for UTF-8 equals code point order.
+lie at the very end. Nothing is decoded: comparison is bytewise, which for UTF-8 equals code point order.
 
-A dictionary's hash table uses linear probing, starting at the hash's upper half scaled to the table size.
-A 32-bit slot holds ``code + 1`` in its low `bits` bits, and a *tag* from the hash's lower half in the others;
-0 marks a free slot. A matching tag is always confirmed by comparing bytes.
+A dictionary's hash table uses linear probing, starting at the hash's upper half scaled to the table size. A
+32-bit slot holds ``code + 1`` in its low `bits` bits, and a *tag* from the hash's lower half in the others; 0
+marks a free slot. A matching tag is always confirmed by comparing bytes.
 """
 
 from __future__ import annotations
@@ -241,9 +240,8 @@ def find_codes(
     """Look strings up in a dictionary's hash table; return their codes, or -1 for absent ones.
 
     `table` has fewer than 2**32 slots, at least one of them free, and `bits` is at most 32. `heap` and
-    `offsets`
-    hold the dictionary's strings. `hashes`, `starts` and `lengths` describe the strings to find in the heap
-    `needles`.
+    `offsets` hold the dictionary's strings. `hashes`, `starts` and `lengths` describe the strings to find in
+    the heap `needles`.
     """
     found = np.full(len(hashes), -1, np.int64)
     size, shift, code_bits = len(table), np.uint64(bits), np.uint64((1 << bits) - 1)

@@ -1,7 +1,7 @@
 """Unaligned loads, copies and prefetches for compiled kernels.
 
-Only `load_bytes` checks bounds, by reading the end of an array byte by byte; callers of the others must keep
-every loaded or stored byte inside its array. A little-endian machine is assumed, as numba supports no other.
+Nothing checks bounds: callers must keep every loaded or stored byte inside its array. `load_bytes` reads only
+the requested bytes near the end of one. A little-endian machine is assumed, as numba supports no other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The reference engine: validates and executes operations, and groups results by sender."""
+"""The reference engine: validates and executes operations, and groups results by sender.
+
+Operations run one at a time in log order, without shared scans. `KvTable` executes them, and `KvLoads` the
+steps of bulk loads. A storage process uses this engine as the plug-in ``kv``, or over a plug-in's `RowStore`.
+"""
 
 from __future__ import annotations
 
@@ -71,9 +75,9 @@ class KvEngine(OldEngineMethods):
         self._tables: dict[int, KvTable] = {}
         self._plans: dict[tuple[bytes, int], ShapePlan | Exception] = {}
         self._counters = dict.fromkeys(_COUNTERS, 0)
-        self._main: KvEngine | None = None
+        self._main: KvEngine | None = None  # For a shadow engine, the engine that created it.
         self._loads = KvLoads(self._tables)
-        self._captured: frozenset[int] = frozenset()
+        self._captured: frozenset[int] = frozenset()  # Tables whose changes are recorded.
         self._changes: list[Captured] = []
         self._pins: tuple[weakref.ref[KvPin], ...] = ()
 

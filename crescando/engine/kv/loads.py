@@ -1,4 +1,4 @@
-"""Bulk loads in the reference engine: rows are staged in dicts and committed one at a time.
+"""Bulk loads in the reference engine: rows are staged in dicts, then applied row by row in one commit step.
 
 `engine.statement.load_steps` specifies the steps, and `LoadExecutor` checks them before calling this code.
 """
@@ -286,6 +286,7 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
     def _commit_row(
         self, table: KvTable, begin: Begin, staged: KvStagedRows, row_id: _RowId, counts: _KvStepCounts
     ) -> None:
+        """Apply one staged row according to the load's kind of write and its rule for duplicate keys."""
         range_index, row = self._range_index_of(row_id), staged.rows[row_id]
         key = self._key(table, row, row_id) or staged.hidden_keys[row_id]
         existing, write = table.get(key), begin.write

@@ -1,4 +1,8 @@
-"""Pinned snapshots of the reference engine, and paged reads from them."""
+"""Pinned snapshots of the reference engine, and paged reads from them.
+
+A pin copies each table's dict and shares the immutable rows. A read buffers its whole result, grouped into
+the equal-width sub-ranges (*strips*) of `engine.pinned_reads`, and returns it a page at a time.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Range snapshots of the reference engine, and the import of their chunks; see `engine.base.Image`."""
+"""Range snapshots of the reference engine, and the import of their chunks; see `engine.base.Image`.
+
+A snapshot references the immutable rows of its key ranges, and converts a chunk to columns on request.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import Scope
 
 CHUNK_BYTES = 1 << 20
-"""Target size of a chunk."""
+"""Target size of a chunk of table rows. The staged rows of a load form one chunk of any size."""
 
 VALUE_BYTES = 80
 """Estimated size of one value: a reference and a Python object."""

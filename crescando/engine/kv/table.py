@@ -1,5 +1,7 @@
 """A table of the reference engine: a dict from key to row, on which operations execute one at a time.
 
+Equalities on the whole primary key become a dict lookup; any other predicate is tested on every row.
+
 If the predicate, an assignment or a constraint fails on a row, a write leaves that row unchanged and counts
 it as rejected, and a read fails. The failure reported is that of the smallest key, with its smallest `Cause`.
 """
@@ -193,8 +195,7 @@ class KvTable:
     def read(self, plan: ShapePlan, operation: Operation) -> list[list[Any]] | ReadError:
         """Return the output values of each matching row in the read's scope, after any limit.
 
-        For a grouped read, these are the grouping keys and then the aggregates' arguments (None for
-        count(*)).
+        For a grouped read, these are the grouping keys, then the aggregates' arguments (None for count(*)).
         """
         found = self.read_with_positions(plan, operation)
         if isinstance(found, ReadError):

@@ -1,6 +1,7 @@
-"""Evaluates expressions on one row of Python values, independently of the vectorised evaluator.
+"""Evaluates expressions on one row of Python values.
 
-The reference engine uses it, and so do transactions, for the rows that they hold in the client.
+The reference engine uses it, and so do transactions, for the rows that they hold in the client. It shares
+only most string functions, string casts, ``power`` and ``row_hash`` with the vectorised evaluator.
 
 Entry point: `terms.compile_term`.
 Reading order: terms, operators.

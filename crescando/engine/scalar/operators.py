@@ -1,9 +1,8 @@
 """SQL operators and functions on single Python values.
 
 `operator_for` returns a function that takes values in their stored representation: decimals as scaled
-integers,
-dates as days and timestamps as microseconds. It returns a value of the expression's type, always a Python
-float for the float types, or the `Cause` of an error. `terms` propagates NULL and ERROR.
+integers, dates as days and timestamps as microseconds. It returns a value of the expression's type, always a
+Python float for the float types, or the `Cause` of an error. `terms` propagates NULL and ERROR.
 """
 
 from __future__ import annotations
@@ -80,9 +79,7 @@ def fits(value: int, kind: DataType) -> bool:
 
 
 def to_common_type(value: Any, source: DataType, kind: DataType) -> Any:
-    """Cast a value to the common type of several expressions, or return the error's cause. Only numbers
-    change.
-    """
+    """Cast a number to the common type of several expressions, or return the error's cause."""
     return value if value is None or source is kind else to_number(exact_number(value, source), kind)
 
 

@@ -55,7 +55,7 @@ TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
 """The same range in microseconds."""
 
 STRING_LENGTH_MAX = 1 << 20
-"""Maximum code points in a computed string; the value is a guess.
+"""Maximum code points in a computed string; a longer one is an OVERFLOW for its row. The value is a guess.
 
 Without a limit, repeatedly concatenating a column with itself would exhaust memory.
 """

@@ -44,7 +44,7 @@ Must not exceed the number that the cluster's Config remembers to detect repeate
 """
 
 LOADS_MAX = 4_096
-"""Maximum number of open loads."""
+"""Maximum number of open loads; a further `Begin` is refused."""
 
 
 class LoadWrite(Enum):

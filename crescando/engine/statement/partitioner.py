@@ -1,7 +1,8 @@
 """Call a `Partitioner` plug-in: convert its arguments and validate its results.
 
-Only clients run partitioners. They send positions along with the rows, so a faulty or missing plug-in
-cannot stop a storage process or give replicas different inputs.
+Only clients run partitioners. They send positions along with the rows, so a faulty or missing plug-in cannot
+stop a storage process or give replicas different inputs. To detect a changed plug-in, the schema stores a
+*fingerprint*: a hash of the positions of fixed keys.
 """
 
 from __future__ import annotations
@@ -108,6 +109,7 @@ class CheckedPartitioner:
         return positions
 
     def _rechecked(self, keys: NDArray[Any], positions: NDArray[np.uint64]) -> NDArray[np.uint64]:
+        """Return `positions` after computing a sample again; raise `PluginError` if it differs."""
         sample = slice(None, None, -max(2, len(keys) // _RECHECKED))
         changed = keys[sample][self._call(keys[sample]) != positions[sample]]
         if len(changed):

@@ -138,6 +138,7 @@ def _float_constant(kind: DataType, value: Scalar | Fraction) -> float | None:
 
 
 def _term_ranges(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> Ranges:
+    """Unite the ranges of an OR and intersect those of an AND; only partition key comparisons narrow them."""
     if not isinstance(term, Apply):
         return _FULL
     if term.op == "or":

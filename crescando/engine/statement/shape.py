@@ -36,8 +36,7 @@ SHAPE_BYTES_MAX = 1 << 20
 """Longer encodings are refused before decoding. The nodes of the largest valid shape take about 700 KiB."""
 
 STEPS_MAX = 1_024
-"""Maximum writes per write batch. A replica executes them in one cycle, so they must be a small part of it.
-"""
+"""Maximum writes per write batch, which must be a small part of one cycle. `decode_call` refuses more."""
 
 
 class ColumnRef(msgspec.Struct, frozen=True, array_like=True, tag_field="node", tag="c", gc=False):
@@ -505,7 +504,7 @@ def decode_row(data: bytes) -> Row | None:
 
 
 class CallPayload(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The payload of one message: an index into the submission's shapes, and encoded parameters.
+    """The payload of one message: an index into the shapes that are sent with it, and encoded parameters.
 
     For a write batch, these describe the first write and `then` holds the others in order.
     """

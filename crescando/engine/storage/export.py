@@ -44,7 +44,7 @@ class RowSelection(NamedTuple):
     def gather(self, array: ColumnData, target: NDArray[Any]) -> None:
         """Decode the selected rows of one of the source's columns into `target`."""
         if isinstance(array, FrameOfReference) and array.numbers.ndim == 1:
-            # Gather the encoded offsets first, so that they are decoded once and not per run.
+            # Gather the stored numbers first, so that they are decoded once and not per run.
             numbers = np.empty(self.n_rows, array.numbers.dtype)
             self.gather(array.numbers, numbers)
             array.decode(numbers, target)

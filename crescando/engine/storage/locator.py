@@ -52,9 +52,9 @@ class Locator:
 
     def __init__(self, key_ids: Sequence[int]) -> None:
         self.key_ids = key_ids
-        self._n_built = self._n_rows = self._run_shift = 0
+        self._n_built = self._n_rows = self._run_shift = 0  # `_n_rows` also counts the tail.
         self._bucket_shift = 24
-        self._starts = np.zeros(2, np.int32)
+        self._starts = np.zeros(2, np.int32)  # Each bucket's offset in `_fingerprints` and `_runs`.
         self._fingerprints = b""
         self._runs = self._tail = np.zeros(0, np.uint16)
 
@@ -76,6 +76,7 @@ class Locator:
             vars(self).update(vars(other))
 
     def _update(self, segment: SegmentData) -> None:
+        """Index the rows appended since the last lookup, in the tail or by rebuilding the buckets."""
         n_rows = segment.n_rows
         needs_rebuild = self.needs_rebuild(n_rows)
         first = 0 if needs_rebuild else self._n_rows

@@ -189,7 +189,7 @@ class Segment(SegmentData):
         self.alive = None
         self.n_rows = 0
         self.n_dead = 0
-        self._high_water = 0
+        self._high_water = 0  # Rows before an in-place compaction, whose pages remain resident.
         self._snapshots: tuple[weakref.ref[SegmentSnapshot], ...] = ()
         self._locator: Locator | None = None
         self._sizes: list[tuple[int, int]] = []
@@ -266,6 +266,7 @@ class Segment(SegmentData):
                 self.store(column_id, rows, data, np.zeros(1, np.bool_) if value is None else None)
 
     def _put_in_place(self, column_id: int, row: int, value: Any) -> bool:
+        """Write one value if the column's encoding and validity bitmap can hold it; return whether it did."""
         column, bits = self.data[column_id], self.valid.get(column_id)
         if value is None and bits is None:
             return False

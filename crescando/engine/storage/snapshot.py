@@ -1,4 +1,8 @@
-"""A copy-on-write snapshot of a table, which deferred reads scan while the live table changes."""
+"""A copy-on-write snapshot of a table, which deferred reads scan while the live table changes.
+
+`scan.generations` creates it for long reads; see `base.DeferredScan`. It shares the segments' arrays, their
+*locators* (primary key indexes) and, through a `DictionaryView` each, the string dictionaries.
+"""
 
 from __future__ import annotations
 

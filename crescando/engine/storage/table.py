@@ -131,10 +131,10 @@ class ScanTable(SegmentSet):
         super().__init__(ranges, types, dictionaries, position_rule(schema))
         self.key_ids = key_ids(schema)
         self.staged: dict[str, StagedRows] = {}
-        self.n_collections = 0
+        self.n_collections = 0  # Dictionary rebuilds so far.
         self.n_changed = 0
         """Roughly how many rows may have left unused strings since the last `reclaim`."""
-        self._gc_thresholds: dict[int, int] = {}
+        self._gc_thresholds: dict[int, int] = {}  # By column: the dictionary size for the next search.
         self._is_shadow = main is not None
         self._shadows: WeakSet[ScanTable] = WeakSet()
         if main is not None:
