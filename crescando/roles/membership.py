@@ -111,7 +111,7 @@ class ConfigFollower(Generic[C]):
 
 
 class Retirement:
-    """Handles `Retire` requests for one process. Repeating a request is harmless."""
+    """Handles an administrator's `Retire` by submitting `Leave`. Repeating a request is harmless."""
 
     def __init__(self, follower: ConfigFollower[Any], multicast: Multicast) -> None:
         self._follower = follower

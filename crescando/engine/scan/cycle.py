@@ -1,8 +1,9 @@
 """Execute one batch in one pass over one table (RB13 §3.1).
 
-`Cycle.scan` matches every block with all operations. Reads collect the rows that no write matches directly.
-The other rows are *dirty*: `Cycle.finish` copies them into row images, replays reads and writes on these in
-log order (`write.replay`), and stores the final versions.
+`ScanEngine` creates a `Cycle` per table and batch. `Cycle.scan` matches every block with all operations.
+Reads collect the rows that no write matches directly. The other rows are *dirty*: `Cycle.finish` copies them
+into *row images* (working copies), replays reads and writes on these in log order (`write.replay`), and
+stores the final versions.
 
 No stored row changes until the scan and the replay are complete.
 """
@@ -48,7 +49,7 @@ _UNFILTERED_READS_MAX = 8
 """More unfiltered reads than this get small blocks, since reads are cancelled only between blocks."""
 
 LONG_STRING = 1_024
-"""Blocks are split by their string work only if a tested column has a string of this many bytes."""
+"""Blocks are split by the estimated cost of string functions only if a tested string has this many bytes."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 
@@ -83,6 +84,7 @@ class Cycle:
         }
         self._slots = KeySlots(table, tuple(self._inserts.values())) if self._inserts else None
         self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
+        """The row image of each distinct inserted key (`KeySlots`); -1 until it has one."""
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = coverage_of(groups, n_operations, ranges)
         families = Families(groups, n_operations, table.key_ids, evaluator)
@@ -170,7 +172,9 @@ class Cycle:
         return any(dictionaries[each].longest >= LONG_STRING for each in plan.tested if each in dictionaries)
 
     def _split_by_string_work(self, block: Block, groups: Sequence[ShapeGroup]) -> list[Block]:
-        """Split a block by its string work, since reads are cancelled only between blocks."""
+        """Split a block whose string functions would take long, since reads are cancelled only between
+        blocks.
+        """
         n_splits = 1
         for group in groups:
             frame = Frame(block, group.constants, None, 0, self._evaluator)

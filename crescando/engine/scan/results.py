@@ -33,7 +33,7 @@ class ResultBuilder:
         self.transactions = WriteBatchFailures()
 
     def fail(self, members: OperationArrays, local: int, kind: str, text: str) -> None:
-        """Report that the member at index `local` was not executed. This fails its transaction, if any."""
+        """Report that the member at index `local` was not executed. This fails its write batch, if any."""
         number, position = int(members.number[local]), int(members.position[local])
         fault = Failed(number, position, members.scope_of(local), kind, (), text)
         step = int(members.step[local])

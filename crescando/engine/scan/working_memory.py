@@ -1,7 +1,8 @@
-"""Bound the memory that the reads of a deferred cycle collect.
+"""Bound the memory that long reads collect in a deferred scan of a table snapshot (`generations`).
 
-Selectivity is not known in advance. Blocks therefore start small and double, and a cycle whose reads hold
-too much is abandoned and repeated for each half of them. A single read has its own limits.
+Selectivity is not known in advance. Blocks therefore start small and double, and a cycle whose reads hold too
+much is abandoned; `ScanEngine` repeats it for each half of them. A single read is exempt, and fails only at
+the collector's size limits.
 """
 
 from __future__ import annotations

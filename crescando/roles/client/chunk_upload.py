@@ -1,13 +1,16 @@
 """Prepare the steps of bulk loads out of band, before the client submits them to the log.
 
-A step is a chunk of rows or the end of a load. Steps are not ordered with the session's other operations.
+A step is a chunk of rows or the end of a load. `Client` drives the uploader, which resends a step to the
+replicas until all confirm it, and fails it with `RefusedError` after `beside_s`. Steps are not ordered with
+the session's other operations.
 
 Invariants:
 
 - A chunk is logged once all its replicas, by the cached Config, have acknowledged its bytes. The bytes are
   kept until the chunk has its outcome, because a replica unknown to this client may fetch them.
 - A commit or seal is logged once every replica, by a Config no older than the last chunk, has confirmed that
-  it lacks no chunk of the winning attempts. All replicas can then execute it without waiting for data.
+  it lacks no chunk of the winning attempts (one per input partition). All replicas can then execute it
+  without waiting for data.
 """
 
 from __future__ import annotations
@@ -96,6 +99,7 @@ class ChunkUploader:
         self._pending_bytes = 0
         self._by_digest: dict[bytes, set[int]] = {}
         self._queries: dict[int, tuple[int, ProcessId]] = {}
+        """The token and replica of each unanswered `StagingRequest`, by request number."""
         self._logged: dict[int, StagedChunk] = {}
         """Logged chunks that have no outcome, by token."""
         self._to_send: list[tuple[ProcessId, Any]] = []
@@ -210,6 +214,7 @@ class ChunkUploader:
         return to_send
 
     def _admit(self, now_s: float) -> None:
+        """Start waiting steps while their chunks fit `beside_bytes`; one step always fits."""
         while self._waiting:
             token, request = self._waiting[0]
             load = request.load
@@ -266,9 +271,7 @@ class ChunkUploader:
         return None
 
     def _send_due(self, step: _PendingStep, now_s: float, reachable: Collection[ProcessId]) -> None:
-        """Send the messages that are due. An unreachable replica may have been replaced, so refresh the
-        Config.
-        """
+        """Send the due messages; refresh the Config in case an unreachable replica was replaced."""
         load = step.request.load
         for replica, due_s in step.due_s.items():
             if now_s < due_s:

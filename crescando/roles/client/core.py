@@ -132,6 +132,7 @@ class Client:
         self._events: list[ClientEvent] = []
         self._resubmissions: dict[int, int] = {}
         self._verdict_by_s: float | None = None
+        """After an expulsion, when the operations that are still unstable fail."""
         self._storage_watch = StorageWatch(storages, self.limits.give_up_s, self.limits.alone_s)
         self._inquiries = Inquiries(self.limits)
         self._pages = PageAssembler()
@@ -142,9 +143,11 @@ class Client:
         self._uploader = ChunkUploader(me, self.limits, self.config_cache, self._direct.numbers, self._events)
         self._quorum = QuorumWatch(self.limits.unreachable_s, self.limits.silence_s)
         self._seen = -1
+        """The highest log position that the session has seen."""
         self._submitted_s = 0.0
         self._acks = Acknowledger()
         self._closed = ""
+        """Why the client is closed; empty while it is open."""
         self._out = Output()
         self._submit([Message(me, 1, MessageKind.CONFIG, -1, (), 0, join)], b"")
         self._offsets = ReplicaOffsets(me.incarnation)
@@ -401,6 +404,7 @@ class Client:
         self._events += result.failed
 
     def _may_submit(self, now_s: float) -> bool:
+        """Whether the in-flight limits allow a submission, or `stall_s` has passed since the last one."""
         n_unstable, limits = self.multicast.n_unstable, self.limits
         if n_unstable < limits.open_submissions and len(self._operations) < limits.open_operations:
             return True

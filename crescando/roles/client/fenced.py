@@ -1,4 +1,4 @@
-"""A client that stays within one run of a cluster, and hands its unsent work to a successor.
+"""A client that stays within one run of a cluster, and hands its unsent work to the client that replaces it.
 
 A restarted cluster reuses addresses, process names and ballots, but knows no earlier client. A client that
 has joined therefore never follows a leader without a record of it, and cannot retransmit into another run.

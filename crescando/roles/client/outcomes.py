@@ -82,8 +82,7 @@ class Acknowledger:
 
 
 PROMISE_BACKOFF = 7
-"""Additional multiples of `inquire_s` to wait before asking again about an outcome that a replica promised.
-"""
+"""Further multiples of `inquire_s` to wait before asking again about an outcome that a replica promised."""
 
 
 INQUIRY_OPERATIONS_MAX = 256
@@ -94,9 +93,7 @@ loss. If these are merely slow, so are all later ones.
 
 @dataclass(slots=True)
 class _Inquiry:
-    """One inquiry and its replies. `promised` holds, by operation, the ranges that replicas will still
-    report.
-    """
+    """One inquiry and its replies; `promised` holds, by operation, the ranges still to be reported."""
 
     waited_s: dict[int, float]
     """By operation: the time since it became stable or was last inquired about."""

@@ -59,9 +59,7 @@ class RequestQueue:
         self._waiting.appendleft(reads)
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[SubmissionBuilder, SentBatch]:
-        """Remove the operations of the next submission; return its builder and its batch, numbered from
-        `first`.
-        """
+        """Remove the next submission's operations; return its builder and batch, numbered from `first`."""
         builder = SubmissionBuilder(self._waiting, n_max, bytes_max, self._encodings)
         batch = builder.sent_batch(first)
         self._n_waiting -= batch.n_open

@@ -1,9 +1,13 @@
-"""Decides serializable transactions by certification (SC09), and pauses execution for votes.
+"""Decide serializable transactions by certification (SC09), pausing execution for votes where needed.
+
+`Storage` passes each delivered commit here. If every process that writes also owns all ranges that were read,
+each validates the reads alone (`validation`). Otherwise the owners log digests of their ranges as *votes*,
+and the writers pause at the commit. Votes that take longer than `vote_s` abort the transaction.
 
 Invariants:
 
 - The Config at a commit's position determines whether it needs votes, so all destinations agree.
-- Votes are messages of the log. The first that completes the coverage or objects decides, on every replica.
+- The first logged vote that completes the coverage of the reads, or that aborts, decides on every replica.
 - A process votes before it waits, and on earlier commits first, so waiting cannot deadlock.
 """
 
@@ -55,12 +59,14 @@ class Certifier:
         self._waiting, self._reporter, self._multicast = waiting, reporter, multicast
         self._last_position = -1
         self._vote_counts: dict[int, tuple[PendingCommit, Scope, dict[KeyRange, int]]] = {}
+        """By position, each commit that awaits votes, the ranges to cover, and the digests so far."""
         self._head: PendingCommit | None = None
         self._since_s = 0.0
         self._unstable: deque[tuple[int, int]] = deque()
         """The numbers and approximate sizes of this process's unstable votes."""
         self._unstable_bytes = 0
         self._abandoned = -1
+        """The last position for which this process has voted to abort for lack of votes."""
         self._is_credit_lifted = False
         self._layout: tuple[StoreConfig, dict[ProcessId, tuple[Scope, Scope]]] | None = None
 
@@ -190,7 +196,7 @@ class Certifier:
         self._submit(validation.votes)
 
     def flush(self, now_s: float) -> None:
-        """Abandon all undecided commits if votes are overdue, or would soon exhaust this sender's credit."""
+        """Vote to abort all undecided commits if votes are overdue or would soon exhaust the credit."""
         if self._last_position < 0:
             return
         while self._unstable and self._unstable[0][0] <= self._multicast.acknowledged:

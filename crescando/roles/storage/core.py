@@ -80,7 +80,8 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope
 
 LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
-"""The limits of a light cycle (`Execution.is_light`); the time is far below the heartbeat interval."""
+"""The limits of a light cycle, which may run in the event loop; the time is far below a heartbeat interval.
+"""
 
 
 class Storage:
@@ -330,7 +331,7 @@ class Storage:
             self.pins.evict(evict_all=is_exhausted)
 
     def _apply_backpressure(self, now_s: float) -> None:
-        """Report a changed headroom, and withhold confirmations while too much work is queued."""
+        """Report a changed memory headroom, and withhold confirmations while too much work is queued."""
         queued_bytes = self.n_bytes_queued
         is_restoring = self.memory.is_full and self.staging.is_restoring
         headroom = self.memory.headroom(queued_bytes, is_restoring=is_restoring)
@@ -573,6 +574,7 @@ class Storage:
         )
 
     def _is_light(self, admitted: Admitted[Any]) -> bool:
+        """Whether the cycle is a few cheap operations, with no disk access or other work."""
         budget, steps = admitted.budget, admitted.steps
         if (
             not 0 < budget.n <= LIGHT_OPERATIONS

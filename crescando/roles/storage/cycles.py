@@ -63,14 +63,12 @@ class SizeJob:
 _NO_TRANSFERS, _NO_PINS = TransferResult(), PinResult()
 
 BULK_SHARE = 0.5
-"""The time allowed for transfers, and separately for reads of pins, relative to that of the cycle's
-operations.
-"""
+"""The time for transfers, and separately for reads of pins, relative to that of the cycle's operations."""
 
 
 @dataclass(slots=True)
 class TransferWork:
-    """A cycle's work on range transfers, done after its operations for at most `target_s`."""
+    """A cycle's work on range transfers, done after its operations; one step may overrun `target_s`."""
 
     worker: TransferWorker = field(default_factory=TransferWorker)
     exports: tuple[ExportChunks, ...] = ()

@@ -2,7 +2,8 @@
 
 A table is *followed*, and its changes are logged, while a feed holds a lease on it. A feed fetches changes
 with a *cut*: a logged read of the events after a position. Every replica keeps its own change log, so any of
-them can answer. There is no state per subscription.
+them can answer. There is no state per subscription. A cut fails if its lease has expired or its events were
+discarded, and the feed then resynchronizes.
 """
 
 from __future__ import annotations
@@ -161,6 +162,7 @@ class Feeds:
             self._signal(each)
 
     def _append(self, each: _Followed, events: Events) -> None:
+        """Log events, purge superseded ones, and trim the largest log while all exceed `feed_bytes`."""
         each.log.append(events)
         if each.keeps_all_until_s < self._now_s:
             each.log.purge(self._limits.feed_purge_bytes)

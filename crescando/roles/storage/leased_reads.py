@@ -9,9 +9,9 @@ Invariants:
 - A lease counts from the *sending* of its request, on the local monotonic clock, so neither a slow reply nor
   a pause extends it. It lasts half the suspicion timeout, so an isolated process stops serving before it is
   voted out.
-- The lease is checked again when results are sent, because it may expire during a cycle.
+- The lease may expire during a cycle, so it is checked again on sending; refusals then replace the results.
 - A basic read runs only once this process has received the log up to both the position that its session has
-  seen and the lease's floor. It waits briefly for that.
+  seen and the leader's position at the last lease renewal. It is refused after `basic_wait_s`.
 - The local Config must own the read's scope. Ranges are compared, not Config versions, so two layouts cannot
   be confused and a change elsewhere on the ring refuses nothing.
 """

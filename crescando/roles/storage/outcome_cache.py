@@ -1,11 +1,12 @@
 """Cache the outcomes of writes, so that any replica can report them if the reporting replica fails.
 
-A retry thus returns the result of the first execution. Operations are identified by their client's sequence
-*number*.
+`Reporter` fills the caches and answers inquiries from them; a write is never executed again. Operations are
+identified by their client's sequence *number*.
 
 Invariants:
 
-- An outcome is kept until its client acknowledges it, up to a limit per client.
+- An outcome is kept until its client acknowledges it, up to a limit per client. Above it the oldest are
+  evicted, and a client that still needs one gets `CountUnknownError`.
 - The outcomes of an expelled client are kept for a limited time and up to a total limit, since it may
   reconnect. Those of a client that left voluntarily are dropped.
 - Outcomes move with a transferred key range, so that its new owner can report them.
@@ -37,7 +38,8 @@ _NOTHING: tuple[Scope, bool] = ((), True)
 RETURNED_BYTES_MAX = 64 << 20
 """Limit on the cached RETURNING rows per client.
 
-The first report is never truncated. A client misses rows only if the reporter fails, and is notified of it.
+Above it, only the counts are cached. The first report is never truncated. A client misses rows only if the
+reporter fails, and is notified of it.
 """
 
 CANCELLED_MAX = 4096

@@ -114,6 +114,7 @@ class Persistence:
         self._is_requested = False
         self._ready_after_next: list[Ready] = []
         self._ready_after_this: list[Ready] = []
+        """`Ready` messages that wait for the next checkpoint, and for the one in progress."""
         self._rounds = self._round_number = 0
 
     def request_checkpoint(self) -> None:

@@ -182,6 +182,7 @@ class Validation:
 
 
 def _evaluate(commits: Sequence[PendingCommit], engine: Engine) -> dict[PendingCommit, Digests]:
+    """Execute the checks of some commits as one batch, and sum their digests by scope."""
     checks = [(commit, check) for commit in commits for check in commit.checks]
     reads = [
         Operation(commits[0].position, _NO_PROCESS, number, *check)

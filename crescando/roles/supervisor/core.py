@@ -1,5 +1,4 @@
-"""The supervisor's core, which monitors storage processes, clients and other supervisors and votes on
-failures.
+"""The supervisor's core: monitors storage processes, clients and other supervisors, and votes on failures.
 
 It receives the configuration messages in the log. From these it learns the members, records events
 (`history`), repairs and rebalances the ring (`repair`, `balancing`) and expires abandoned loads
@@ -7,7 +6,8 @@ It receives the configuration messages in the log. From these it learns the memb
 
 Invariants:
 
-- A supervisor only votes. A process is declared failed at the log position where a majority has voted.
+- A process is declared failed at the log position where a majority has voted. Only members on a node that the
+  routers have declared lost are expelled by a single supervisor.
 - It suspects a process that has not responded for `suspicion_s` on the monotonic clock, or that responded
   once and now refuses connections. One that has never responded may still be starting. A lost connection only
   starts a probe.
@@ -312,6 +312,7 @@ class Supervisor(Generic[C]):
                 self._suspect(process, watched)
 
     def _expel(self, lost: tuple[ProcessId, ...]) -> None:
+        """Expel the members on nodes that the routers have declared lost; this needs no vote."""
         if lost and lost != self._expelled and self.me not in lost:
             self._expelled = lost
             submit_config(self.multicast, self.me, Expel(lost))
@@ -330,6 +331,7 @@ class Supervisor(Generic[C]):
                 watched.last_pong_s = min(now_s, watched.last_pong_s + overdue_s)
 
     def _check_peers(self, now_s: float) -> None:
+        """Ping or reconnect to every process, and suspect those that are silent or refuse connections."""
         if self.multicast.lead is not None:
             self._out.send.append((self.multicast.lead, ConfigRequest(wants_config=False)))
         for process, watched in self._watched.items():

@@ -114,6 +114,7 @@ class RepairScheduler(Generic[C]):
         self._repair: Reconfigure | None = None
         self._due_s = 0.0
         self._tried: dict[Hashable, int] = {}
+        """How often each ring change has begun, which determines its backoff."""
 
     @property
     def is_idle(self) -> bool:
@@ -123,8 +124,7 @@ class RepairScheduler(Generic[C]):
     def poll(
         self, config: C, supers: Collection[ProcessId], avoided: frozenset[ProcessId], now_s: float
     ) -> Reconfigure | None:
-        """Return the repair to submit now, if it is this supervisor's turn. The caller then calls
-        `on_submitted`.
+        """Return the repair to submit now, if it is this supervisor's turn; then call `on_submitted`.
 
         `avoided` holds the storage processes that must not be chosen as replacements.
         """
@@ -192,9 +192,7 @@ class RepairScheduler(Generic[C]):
             self._pending_number = None
 
     def on_stable(self, upto: int, refused: Collection[int], now_s: float) -> None:
-        """Note which messages are decided. A refusal means that another supervisor was faster or the ring
-        changed.
-        """
+        """Note the decided messages. A refusal means another supervisor was faster or the ring changed."""
         if self._pending_number is None:
             return
         if self._pending_number in refused:

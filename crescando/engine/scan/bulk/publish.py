@@ -4,7 +4,7 @@ The outcome equals applying the rows one at a time in partition, chunk and row o
 keys at once. For each key, one *chosen* row (the first or the last) determines the stored values, and the
 others are only counted. Large segments of new rows are attached to the table without copying.
 
-`staging` calls either `commit`, or `seal` and later `publish` if conflicts must fail the load.
+`staging` calls `commit` or, if conflicts must fail the load, `seal` to reserve the keys and later `publish`.
 """
 
 from __future__ import annotations
@@ -239,6 +239,7 @@ def _may_conflict(table: ScanTable, staged: StagedRows) -> bool:
 def _commit_keyed(
     table: ScanTable, staged: StagedRows, view: _StagedView, begin: Begin, counts: ScanStepCounts
 ) -> None:
+    """Join the staged keys with the visible rows, then insert, keep, replace, update or delete per key."""
     write = begin.write
     keeps_existing = write is LoadWrite.INSERT and begin.rule is not LoadRule.REPLACE
     keys = _StagedKeys(table, view, is_first=keeps_existing)
@@ -291,7 +292,7 @@ def _reject(
 
 
 def _may_have_duplicates(words: Sequence[I64]) -> bool:
-    """Whether two rows may have equal keys. Only single-column keys are actually checked."""
+    """Whether two rows may have equal keys; always True for multi-column keys, which are not checked."""
     if len(words) > 1:
         return True
     ordered = np.sort(words[0])

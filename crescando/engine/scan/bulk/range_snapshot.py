@@ -6,7 +6,8 @@ Invariants:
   A chunk is therefore identical whenever it is requested, so a transfer can resume.
 - A chunk carries each string that its rows use once.
 
-Boundaries are chosen by row count. Strings are measured only if their lengths are heavily skewed.
+Boundaries are chosen by row count and average row size. If string lengths are heavily skewed, oversized
+chunks are then halved, down to a single row.
 """
 
 from __future__ import annotations

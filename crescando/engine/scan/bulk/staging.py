@@ -82,6 +82,7 @@ class ScanLoads(LoadExecutor[ScanTable, ScanStepCounts]):
         table.schedule_gc()
 
     def _stage(self, begin: Begin, work: Stage, position: int, counts: ScanStepCounts) -> None:
+        """Validate and stage a chunk's rows in the owned key ranges; rows staged before are only counted."""
         table = self._tables[begin.table]
         schema = table.schema
         supplied = dict(zip(begin.columns, work.columns, strict=False))

@@ -1,7 +1,9 @@
 """Execute a few primary-key operations one at a time, without the fixed cost of a cycle.
 
-Only operations that succeed are executed here. At the first one that is invalid or has a row
-error, the rest of the batch is left to the cycle, which alone reports failures.
+`ScanEngine` tries this first. Every operation must read, update or delete by a full primary key, or insert or
+upsert one row; otherwise the whole batch goes to a cycle. Only operations that succeed are executed here. At
+the first one that is invalid or has a row error, the rest of the batch is left to the cycle, which alone
+reports failures.
 """
 
 from __future__ import annotations
@@ -59,7 +61,10 @@ class KeyExecutor:
         report: Callable[[ProcessId, Rows | Written], None],
         captured: Container[int] = (),
     ) -> tuple[Sequence[DataEntry], int, int]:
-        """Execute a prefix of a batch; return the rest, the prefix's length and the stored rows changed."""
+        """Execute a prefix of a batch; return the rest, the prefix's length and the stored rows changed.
+
+        A write to a `captured` table, whose changes a feed follows, leaves the whole batch to a cycle.
+        """
         work = []
         for each in operations if len(operations) <= OPERATIONS_MAX else ():
             if not isinstance(each, Operation) or each.step >= 0:
@@ -90,6 +95,7 @@ class KeyExecutor:
         return found[2]
 
     def _prepare(self, shape: Shape, table: ScanTable) -> _KeyStatement | _RowInsert | None:
+        """Return None for shapes that need a cycle, such as those with RETURNING, grouping or LIMIT."""
         schema = table.schema
         if (
             shape.returning

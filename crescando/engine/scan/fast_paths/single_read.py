@@ -1,7 +1,8 @@
 """Execute a selective read that is alone in its batch, without the fixed cost of a cycle.
 
-Only plain columns and comparisons qualify, so no row can fail. Invalid parameters, partly covered
-key ranges and large results are left to the cycle.
+`ScanEngine` calls `qualifies` and `try_read`. Comparisons run most selective first, by the table sample. Only
+plain columns and comparisons qualify, so no row can fail. Invalid parameters, partly covered key ranges and
+large results are left to the cycle.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Match rows with all operations of a batch, which are identified by their batch index.
+"""Choose how each shape of a cycle is matched, and match rows with all operations, by batch index (`group`).
 
-Primary keys are located without a scan, and plain comparisons of all shapes share one table. A shape has
-its own `Matcher` only if it needs another kind of index, or has enough operations to pay for one.
-On large tables, predicates that no index serves well become query sets.
+Primary keys are located without a scan, and plain comparisons of all shapes share one table. A shape has its
+own `Matcher` only if it needs another kind of index, or has enough operations to pay for one. On large
+tables, predicates that no index serves well become query sets: kernel programs that yield a bitmap per
+operation (`query_sets`).
 """
 
 from __future__ import annotations
@@ -75,6 +76,7 @@ class BatchMatcher:
         self._located: dict[int, Located] = {}
         self._matchers: dict[int, Matcher] = {}
         self._in_table: list[ShapeGroup] = []
+        """The groups that the comparison table matches."""
         self.unfiltered: list[int] = []
         self._sets = query_sets.QuerySets(table, n_operations, evaluator, sample)
         self._undecided: dict[int, tuple[Term, ...]] = {}
@@ -162,6 +164,7 @@ class BatchMatcher:
         return self._undecided.get(index)
 
     def _is_large(self, group: ShapeGroup) -> bool:
+        """Whether a group has enough operations for its own index to beat the comparison table."""
         n, plan = group.constants.n, group.plan
         return n >= LARGE_GROUP or (
             n >= COMPOSITE_GROUP // (2 if kernels.active() == "numpy" else 1)

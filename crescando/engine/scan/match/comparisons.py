@@ -1,8 +1,9 @@
 """One table of the plain comparisons of a batch, whatever their shapes (RB13 §3.1).
 
-Each operation is filed under its most selective comparison. A column that leads many selective
-operations gets an index of their constants; all other operations are compared with every row by one
-kernel. Constants are converted column by column, so the NumPy calls do not grow with the shapes.
+`BatchMatcher` builds it for tests of a column against constants. Each operation is filed under its most
+selective comparison. A column that leads many selective operations gets an index of their constants; all
+other operations are compared with every row by one kernel. Constants are converted column by column, so the
+NumPy calls do not grow with the shapes.
 """
 
 from __future__ import annotations
@@ -210,7 +211,7 @@ class ComparisonTable:
 
 
 def intervals(table: ScanTable, uses: list[tuple[ColumnPath, Constants]]) -> tuple[list[int], list[int]]:
-    """Convert the constants of comparisons with the same `Access.form` to closed intervals of keys."""
+    """Convert the constants of comparisons with one `ColumnPath.signature` to closed intervals of keys."""
     access = uses[0][0]
     kind, dictionary = table.types[access.column], table.dictionaries.get(access.column)
     lists: list[list[Any]] = [[] for _ in access.comparisons]

@@ -27,7 +27,7 @@ from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
 
 VARIANTS_MAX = 16
-"""The most variants for which this access path is used."""
+"""The most variants for which this access path is used; above it, `Matcher` takes another path or none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.storage.table import ScanTable
 
 VALUES_MAX = 1 << 17
-"""The largest domain. Evaluating a test on it cannot be cancelled."""
+"""The largest domain, since a test on it cannot be cancelled. Other columns are tested row by row."""
 
 ROWS_PER_VALUE = 4
 """With fewer rows per value, listing the values saves too little."""

@@ -1,4 +1,8 @@
-"""Describe how one operation would be executed alone. In a larger batch the engine may choose differently."""
+"""Describe how one operation would be executed alone, for `ScanEngine.explain`.
+
+Nothing is executed: the matchers are built as for a batch of one, and selectivities come from a table sample.
+In a larger batch the engine may choose differently.
+"""
 
 from __future__ import annotations
 

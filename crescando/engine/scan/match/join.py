@@ -60,7 +60,7 @@ class Bounds:
         known = self._cache.get(id(access))
         if known is None or known[1] != n_strings:
             found = bounds_of(access.comparisons, self.table.types[access.column], dictionary, self.constants)
-            # Holding the access prevents its id from being reused.
+            # Holding the path prevents its id from being reused.
             known = self._cache[id(access)] = (access, n_strings, found)
         return known[2]
 

@@ -1,4 +1,7 @@
-"""Find rows by primary key through the segments' locators, without a scan."""
+"""Find rows by primary key through each segment's hash index (its *locator*), without a scan.
+
+`BatchMatcher` and `write.inserts` use it unless a scan is cheaper for that many keys (`is_worth_locating`).
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,12 @@
 """Compile predicates into query-set programs for `engine.kernels.comparing`, a whole shape at a time.
 
-`query_sets` calls the compiler once per conjunct. NOT is pushed down to the *atoms*, where NULL satisfies
-neither a test nor its negation. A program therefore keeps exactly the rows on which the predicate is TRUE,
-except on rows that an operand reports as doubtful.
+`query_sets` calls the compiler once per conjunct. NOT is pushed down to the individual tests, where NULL
+satisfies neither a test nor its negation. A program therefore keeps exactly the rows on which the predicate
+is TRUE, except on rows that an operand reports as *doubtful* (possibly an ERROR).
 
-Costs are estimates in nanoseconds per stored row, for all operations together.
+Each test takes its cheapest strategy: a direct comparison, a lookup table over the column's possible values
+(`domains`), or evaluation on every row. Costs are estimates in nanoseconds per stored row, for all operations
+together.
 """
 
 from __future__ import annotations
@@ -48,13 +50,13 @@ STRING_BYTES_MAX = 256
 """Functions of a column with a longer string are left to the evaluator, which can be cancelled sooner."""
 
 LIST_MAX = 32
-"""The longest IN list that may become a union of equalities."""
+"""The longest IN list that may become a union of equalities; longer ones need another strategy."""
 
 NODES_MAX = 512
 """Larger conjuncts are left to the evaluator."""
 
 TABLE_BYTES_MAX = 32 << 20
-"""The limit on the lookup tables of one scan."""
+"""The limit on the lookup tables of one scan; further tests use another strategy."""
 
 TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
 """Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
@@ -147,6 +149,7 @@ class ProgramCompiler:
         )
 
     def _strategies(self, term: Term, is_negated: bool, depth: int) -> Iterator[Strategy]:
+        """Yield the applicable strategies, stopping early after one that is cheap enough."""
         parts = None
         if isinstance(term, Apply) and term.op in ("and", "or") and depth < comparing.DEPTH_MAX - 1:
             is_union = (term.op == "or") != is_negated

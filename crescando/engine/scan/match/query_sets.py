@@ -1,7 +1,8 @@
 """Match any AND, OR and NOT of tests for many operations in one kernel (SharedDB's query sets).
 
-Whatever the operations have in common is computed once per block, as an operand. Each operation then has a
-short program of vectorized tests of these operands, whose result is a bitmap of its rows.
+`BatchMatcher` uses this on large tables where it is cheaper than an index. Whatever the operations have in
+common is computed once per block, as an operand. Each operation then has a short program of vectorized tests
+of these operands, whose result is a bitmap of its rows.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ class QuerySets:
         return (np.count_nonzero(satisfied((term,), frame)[0]) + 0.5) / (len(rows) + 1)
 
     def add(self, group: ShapeGroup, choice: Choice) -> bool:
-        """Compile a group's programs; return False if that proves impossible."""
+        """Compile a group's programs; return False if that fails and the group needs another method."""
         codes = [code for _, strategy in choice.strategies if (code := strategy.emit()) is not None]
         if not codes or len(codes) < len(choice.strategies):
             return False

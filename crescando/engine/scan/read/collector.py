@@ -1,6 +1,6 @@
 """Collect the results of reads with the same output: all rows, the first rows, or aggregates.
 
-The scan adds matches on stored rows, and the replay adds matches on the versions of changed rows.
+The scan adds matches on stored rows, and `write.replay` adds matches on the versions of changed rows.
 `Collector.results` then builds the result pages for each sender.
 
 Invariants:
@@ -90,6 +90,7 @@ class Collector:
         self._evaluator = evaluator
         self._failures = RowFailures()
         self._oversized: dict[int, str] = {}
+        """The error message of each read that exceeded a size limit."""
         self.cancelled: Mask | None = None
         """Which reads are cancelled, or None if none is."""
         shape = group.plan.shape
@@ -285,6 +286,7 @@ class Collector:
         return Frame(source, self._group.constants, rows, 0 if is_shared else operations, self._evaluator)
 
     def _group_rows(self, grouping: Grouping, operations: I64, values: list[Value | None]) -> None:
+        """Aggregate many pairs through the `Totals` buffer, and few directly."""
         n_keys = len(self._group.plan.shape.group_by)
         keys = [value for value in values[:n_keys] if value is not None]
         if len(operations) >= PAIRS_MIN and grouping.counts is None:

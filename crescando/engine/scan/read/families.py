@@ -1,6 +1,7 @@
 """Route the matches of a batch's reads to their collectors.
 
-Shapes with the same `ShapePlan.output` form a *family*, whose results one `Collector` gathers.
+Shapes with the same `ShapePlan.output` form a *family*, whose results one `Collector` gathers. A shape whose
+output has parameters or a limit is a family of its own.
 """
 
 from __future__ import annotations

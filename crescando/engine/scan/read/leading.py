@@ -1,7 +1,8 @@
 """Discard most matches of reads with a LIMIT before they are sorted.
 
-Rows are distributed over disjoint *stripes*. If a read's k-th smallest stripe minimum is t, at least k of its
-rows have keys up to t, so it needs none above t. Unlike a running threshold, this works for any row order.
+`Collector` calls this when there are enough matches. Rows are distributed over disjoint *stripes*. If a
+read's k-th smallest stripe minimum is t, at least k of its rows have keys up to t, so it needs none above t.
+Unlike a running threshold, this works for any row order.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from crescando.engine.kernels.base import I32
 from crescando.engine.kernels.query_sets import factorize_direct, factorize_hashed
 
 CELLS_MAX = 1 << 23
-"""Combinations are looked up directly while this many cells, and `CELLS_PER_ROW`, cover their range."""
+"""The most cells, in all and (`CELLS_PER_ROW`) per row; a wider range uses the hash table instead."""
 
 CELLS_PER_ROW = 128
 

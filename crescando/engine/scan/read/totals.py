@@ -29,7 +29,7 @@ SLOTS_MAX = 1 << 19
 """The totals are flushed when there are more slots than this; eight distinct values count as one slot."""
 
 CELLS_MAX = 1 << 21
-"""The limit on the groups of a block times its bitmaps and fields."""
+"""The limit on the groups of a block times its bitmaps and fields; above it, the block is added as pairs."""
 
 _FLOAT_LIMBS_MAX = 6
 _COUNT_BITS = 21
@@ -39,11 +39,12 @@ Numbers = NDArray[Any]
 """Signed integers of any width."""
 
 Field = tuple[int, int]
-"""An aggregate's index, and `_NULLS`, `_MINIMUM` or a limb of its sum; ``(0, _ROWS)`` counts the rows."""
+"""An aggregate's index, and `_NULLS`, `_MINIMUM` or a 32-bit *limb* of its sum; ``(0, _ROWS)`` counts rows.
+"""
 
 
 class Totals:
-    """A pre-aggregation buffer for a `Grouping`, which must not be read before `flush`."""
+    """A pre-aggregation buffer for a `Grouping`. The grouping is incomplete until `flush`."""
 
     def __init__(self, grouping: Grouping, aggregates: Sequence[Aggregate], n_operations: int) -> None:
         self._grouping, self._aggregates, self._n_operations = grouping, aggregates, n_operations

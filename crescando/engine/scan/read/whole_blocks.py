@@ -1,7 +1,8 @@
 """Aggregate a block, or select its first rows, directly on the stored encodings.
 
 A collector uses this for reads that match all or much of a block. It applies only to plain columns, which
-cannot fail, and needs no list of matching rows.
+cannot fail, and needs no list of matching rows. For other expressions, small blocks, wide group keys or large
+limits, `add_block` declines and the collector uses its general path.
 """
 
 from __future__ import annotations

@@ -14,7 +14,8 @@ from crescando.engine.storage.table import ScanTable
 class ChangeRecorder:
     """Captures row changes. `RowWriter` calls `before` and then `after` around each application of writes.
 
-    Beyond `CAPTURED_MAX` changes, only the last log position is reported, without events.
+    Beyond `CAPTURED_MAX` changes, only the last log position is reported, without events, and feeds must
+    resynchronize.
     """
 
     def __init__(self, table: ScanTable) -> None:

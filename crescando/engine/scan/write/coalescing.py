@@ -1,9 +1,9 @@
 """Apply a *run* of consecutive writes to one row in a single step, for all rows at once.
 
-`replay` otherwise needs one round per write of a row, which is slow for a heavily updated counter. If the
-writes only assign or add constants, and change no column that a predicate tests, every version of a column is
-the last constant assigned plus a prefix sum. An upsert of a live row counts as an assignment, and an insert
-of one is rejected as a duplicate.
+`replay` otherwise needs one *round*, a vectorized step, per write of a row, which is slow for a heavily
+updated counter. If the writes only assign or add constants, and change no column that a predicate tests,
+every version of a column is the last constant assigned plus a prefix sum. An upsert of a live row counts as
+an assignment, and an insert of one is rejected as a duplicate.
 
 A run ends before a write that deletes the row or might fail (an error, a NULL operand, an overflow). Such
 writes, and those that create a row, are left to the rounds.

@@ -1,7 +1,8 @@
-"""The input of the replay: which operations match which row images.
+"""The input of the replay: which operations match which row images (see `write_set`).
 
 `DirtyMatches` saves the scan's matches on dirty rows, so that the replay need not evaluate those predicates
-again. It keeps pairs up to a memory limit; for a group that exceeds it, only the counts remain.
+again. It keeps pairs up to a memory limit; for a group that exceeds it, only the counts remain, and the
+replay matches it again.
 
 `RowEvents` holds matches sorted by image and then by time (see `replay`), so that one binary search finds an
 image's next event.

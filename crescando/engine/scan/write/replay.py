@@ -1,4 +1,5 @@
-"""Replay a batch on its row images after the scan, with the result of executing it in log order.
+"""Replay a batch on its row images (`write_set`) after the scan, with the result of executing it in log
+order.
 
 An operation's effect on a row depends only on that row's history, so only the order of the operations *on
 each row* matters. The *time* of a match is ``batch index * width + occurrence``, where the occurrence orders

@@ -1,4 +1,4 @@
-"""Apply writes to row images, in the order that `replay` chooses, and count their effects.
+"""Apply writes to row images (see `write_set`), in the order that `replay` chooses, and count their effects.
 
 Invariants:
 

@@ -1,7 +1,7 @@
 """Collect the partial results of one operation in flight.
 
-An operation is complete when the scopes of its results cover its key ranges. A result that covers nothing new
-is a duplicate.
+`InFlightTable` creates a record only for an operation that needs individual handling. An operation is
+complete when the scopes of its results cover its key ranges. A result that covers nothing new is a duplicate.
 """
 
 from __future__ import annotations

@@ -221,8 +221,7 @@ class InFlightTable:
     def on_stable(self, upto: int, now_s: float) -> tuple[list[StableBatch | ExecutedBatch], list[InFlight]]:
         """Mark the operations up to number `upto` as stable.
 
-        Return the events of those without a record, and the records of the others, which the caller must
-        update.
+        Return the events of those without a record, and the other records, for the caller to update.
         """
         events: list[StableBatch | ExecutedBatch] = []
         records: list[InFlight] = []
@@ -309,9 +308,7 @@ class InFlightTable:
         ]
 
     def on_written(self, written: Written) -> tuple[list[ExecutedBatch], list[WriteReport]]:
-        """Record the results of writes; return the events of completed ones and the reports left to the
-        caller.
-        """
+        """Record the results of writes; return the completion events and the reports left to the caller."""
         reports, reported = list(written.reports()), written.arcs
         others: list[WriteReport] = []
         tokens: list[int] = []

@@ -1,5 +1,4 @@
-"""Encode queued requests into a `Submission`, the columnar batch of messages that a client sends to the
-leader.
+"""Encode queued requests into a `Submission`, the columnar batch of messages that a client sends the leader.
 
 Each distinct shape is encoded once per submission. A message's payload holds the shape's index and the
 parameters. All writes of a write batch, or of a transaction's commit, share one message.
@@ -86,8 +85,9 @@ def _steps(n: int) -> tuple[U32, U32]:
 class SubmissionBuilder:
     """Build one submission from the front of the queue `waiting`, removing the requests that it takes.
 
-    It takes at most `n_max` requests, and stops once payloads and shapes reach `bytes_max`. `encodings` is a
-    cache that a client shares between its submissions. `tokens` and `requests` describe the operations taken.
+    It takes at most `n_max` requests, and stops once payloads and shapes reach `bytes_max`, which the last
+    request may exceed. `encodings` is a cache that a client shares between its submissions. `tokens` and
+    `requests` describe the operations taken.
     """
 
     def __init__(

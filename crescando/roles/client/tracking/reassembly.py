@@ -17,9 +17,7 @@ from crescando.types import ProcessId
 
 
 class ReadReply(msgspec.Struct, frozen=True, gc=False):
-    """One page of one read's result. `part` counts the pages before it, and `has_more` says whether any
-    follow.
-    """
+    """One page of one read's result; `part` counts the earlier pages, and `has_more` marks later ones."""
 
     number: int
     position: int

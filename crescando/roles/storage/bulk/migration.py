@@ -6,7 +6,8 @@ exist (`routing.rubberband.changes`).
 Invariants:
 
 - A change to the engine is queued at the log position of the configuration message that causes it.
-- Of two peers, the one with the lower id connects. The connection lasts while a transfer needs it.
+- Of two peers, the lower id connects, as does one that must fetch a load chunk. The connection lasts while it
+  is needed.
 """
 
 from __future__ import annotations
@@ -92,6 +93,7 @@ class RangeTransfers:
         self._late = late
         self.extra_peers: frozenset[ProcessId] = frozenset()
         self._layout: tuple[Scope, Scope, tuple[int, ...]] | None = None
+        """The owned ranges, wanted ranges and borders of the last Config; see `SetRanges`."""
         self._incoming: dict[TransferId, IncomingTransfer] = {}
         self._outgoing: dict[TransferId, OutgoingTransfer] = {}
         self._completed: set[TransferId] = set()
@@ -320,7 +322,7 @@ class RangeTransfers:
     # Output at the end of an event loop turn.
 
     def flush(self, now_s: float, *, is_full: bool) -> None:
-        """Send late chunks, repeat fetches, and report transfers as ready or aborted."""
+        """Send late load chunks, repeat fetches, and report transfers as ready or aborted."""
         self._now_s = now_s
         for outgoing in self._outgoing.values():
             if outgoing.late:

@@ -4,7 +4,9 @@ Invariants:
 
 - Chunks arrive in sequence; a new connection resumes at the first missing one.
 - A flow control window bounds the bytes that are in flight or not yet imported.
-- The receiver submits at most one verdict: `Ready` once the main engine holds all ranges, or `DropChange`.
+- The receiver submits at most one verdict: `Ready` once the main engine holds all ranges, or `DropChange`,
+  which aborts the move if the engine refuses, memory is short, the backlog exceeds `copy_bytes` or the sender
+  stays unreachable.
 """
 
 from __future__ import annotations

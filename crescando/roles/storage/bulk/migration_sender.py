@@ -49,6 +49,7 @@ class OutgoingTransfer:
         self.has_begun = False
         self._snapshot: SnapshotTaken | None = None
         self._preamble: Sequence[RetainedOutcomes | PendingChunk] = ()
+        """The write outcomes and late load chunks, which precede the snapshot's chunks."""
         self.late: Sequence[PendingChunk] = ()
         self._next: int | None = None
         """The number of the next chunk; None until the first fetch on this connection."""

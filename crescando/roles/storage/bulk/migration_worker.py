@@ -8,7 +8,7 @@ Invariants:
 
 - Each write is applied to each row exactly once: by the sender before its snapshot, by replay, or by the main
   engine after adoption.
-- The work per cycle is bounded, so that the process keeps serving.
+- Each cycle's work has a time budget, so that the process keeps serving; the rest waits for later cycles.
 - Only the scan thread changes this state.
 """
 
@@ -37,8 +37,7 @@ T = TypeVar("T")
 _READ = Kind.READ
 
 REPLAYS_MIN = 2
-"""Minimum number of batches replayed after each cycle. A cycle adds at most one, so the log always shrinks.
-"""
+"""Minimum number of batches replayed after each cycle. A cycle adds at most one, so the log shrinks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,6 +281,7 @@ class TransferWorker:
     def __init__(self, feeds: Feeds | None = None) -> None:
         self.feeds = feeds or Feeds(StorageLimits())
         self._histories: dict[TransferId, list[TransferChunk]] = {}
+        """The feed events and leases that follow each outgoing snapshot's rows."""
         self._shadows: dict[TransferId, _Shadow] = {}
         self._snapshots: dict[TransferId, Image] = {}
         self._held: Scope = ()

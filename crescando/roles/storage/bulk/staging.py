@@ -5,11 +5,12 @@ that entry is delivered, and *staged* once the engine has its rows, which stay i
 
 Invariants:
 
-- Data that arrives before its log entry is buffered, for a limited time and up to a limited size.
+- Data that arrives before its log entry is buffered, for a limited time and up to a limited size. Data that
+  does not fit is refused, and the client resends it; evicted data is fetched again.
 - An entry that arrives before its data delays no other operation. The data is fetched by digest from another
   process or the client, and then staged under the entry's original log position.
-- A commit never waits for data: each process first logs `HaveLoad`, and the Config refuses a commit that
-  lacks one.
+- A commit never waits for data: each process first logs `HaveLoad` (it has every chunk), and the Config
+  refuses a commit that lacks one.
 - The Config at an entry's position determines whether its load is open.
 """
 
@@ -68,7 +69,7 @@ RETRY_S = 2.0
 """Delay between rounds once a chunk is lost; earlier rounds follow sooner."""
 
 HAVE_LOADS_MAX = 8
-"""Limit on the distinct sets of attempts for which a process logs `HaveLoad`, per load."""
+"""Limit per load on the sets of attempts for which `HaveLoad` is logged; further requests get no reply."""
 
 WHOLE: Scope = (FULL_RING,)
 

@@ -94,8 +94,7 @@ class _ClientReads:
     by_shape: dict[int, deque[OperationBatch]] = field(default_factory=dict)
     n: int = 0
     is_bulk: bool = False
-    """Whether more than `INTERACTIVE_READS` were queued at once, so that a flood's tail is not interactive.
-    """
+    """Whether more than `INTERACTIVE_READS` were queued at once; a flood's tail thus stays bulk."""
 
     def count(self, n_more: int) -> None:
         """Count newly queued reads."""
@@ -221,6 +220,7 @@ class Admission(Generic[C]):
         self._unsorted.append(batch)
 
     def _sort_arrivals(self) -> None:
+        """Move new batches into the sections: reads by client and shape, the rest in log order."""
         for batch in self._unsorted:
             for part in batch.split_reads():
                 (self._put_reads if part.is_read else self._put_in_order)(part)

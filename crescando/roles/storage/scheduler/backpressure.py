@@ -1,10 +1,12 @@
 """Backpressure of a storage process: on queued work, and on memory.
 
 Withholding confirmations exhausts the senders' credit but delays the stability of all operations, and a
-process that never confirms is voted out. So they are withheld only briefly.
+process that never confirms is voted out. So `Backpressure` withholds them for `HOLD_S` at a time. (`Storage`
+also withholds them while it exceeds `queue_bytes` or `queue_s`.)
 
-A delivered write is always executed, or replicas would diverge. A process that is short of memory reports
-its headroom in the log, and the routers refuse writes from that position on (`routing.headroom`).
+A delivered write is always executed, or replicas would diverge. A process that is short of memory reports its
+*headroom*, the largest growing write that it accepts, in the log, and the routers refuse larger ones from
+that position on (`routing.headroom`).
 """
 
 from __future__ import annotations
@@ -100,7 +102,7 @@ class MemoryGauge:
 
     @property
     def reclaim_bytes(self) -> int:
-        """The use above which some writes are refused."""
+        """The use above which some writes are refused, so the engine should free deleted data."""
         return min(int(self.watermark * self.limit_bytes), self.limit_bytes - REQUEST_BYTES_MAX)
 
     def may_fill(self, queued_bytes: int) -> bool:

@@ -1,4 +1,4 @@
-"""The unit in which operations are queued. It can be split anywhere when a cycle is full."""
+"""`OperationBatch`, the unit in which `Admission` queues operations. It is split when a cycle is full."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class OperationBatch(msgspec.Struct, eq=False, gc=False):
 
     @property
     def weight(self) -> float:
-        """The weight of each operation."""
+        """The number of operations that each counts as in time estimates; see `WEIGHT_BYTES`."""
         return max(1.0, self.bytes_each / WEIGHT_BYTES)
 
     @property

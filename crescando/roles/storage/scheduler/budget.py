@@ -1,10 +1,10 @@
 """Estimate the cost of operations, and decide how many fit into a scan cycle.
 
-A cycle costs its scans plus a time per operation. An operation's *weight* is 1, or more if it is large. All
-shapes that compare a column with a constant share one scan per table; any other shape has its own. Only whole
-cycles are timed, so an error is attributed proportionally, and cycles of different sizes separate the scan
-from the operations. Times are CPU times: counting the wait for a core would shrink cycles and make everything
-slower still.
+`Admission` fills a `CycleBudget` per cycle. A cycle costs its scans plus a time per operation. An operation's
+*weight* is 1, or more if it is large. All shapes that compare a column with a constant share one scan per
+table; any other shape has its own. Only whole cycles are timed, so an error is attributed proportionally, and
+cycles of different sizes separate the scan from the operations. Times are CPU times: counting the wait for a
+core would shrink cycles and make everything slower still.
 
 Batches of reads grow by doubling, which bounds the time and memory of unselective ones. Small cycles cannot
 refute an overestimate, so larger ones are tried periodically (`Trials`). The first operation is always
@@ -32,8 +32,7 @@ UNTRIED_WEIGHT, GROWTH = 16.0, 2.0
 
 
 SLOPE_RATIO_MIN, SLOPE_WEIGHT_MIN = 1.5, 8.0
-"""Two cycles separate scan and operation costs if their work differs by this ratio and one has this weight.
-"""
+"""The ratio of work, and the weight of either, at which two cycles separate scan and operation costs."""
 
 LONG_CYCLE = 2.0
 """Two cycles are compared only if one took this many times the target; otherwise the estimates suffice."""
@@ -78,6 +77,7 @@ _COMPARISONS = frozenset({"=", "<", "<=", ">", ">=", "in"})
 
 
 def _shares_scan(shape: Shape) -> bool:
+    """Whether a conjunct compares a column with a constant, so that the shape shares its table's scan."""
     pending = [shape.where]
     while pending:
         if isinstance(expression := pending.pop(), Apply):
@@ -116,6 +116,7 @@ class ScanCost:
                     weight,
                     max(UNTRIED_WEIGHT, weight * max(GROWTH, CYCLE_S / own_s)),
                 )
+                """The largest weight that a measured cycle has had."""
             cost.each_s = min(max(cost.each_s * factor, EACH_S_MIN), COST_S_MAX)
         self.seconds = min(self.seconds ** (1.0 - rate) * max(scan_s, SCAN_S_MIN) ** rate, COST_S_MAX)
 

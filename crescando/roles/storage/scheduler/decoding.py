@@ -1,4 +1,4 @@
-"""The cache of decoded shapes, and columnar decoding of long runs of one shape."""
+"""Cache decoded shapes, and decode long runs of one shape into columns, for `deliveries`."""
 
 from __future__ import annotations
 

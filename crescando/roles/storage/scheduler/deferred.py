@@ -1,7 +1,8 @@
 """Schedule the engine's deferred scans, which run in time *slices* concurrently with cycles.
 
 The engine defers long reads to a scan of a table snapshot, so that they do not delay other operations.
-Scans in the same *lane* could have shared their work.
+Started scans take turns. Scans in the same *lane* could have shared their work, so a new one waits and
+gathers reads until each started one has had `SLICE_S`.
 
 Invariants:
 
