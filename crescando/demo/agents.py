@@ -23,7 +23,7 @@ WINDOW = 128
 """Maximum operations in flight per agent; large enough for a few agents to fill a shared scan."""
 
 ATTEMPTS_MAX = 8
-"""Limit on submissions of a read whose replica failed. The demo kills fewer processes than this."""
+"""Submissions of a read whose replica failed, before it is recorded as `NoResult`."""
 
 OUTCOME_TIMEOUT_S = 30.0
 
@@ -42,7 +42,7 @@ class Agent(threading.Thread):
 
     Attributes
     ----------
-    records : list of Record
+    records : list of OperationRecord
         One per finished operation; grows while the thread runs.
     error : BaseException or None
         The exception that ended the thread early, for the joining thread to raise.

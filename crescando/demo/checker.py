@@ -248,8 +248,8 @@ class ReplicaCheck:
         self._replay = replay
         self._table = replay.table()
         self._verdict = summary
-        self._keys: dict[KeyRange, set[Key]] = {}
-        self._lost: set[int] = set()
+        self._keys: dict[KeyRange, set[Key]] = {}  # The keys of each range's first replica.
+        self._lost: set[int] = set()  # Log positions of the writes that a replica lacks.
 
     def compare(self, replica: ReplicaRows) -> None:
         """Compare a replica's rows with SQLite's, and its keys with those of the range's first replica."""

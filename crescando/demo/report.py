@@ -1,4 +1,4 @@
-"""The result of a demo run, as a table or as JSON."""
+"""The result of a demo run: whether it passed (`DemoReport.failures`), and its table or JSON form."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from crescando.demo.checker import CheckSummary
 from crescando.demo.record import OperationRecord
 
 IN_FLIGHT_MIN = 100
-"""Minimum operations in flight for a kill to be a meaningful test."""
+"""A kill waits until this many operations are in flight; with fewer, the run fails."""
 
 PER_SCAN_MIN = 50
 """The busiest scan must serve at least this many operations for the run to pass."""

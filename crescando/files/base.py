@@ -23,7 +23,7 @@ NULL = "\\N"
 """Unquoted, this is NULL in a column of any type."""
 
 MARKERS = (NULL, "NA", "N/A", "n/a", "#N/A", "<NA>", "NULL", "null", "None", "NaT")
-"""Common spellings of a missing value. In a string column they can also be data."""
+"""NULL markers: common spellings of a missing value. In a string column they can also be data."""
 
 SPACES = " \t\xa0"
 

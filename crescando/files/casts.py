@@ -1,4 +1,4 @@
-"""Conversion of Parquet and Arrow values to a declared type. As for CSV, only float columns round."""
+"""Convert Parquet and Arrow values for `columnar`. Floats round; other numbers must fit exactly."""
 
 from __future__ import annotations
 

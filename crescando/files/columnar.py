@@ -1,4 +1,4 @@
-"""The readers of Parquet and Arrow IPC, whose files declare their types."""
+"""Read Parquet and Arrow IPC files. Types come from their merged schemas, unless declared otherwise."""
 
 from __future__ import annotations
 
@@ -139,12 +139,12 @@ class ColumnarInput:
 
     def __init__(self, dataset: Dataset, columns: Columns, options: Options, findings: Findings) -> None:
         self._dataset, self._options, self._findings = dataset, options, findings
-        self._stored: dict[str, Any] = {}
+        self._stored: dict[str, Any] = {}  # Each column's Arrow type, merged over the files.
         for index in range(len(dataset.paths)):
             with dataset.open(index) as (source, _):
                 self._merge(_File(source, dataset.format), columns)
         self._types: dict[str, DataType] = {}
-        self._casts: set[str] = set()
+        self._casts: set[str] = set()  # The columns that `convert` must cast.
         for name in columns.add(self._stored):
             stored = self._stored[name]
             kind = columns.declared(name) or self._infer(name, stored)
@@ -226,6 +226,7 @@ class ColumnarInput:
         return self._dataset.batches(lambda source, _: _File(source, self._dataset.format).batches(names))
 
     def _infer(self, name: str, stored: Any) -> DataType:
+        """Choose a type. A wide number gets the closest one that holds all its values, or else string."""
         if pa.types.is_nested(stored):
             return DataType.STRING
         if casts.is_wide(stored):

@@ -1,4 +1,4 @@
-"""Matching a file's columns to the table and to the options that name columns."""
+"""Match a file's columns to the table and to options, ignoring case and separators (see `find_name`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The files of one load: a single file, or those in a folder or matching a pattern."""
+"""List the files of one load: a single file, or those in a folder or matching a pattern.
+
+Folders are searched recursively, without hidden and bookkeeping files. All files must have one format. Folder
+names such as ``year=2024`` become columns. Delta Lake, Hudi and Iceberg tables are refused.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ class Dataset:
         self._single: SourceFile | None = None
         self.partitions: dict[str, list[str | None]] = {}
         self._warned: dict[object, tuple[str, set[str]]] = {}
-        self._done = 0
+        self._done = 0  # The bytes of the files finished in this pass.
         is_pattern = not os.path.lexists(name) and re.search(r"[*?[]", name)
         if name == "-" or not (is_pattern or os.path.isdir(name)):
             # A pipe cannot be opened again.
@@ -100,6 +104,7 @@ class Dataset:
         self._findings.warnings["files", topic] = first + others
 
     def _listed(self, found: list[str], format: str | None) -> list[str]:
+        """List the files in load order. In folders, skip those of another format, with a warning."""
         paths: dict[str, None] = {}
         for each in found:
             for path in self._walk(each, ()) if os.path.isdir(each) else [each]:

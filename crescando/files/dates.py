@@ -1,4 +1,4 @@
-"""Recognition and conversion of dates and timestamps."""
+"""Recognize dates and timestamps for `fields`: ISO 8601 with Arrow, other spellings one at a time."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _SPELLINGS = [
 _NAMES = "january february march april may june july august september october november december"
 _MONTHS = {name[:n]: month for month, name in enumerate(_NAMES.split(), 1) for n in (3, 9)} | {"sept": 9}
 _EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
-_FAILURES_MAX = 100
+_FAILURES_MAX = 100  # After this many unrecognized values, the rest of a batch is not examined.
 
 
 def recognize(strings: Any, pattern: str | None) -> tuple[dict[str, Indices], Indices]:

@@ -55,7 +55,7 @@ class _BlockIndex:
         self.data, self.line, self.rest = data, line, b""
         self._delimiter = delimiter
         self._bytes = np.frombuffer(data, np.uint8)
-        self._opens = self._closes = self._padding = _NONE
+        self._opens = self._closes = self._padding = _NONE  # Offsets of quotes and spaces around them.
         self.fault: int | None = None
         """The offset of the first quote that is not closed at the end of a field."""
         self.is_open = False

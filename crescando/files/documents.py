@@ -1,6 +1,8 @@
-"""The reader of JSON arrays and documents.
+"""Read JSON arrays and documents as rows.
 
-An array of objects is streamed. Anything else is surveyed in a first pass, to find where its rows are.
+An array of objects is streamed. Anything else is outlined in a first pass, to find its rows: the path in
+``--records``, or else the shallowest array of records. Several at that depth are an error. Without one, the
+members of the object are taken as rows, as columns, or as a single row.
 """
 
 from __future__ import annotations

@@ -70,6 +70,8 @@ def export_file(
 ) -> ExportReport:
     """Write a table, as of one log position, or a query result to a file, replacing it atomically.
 
+    A pipe, a device or standard output is written directly.
+
     Parameters
     ----------
     store : Session
@@ -141,6 +143,7 @@ def _check_format(format: str, path: str) -> None:
 
 @contextmanager
 def _replacing(name: str) -> Iterator[IO[bytes]]:
+    """Yield a temporary file that replaces `name` on success, or the pipe or device itself."""
     if name == "-":
         yield sys.stdout.buffer
         return

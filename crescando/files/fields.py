@@ -70,7 +70,7 @@ class Fields:
             key = self.trimmed[index].as_py(), bool(cells.quoted[index])
             self.markers.setdefault(key, []).append(index)
         self.forms: dict[str, Indices] = {}
-        self._micros = np.zeros((2, 0), np.int64)
+        self._micros = np.zeros((2, 0), np.int64)  # Each value as a time: day first, and month first.
         self._date_format = ""
 
     def as_written(self) -> Fields:

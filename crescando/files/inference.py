@@ -3,6 +3,9 @@
 Every value contributes to its column's profile, and a `ColumnRule` is derived from each profile after each
 batch. The final rules therefore depend on the whole file and not on a sample. `fields` classifies values into
 forms, most of which are named by example, as in `numbers.FORMS`.
+
+A column is typed only if all its values belong to one *family*, such as numbers or dates, and do not look
+like codes; otherwise it is a string column. An ambiguous decimal separator or date order is an error.
 """
 
 from __future__ import annotations
@@ -48,9 +51,9 @@ class _Profile:
     def __init__(self, name: str, declared: DataType | None, date_format: str | None) -> None:
         self.name, self.declared, self.date_format = name, declared, date_format
         self.facts: dict[str, tuple[int, str]] = {}
-        self.markers: dict[tuple[str, bool], int] = {}
+        self.markers: dict[tuple[str, bool], int] = {}  # The first line of each (NULL marker, is quoted).
         self.families: Counter[str] = Counter()
-        self.whole = self.scale = 0
+        self.whole = self.scale = 0  # The most digits before and after the decimal separator.
         self.fractions: set[int] = set()
         """The lengths of the fractions, for as long as the values may be versions."""
 
@@ -157,7 +160,7 @@ class StringInput:
         self._delimiter = self._layout.delimiter if self._layout else ","
         self._profiles: dict[str, _Profile] = {}
         self._rules: dict[str, ColumnRule] = {}
-        self._decided = Findings()
+        self._decided = Findings()  # The findings of the latest `decide`.
         self._quotes_all = False
         if layout:
             self._add([name for name in layout.names if name not in layout.unnamed])
@@ -323,6 +326,7 @@ class StringInput:
         return ColumnRule(profile.declared or inferred)
 
     def _number_rule(self, profile: _Profile, file_marks: set[str]) -> ColumnRule:
+        """Choose the separator and the first type that loses no digit: int64, float64, decimal, string."""
         marks, facts, kind = profile.marks(), profile.facts, profile.declared
         # JSON's own numbers always have a decimal point.
         mark = "." if not self._layout and "unquoted" in facts else self._options.decimal
@@ -402,7 +406,7 @@ class StringInput:
         )
 
     def _date_rule(self, profile: _Profile, file_orders: dict[str, _Profile]) -> ColumnRule:
-        """`file_orders` has a column for each order of day and month that the file proves."""
+        """Choose the date order and type. `file_orders` has a column for each order that the file proves."""
         kinds, orders = profile.having(dates.KINDS), profile.having(("dmy", "mdy"))
         order = self._options.date_order or next(iter(orders), "")
         if not order and "either" in profile.facts:
@@ -431,9 +435,7 @@ class StringInput:
         return ColumnRule(DataType.TIMESTAMP_NTZ if "naive" in kinds else DataType.DATE, order=order)
 
     def _is_null(self, profile: _Profile, key: tuple[str, bool], proven: set[tuple[str, bool]]) -> bool:
-        """Return whether a NULL marker is NULL in a string column. `proven` markers also occur in typed
-        columns.
-        """
+        """Return whether a marker is NULL in a string column. `proven` ones occur in typed columns too."""
         marker, quoted = key
         if quoted and not self._quotes_all:
             return not self._layout and marker in (self._options.null or ())

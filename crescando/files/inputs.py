@@ -48,6 +48,7 @@ def open_input(dataset: Dataset, columns: Columns, options: Options, findings: F
 
 
 def _contents(dataset: Dataset, columns: Columns, options: Options, findings: Findings) -> Input:
+    """Return the `Input` for the dataset's format. The first file determines the layout."""
     format, taken = dataset.format, set(columns.targets.values())
     known = dict.fromkeys(
         x for x in (columns.existing.column_names if columns.existing else ()) if x not in taken

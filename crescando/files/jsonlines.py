@@ -29,7 +29,7 @@ _LONG_NUMBER = r".*:\s*-?(?:[\d.]{16}|[\d.]+[eE]).*"
 _SURROGATE = re.compile(r"\\u[dD]")
 _BATCH_BYTES = 8 << 20
 _CELLS_MAX = 1 << 22
-"""Bounds a batch whose objects have few keys in common."""
+"""A batch ends at this many cells, which bounds it when its objects have few keys in common."""
 
 
 class JsonReader:
@@ -47,6 +47,7 @@ class JsonReader:
                 line += count_lines(data)
 
     def _read_flat(self, data: bytes, line: int) -> RowBatch | None:
+        """Parse a block with Arrow, or return None if it must be parsed line by line."""
         whole = pa.array([data], pa.binary())
         if not matches(whole, _FLAT)[0]:
             return None

@@ -1,4 +1,4 @@
-"""A cursor over JSON of any size. It steps through arrays and objects, and decodes only what is requested."""
+"""A cursor for `documents` that steps through large JSON files and decodes only what is requested."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class JsonCursor:
     def __init__(self, source: SourceFile) -> None:
         self._chunks = source.decoded()
         self._text, self._at, self._is_last = "", 0, False
-        self._line, self._counted = 1, 0
+        self._line, self._counted = 1, 0  # The line number at buffer offset `_counted`.
 
     @property
     def line(self) -> int:
@@ -41,7 +41,7 @@ class JsonCursor:
             self._fill()
 
     def value(self) -> Any:
-        """Consume and return the next value."""
+        """Consume and return the next value. Raises `FileError` if it exceeds `RECORD_BYTES_MAX`."""
         self.peek()
         while True:
             try:

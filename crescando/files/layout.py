@@ -1,4 +1,9 @@
-"""Detection of a table's delimiter, title lines and header from the first records of a CSV file or sheet."""
+"""Detection of a table's delimiter, title lines and header from the first records of a CSV file or sheet.
+
+The delimiter is the one that splits the most records into equally many fields. The header is the first
+record, unless a later one names the table's columns or looks like a header below titles or comments. An
+ambiguous delimiter, or a header that looks like data, is an error that names the option to use.
+"""
 
 from __future__ import annotations
 
@@ -203,6 +208,7 @@ def _width(sample: list[CsvRecord]) -> int:
 
 
 def _delimiter(samples: dict[str, list[CsvRecord]], default: str) -> str:
+    """Choose by the share of equally wide records, then by quoted fields; `default` if none fits."""
     scores = {}
     for delimiter, sample in samples.items():
         if (width := _width(sample)) > 1:
@@ -277,6 +283,7 @@ def _below_comments(sample: list[CsvRecord], known: Collection[str]) -> int:
 
 
 def _is_known(record: CsvRecord, known: Collection[str]) -> bool:
+    """Return whether all fields name columns of the existing table, and more than half of them."""
     return len(record.filled) > len(known) / 2 and all(find_name(name, known) for name in record.filled)
 
 
@@ -289,11 +296,13 @@ def _typed_columns(record: CsvRecord, body: list[CsvRecord]) -> Iterator[str]:
 
 
 def _names_values(record: CsvRecord, body: list[CsvRecord]) -> bool:
+    """Return whether a record has names above the columns of numbers, dates or Booleans."""
     fields = set(_typed_columns(record, body)) - {"", *MARKERS}
     return bool(fields) and not any(map(_VALUE.fullmatch, fields))
 
 
 def _is_data(record: CsvRecord, body: list[CsvRecord]) -> bool:
+    """Return whether a record looks like values, not names. Distinct years can be names."""
     if record.quoted != (body[0].quoted if body else []) and any(record.quoted):
         # A name that looks like a value is quoted to mark it as a string.
         fields = [x for x, quoted in zip(record.fields, record.quoted, strict=True) if not quoted or "," in x]

@@ -338,7 +338,7 @@ class _Loader:
         self._findings = findings
         self._creation: ControlHandle[Table] | None = None
         self._table_id = -1
-        self._is_profiled = False
+        self._is_profiled = False  # Whether a full pass has ended, so that the types are final.
         self._load: Load | None = None
 
     def run(self, advance: Callable[[], object]) -> tuple[TableSchema, LoadOutcome]:
@@ -417,6 +417,7 @@ class _Loader:
         return self._store.stage(self._load.ticket, 0, 0)
 
     def _discard(self) -> None:
+        """Abort the load, and drop the table if this loader created it and it is still empty."""
         load, self._load = self._load, None
         if load is not None:
             load.abort()

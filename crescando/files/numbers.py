@@ -1,4 +1,4 @@
-"""Recognition and exact conversion of numbers as people write them."""
+"""Classify number strings by their form, such as 1,234 or 1,5, and convert them for `fields`."""
 
 from __future__ import annotations
 

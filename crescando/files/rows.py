@@ -1,4 +1,4 @@
-"""Rows of a CSV file or a sheet that are not data: totals and repeated headers."""
+"""Remove repeated headers from CSV and sheet rows, and report totals rows."""
 
 from __future__ import annotations
 
@@ -55,7 +55,10 @@ def without_headers(batch: RowBatch, layout: FileLayout, findings: Findings) -> 
 
 
 def check_totals(batch: RowBatch, trusts_quotes: bool, findings: Findings) -> None:
-    """Report a totals row at the end of the last batch. With `trusts_quotes`, a quoted label may be data."""
+    """Raise `FileError` if the last row looks like a total, and warn about one shortly before it.
+
+    With `trusts_quotes`, a quoted label may be data, so it only causes the warning.
+    """
     for index in range(-min(FOOTER_ROWS, len(batch.lines)), 0):
         row = [
             (name, cells.values[int(cells.codes[index])].as_py().strip(), cells)

@@ -1,4 +1,8 @@
-"""A local file as decompressed bytes, or as blocks of whole UTF-8 lines. It can be read repeatedly."""
+"""Read a local file, repeatedly, as decompressed bytes or as blocks of whole UTF-8 lines.
+
+Compression is detected from the first bytes, and the format from those and the name. Without a declared or
+marked encoding, the file is UTF-8 or else Windows-1252. A pipe is first copied to a temporary file.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from crescando.files.base import Findings, Indices, shown
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 32 << 20
-"""Bounds the memory spent on a missing line end or closing quote. It exceeds any row that can be staged."""
+"""A longer record, as from a missing closing quote, is an error. No row of this size can be staged."""
 
 FORMATS = ("csv", "tsv", "jsonl", "json", "xlsx", "parquet", "arrow")
 _SUFFIXES = {f".{each}": each for each in FORMATS} | {

@@ -1,4 +1,4 @@
-"""Arrow values as strings and as JSON."""
+"""Format Arrow arrays as strings or JSON, for `export` and for loads into string columns."""
 
 from __future__ import annotations
 

@@ -92,6 +92,7 @@ class SheetReader:
         return book
 
     def _select(self, book: Any) -> Any:
+        """Return the sheet in ``--sheet``, or else the first with values, preferring visible ones."""
         sheets, wanted = {sheet.title: sheet for sheet in book.worksheets}, self._options.sheet
         if wanted is None:
             filled = [name for name, sheet in sheets.items() if any(map(_has_value, sheet.values))]
@@ -145,6 +146,7 @@ class SheetReader:
                     yield lookahead.popleft()
 
     def _field(self, cell: Any) -> tuple[str, bool]:
+        """Return a cell as a string, and whether it counts as quoted, which numbers do not."""
         value = cell.value
         if value is None or value == "":
             return _EMPTY

@@ -78,6 +78,7 @@ def _stored_options(schema: StructType) -> dict[str, str]:
 
 
 def _old_options(schema: StructType) -> dict[str, str]:
+    """Return the options that an earlier release stored, unless the schema is that of a copy."""
     # Copies of a table inherit the old key, but Spark makes all of their columns nullable.
     if all(field.nullable for field in schema.fields):
         return {}

@@ -79,12 +79,12 @@ class ChangeStream:
         self._options, self._schema, self._arrow = options, schema, arrow_schema(schema)
         self._resources = ExitStack()
         self._live: tuple[Table, Feed] | None = None
-        self._key: tuple[str, ...] | None = None
+        self._key: tuple[str, ...] | None = None  # The primary key; None until the table was first checked.
         self._end = Offset()
         """The offset of the open feed."""
         self._invalid: Offset | None = None
         """An offset that a replay found invalid. Another replica might still accept its token."""
-        self._refresh_at_s = 0.0
+        self._refresh_at_s = 0.0  # When an idle stream next checkpoints a token.
         self._planned: tuple[Offset, Offset, list[pa.RecordBatch]] | None = None
 
     def advance(self, start: Offset) -> Offset:
@@ -139,6 +139,7 @@ class ChangeStream:
         return batches
 
     def _replay(self, start: Offset, end: Offset) -> pa.Table:
+        """Read a micro-batch again. A snapshot of a keyless table is rewound to `end` if possible."""
         batches = self._history(start.token if end.content == "changes" else "", end.position)
         if batches and batches[0].is_snapshot and not self._key:
             undone = self._history(end.token, batches[0].position)
@@ -180,6 +181,7 @@ class ChangeStream:
 
     @property
     def _is_by_write(self) -> bool:
+        """Whether the feed delivers one batch per write, instead of merging changes by key."""
         return self._options.keep == "all" or not self._key
 
     @contextmanager

@@ -144,6 +144,7 @@ class _ConnectionPool:
         timer.start()
 
     def _close_if_idle(self, target: ConnectionInfo, entry: _PooledConnection, n_uses: int) -> None:
+        """Close a connection that was unused since its timer started, or else start another timer."""
         with self.lock:
             entry.has_timer = False
             if entry.n_users:

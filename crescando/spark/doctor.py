@@ -21,9 +21,7 @@ from crescando.nodes.monitor.inspection import VERSION
 from crescando.spark.session import SETTINGS
 
 SOURCE_SINCE = (4, 1)
-"""The first pyspark with Arrow-based Python data sources. `load`, `extract` and the other functions need only
-`FUNCTIONS_SINCE`.
-"""
+"""The first pyspark with Arrow-based Python data sources. The functions need only `FUNCTIONS_SINCE`."""
 
 FUNCTIONS_SINCE = (3, 5)
 UNKNOWN_FROM = (5, 0)

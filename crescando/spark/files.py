@@ -65,7 +65,10 @@ def recall(key: str) -> Any:
 
 
 def once(key: str, compute: Callable[[], T]) -> T:
-    """Return the first value that any process on the driver's host computed for a key; plain data only."""
+    """Return the first value computed for a key on the driver's host; outside Spark, always compute it.
+
+    The value must be plain data.
+    """
     roots = _roots()
     if not roots:
         return compute()

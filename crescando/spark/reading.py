@@ -27,9 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ReadPartition:
-    """A picklable description of one task's read. `ticket` and `part` are an encoded `PinTicket` and
-    `PinnedPart`.
-    """
+    """One task's read, picklable. `ticket` and `part` are an encoded `PinTicket` and `PinnedPart`."""
 
     target: ConnectionInfo
     ticket: bytes

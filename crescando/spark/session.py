@@ -18,9 +18,7 @@ SETTINGS = {
     "spark.ui.showConsoleProgress": "false",
     "spark.log.level": "ERROR",
 }
-"""Put the cause on an error's first line, let workers keep their connections, and silence Spark's console
-output.
-"""
+"""Put the cause on an error's first line, let workers keep connections, and silence the console."""
 
 
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:

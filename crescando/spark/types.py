@@ -273,8 +273,7 @@ def check_read(requested: spark.StructType, table: TableSchema) -> tuple[str, ..
 def check_write(
     frame: spark.StructType, table: TableSchema, write: str, columns: tuple[str, ...] | None
 ) -> tuple[str, ...]:
-    """Check a DataFrame's schema against the target table, which Spark does not do, and return the columns to
-    write.
+    """Check a DataFrame's schema against the table, which Spark does not do; return the columns to write.
 
     The DataFrame must have exactly `columns`. If that is None, ``delete`` expects the primary key, ``update``
     the key and at least one other column, and the other kinds of `write` all columns.

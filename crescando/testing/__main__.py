@@ -1,4 +1,8 @@
-"""Run, replay and shrink deterministic simulations."""
+"""Run deterministic simulations.
+
+"soak" runs many seeds, "replay" prints the run of one, "shrink" finds the fewest faults under which it
+fails, and "soak-elastic" crashes a process at each step of each kind of ring change.
+"""
 
 from __future__ import annotations
 

@@ -285,6 +285,7 @@ def _is_lost(
     held: Callable[[int, ProcessId], tuple[KeyRange, ...]],
     suspected: Set[ProcessId],
 ) -> bool:
+    """Return whether some part of a write's scopes reached no unsuspected holder."""
     destinations = entry.destinations or {}
     # A suspected process may have delivered the write without confirming it.
     delivered = destinations.keys() & holders.get(entry.position, set()) - suspected

@@ -1,4 +1,4 @@
-"""An independent implementation of the `GroupsConfig`, used as its test oracle.
+"""An independent implementation of `ordering.groups.GroupsConfig`, used as its test oracle.
 
 It shares no code with `GroupsConfig`, not even message decoding, and searches exhaustively instead of
 calculating.

@@ -19,7 +19,7 @@ from crescando.testing.checks.workload import ModelStep, Row, TableModel, Worklo
 from crescando.types import ProcessId, Scope
 
 Key = tuple[ProcessId, int]
-"""A client and its token."""
+"""A client and the token (client-local number) of one of its operations."""
 
 Outcome = ReadOutcome | WriteOutcome | Exception
 

@@ -123,6 +123,7 @@ def _append(
     view: Any,
     judge: Judge,
 ) -> Any:
+    """Append a message unless it is void, a duplicate or after a gap; return the next view."""
     sender = message.sender
     is_member = judge.is_member(view, sender) and sender not in result.suspected
     is_join = message.kind is MessageKind.CONFIG and message.number == 1

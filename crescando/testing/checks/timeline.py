@@ -25,7 +25,7 @@ class ChangeRecord:
 
     Attributes
     ----------
-    change : Change
+    change : RingChange
         Its initial state.
     began, ended, dropped : int or None
         Log positions. `ended` and `dropped` are both None while it is in progress.

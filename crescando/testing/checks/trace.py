@@ -87,7 +87,7 @@ class RecordedMulticast:
         self.inner = inner
         self.trace = trace
         self._delivered = -1
-        self._reported = 0
+        self._reported = 0  # The highest message number with a recorded outcome.
 
     @property
     def next_number(self) -> int:

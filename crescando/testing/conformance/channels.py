@@ -1,4 +1,4 @@
-"""The rules for channels that every `Transport` obeys, with or without a network."""
+"""The channel rules of `check_transport`: one small scenario each, listed in `CHANNEL_RULES`."""
 
 from __future__ import annotations
 

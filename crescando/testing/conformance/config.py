@@ -173,10 +173,11 @@ class _RandomWalk:
     record: WalkRecord = field(init=False)
     _rng: random.Random = field(init=False)
     _numbers: dict[ProcessId, int] = field(default_factory=dict)
-    _gone: set[ProcessId] = field(default_factory=set)
+    _gone: set[ProcessId] = field(default_factory=set)  # The processes declared failed.
     _history: list[_PastConfig] = field(default_factory=list)
+    # The data messages since the last change.
     _run: list[tuple[Message, Target]] = field(default_factory=list)
-    _by_bytes: dict[bytes, bytes] = field(default_factory=dict)
+    _by_bytes: dict[bytes, bytes] = field(default_factory=dict)  # The encoding seen for each digest.
     _message: Message | None = None
     _n_newcomers: int = 0
     _kinds_seen: set[MessageKind] = field(default_factory=set)
@@ -226,8 +227,6 @@ class _RandomWalk:
             role = rng.choice(("client", "storage", "super") if len(clients) > 1 else ("client",))
             return ProcessId(role, f"new{self._n_newcomers}", 1)
         return rng.choice(clients if clients and rng.random() < 0.5 else members)
-
-    # Calls into the plug-in.
 
     def _violation(self, rule: str, text: str) -> ConformanceError:
         return ConformanceError(rule, text, f"seed {self.seed}, {self._message}")
@@ -298,8 +297,6 @@ class _RandomWalk:
         if describe_target(self._target(config, message)) != describe_target(target):
             raise self._violation("prefix", "destset returns a different result after apply was called")
         return Decision(target, suspects, after)
-
-    # Invariants.
 
     def _check_unchanged(self, config: Any, encoded: bytes, method: str) -> None:
         if self._call(config.encode) != encoded:

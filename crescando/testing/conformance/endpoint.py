@@ -76,7 +76,7 @@ class EndpointProcess:
         self.refused_reads: set[tuple[ProcessId, int]] = set()
         self._words = words
         self._read_requests: list[tuple[Submission, object]] = []
-        self._upto = 0
+        self._upto = 0  # The highest message number that a `StableEvent` has covered.
 
     def submit(self, messages: Sequence[Message]) -> None:
         """Submit messages that are numbered from `next_number`."""

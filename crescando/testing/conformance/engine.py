@@ -1,4 +1,8 @@
-"""Check a storage engine by running it in lockstep with the reference engine."""
+"""Check a storage engine by running it in lockstep with the reference engine.
+
+`check_engine` applies one random workload to the engine and to `KvEngine`, and compares all results
+regardless of row order. Optional capabilities are checked only if the engine offers them.
+"""
 
 from __future__ import annotations
 

@@ -295,6 +295,7 @@ class MulticastSystem:
                 raise self.broken("joining", f"{me} received {text} with {message} at {position}")
 
     def _check_verdicts(self, any_failed: bool) -> None:
+        """Require ``refused`` for an unknown table, else ``stable``, or ``lost`` after an expulsion."""
         delivered: set[tuple[ProcessId, int]] = {
             (part.sender, part.number) for end in self.ends.values() for part in end.delivered
         }

@@ -1,4 +1,4 @@
-"""Conformance checks for a `Partitioner`."""
+"""Check a `Partitioner` on sample keys: positions are repeatable, and pruning omits no matching key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The small simulator of the broadcast and multicast tests: real pumps on a simulated network."""
+"""The simulator of the broadcast and multicast tests: real `Pump` drivers on a simulated network."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SimulationStage:
         self.time = VirtualTime()
         self.network = SimulatedNetwork(self.time, self.rng, delay_s=(0.0002, self.rng.choice((0.001, 0.01))))
         self.cores: dict[ProcessId, ProcessCore] = {}
-        self.stopped: dict[ProcessId, str] = {}
+        self.stopped: dict[ProcessId, str] = {}  # Why each process stopped itself or failed.
         self.arrived: dict[tuple[ProcessId, ProcessId], list[Any]] = {}
         self._pumps: dict[ProcessId, Pump] = {}
 
@@ -47,8 +47,6 @@ class SimulationStage:
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> VirtualTimer:
         return self.time.call_at(when_s, callback)
-
-    # Processes and faults.
 
     def add(self, core: ProcessCore, after_turn: Callable[[], None] | None = None) -> None:
         """Start a process."""
@@ -111,8 +109,6 @@ class SimulationStage:
             senders = (peer, *strangers) if own else strangers
             self.inject(me, self.rng.choice(senders), self.rng.choice(self.arrived[peer, me]))
 
-    # Time.
-
     def run(self, seconds: float) -> None:
         """Advance virtual time."""
         self.time.run_until(self.now_s() + seconds, events_max=EVENTS_MAX)
@@ -150,8 +146,6 @@ class _RecordingTransport(Transport, Endpoint):
 
     def connect(self, process: ProcessId, peer: ProcessId) -> None:
         self._stage.network.connect(process, peer)
-
-    # Endpoint.
 
     def opened(self, channel: Channel) -> None:
         assert self._inner is not None

@@ -27,7 +27,7 @@ KINDS = (
 - ``usurp`` cuts the leader off from the other routers but not from its clients, and crashes its successor
   soon after that has decided something. The old leader's proposals may then still be decided, although
   earlier ones were not.
-- ``split_routers`` resets the connection of two routers and partitions them.
+- ``part_routers`` resets the connection of two routers and partitions them.
 - ``isolate`` cuts off the leader together with a storage process and a client, which do not notice at once.
   In half of the cases, also counted as ``forsake``, all other processes notice immediately.
 """

@@ -1,4 +1,4 @@
-"""One simulated process: a core, its pump and its clock.
+"""One simulated process: a core, the `Pump` that drives it, and its clock.
 
 Invariants:
 
@@ -66,8 +66,8 @@ class SimulatedNode:
             after_turn=lambda: world.after_turn(core),
             stopped=self._stopped,
         )
-        self._paused: list[Callable[[], None]] | None = None
-        self._ahead_s = 0.0
+        self._paused: list[Callable[[], None]] | None = None  # The held-back callbacks; None while running.
+        self._ahead_s = 0.0  # The offset from virtual time at `_rate_since_s`.
         self._rate = 1.0
         self._rate_since_s = 0.0
 

@@ -38,6 +38,7 @@ def shrink(run: RunFaults, faults: Sequence[Fault]) -> Verdict:
 
 
 def _drop_faults(run: RunFaults, best: Verdict) -> Verdict:
+    """Remove ever smaller runs of faults for as long as the seed still fails."""
     parts = 2
     while best.faults:
         size = max(1, len(best.faults) // parts)
@@ -52,6 +53,7 @@ def _drop_faults(run: RunFaults, best: Verdict) -> Verdict:
 
 
 def _shorten(run: RunFaults, best: Verdict) -> Verdict:
+    """Halve each fault's duration for as long as the seed still fails, down to about 10 ms."""
     for index in range(len(best.faults)):
         while best.faults[index].length_s > 0.01:
             fault = best.faults[index]

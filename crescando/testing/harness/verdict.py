@@ -1,4 +1,4 @@
-"""The result of a simulated run."""
+"""The result of a simulated run; unrelated to a router's verdict on a message."""
 
 from __future__ import annotations
 

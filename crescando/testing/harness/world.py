@@ -69,8 +69,6 @@ class World:
         """Inject a fault, unless the system could not survive it."""
         raise NotImplementedError
 
-    # Processes.
-
     def add(self, core: ProcessCore, engine: Any = None) -> SimulatedNode:
         """Start a process."""
         node = SimulatedNode(self, core, engine)

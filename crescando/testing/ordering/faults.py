@@ -1,4 +1,7 @@
-"""How each kind of fault is injected into the ordering simulation."""
+"""Inject each kind of fault into the ordering simulation; `OrderWorld` looks them up in `INJECTIONS`.
+
+A function draws its victims, and does nothing if there are none or the system could not survive the fault.
+"""
 
 from __future__ import annotations
 

@@ -44,8 +44,6 @@ class SimulatedRouters:
         self.joiners: dict[ProcessId, None] = {}
         self._incarnations: dict[str, int] = {}
 
-    # Starting.
-
     def start(self, me: ProcessId, known: tuple[ProcessId, ...]) -> None:
         """Start a router with `known` as its initial membership. If it is not in `known`, it must join."""
         world = self.world
@@ -90,8 +88,6 @@ class SimulatedRouters:
     def has_live_founder(self) -> bool:
         """Return whether a founding router is alive, so that a stale joiner can find the group."""
         return any(self.world.nodes[router].is_alive for router in self.founders)
-
-    # Inspection.
 
     def is_member(self, router: Router[Any]) -> bool:
         """Return whether a router has learned that it is a member. A standby's state may be outdated."""

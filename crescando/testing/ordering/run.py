@@ -77,7 +77,7 @@ def run_order_seed(
 
 
 def run_order(world: OrderWorld, faults: Sequence[Fault]) -> None:
-    """Run a world under a fault schedule, then heal it and run it until it is quiescent."""
+    """Run a world under a fault schedule, heal it, and run it until quiescent or for `ORDER_LIVENESS_S`."""
     for fault in faults:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
     world.time.run_until(ORDER_SPAN_S, events_max=ORDER_EVENTS_MAX)

@@ -42,7 +42,7 @@ class SituationCounter:
         self._world = world
         self.delivering: Ballot | None = None
         self._superseded: set[Ballot] = set()
-        self._departed: dict[ProcessId, int] = {}
+        self._departed: dict[ProcessId, int] = {}  # The number of departures last seen on each router.
         self._known_departed: set[ProcessId] = set()
         self._trimmed: dict[ProcessId, int] = {}
         self._counted_joiners: set[ProcessId] = set()

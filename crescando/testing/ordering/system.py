@@ -81,10 +81,10 @@ class OrderSystem(RoutedWorld):
         founders = scenario.founders(rng)
         self.genesis = scenario.genesis(rng, founders)
         self.members = {}
-        self.failing: dict[ProcessId, None] = {}
+        self.failing: dict[ProcessId, None] = {}  # Members that are due to be accused.
         self.monitors = {process.node for process in founders[: 2 if len(founders) > 3 else 1]}
-        self.is_loaded = True
-        self.restarts_all = rng.random() < 0.5
+        self.is_loaded = True  # Whether the workload is still running.
+        self.restarts_all = rng.random() < 0.5  # Whether `heal` restarts the crashed routers.
         self.situations = SituationCounter(self)
         network.on_send = self.situations.on_send
         self._incarnations: dict[tuple[str, str], int] = {}
@@ -94,8 +94,6 @@ class OrderSystem(RoutedWorld):
             self.group.start(me, self.group.founders)
         for me in founders:
             self._start_member(me)
-
-    # Building.
 
     def _start_member(self, me: ProcessId) -> SimulatedMember:
         rng = random.Random(f"{self.seed}/{me}")
@@ -200,7 +198,7 @@ class OrderSystem(RoutedWorld):
         self.later(length_s, lambda: self._hold(victim, False))
 
     def try_until(self, attempt: Callable[[], bool], fault: Fault | None, *, every_s: float) -> None:
-        """Retry an action up to twenty times, and count the fault when it succeeds."""
+        """Retry an action up to twenty times, and count the fault only if it succeeds."""
 
         def again(left: int) -> None:
             if not self.is_loaded:

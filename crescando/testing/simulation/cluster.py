@@ -127,7 +127,7 @@ class SimulatedCluster(World):
         self.stable: set[tuple[ProcessId, int]] = set()
         self.seen = SeenPositions()
         self.samples: list[EngineSample] = []
-        self._executed: dict[ProcessId, int] = {}
+        self._executed: dict[ProcessId, int] = {}  # The position of each engine's last sample.
         # A separate generator, so that sampling does not change the run.
         self._sampling_rng = random.Random(f"{seed}/looking")
         self.workload = Workload(SCHEMA.with_ids(0))
@@ -139,8 +139,6 @@ class SimulatedCluster(World):
         """The initial Config."""
         assert isinstance(self.assembly.config, Rubberband)
         return self.assembly.config
-
-    # Building.
 
     def _genesis(self) -> Rubberband:
         names = InitialProcesses.of(self.spec)

@@ -40,7 +40,7 @@ from crescando.testing.simulation.stages import STEPS
 SUSPICION_S = 1.0
 
 OUTAGE_MAX_S = SUSPICION_S + 1.0
-"""The maximum time for which a range with a live replica may be unreadable."""
+"""A round fails if a range with a live replica is unreadable for longer."""
 
 SPEC = ClusterSpec(
     routers=3,

@@ -132,8 +132,6 @@ class ElasticCluster(SimulatedCluster):
             spec = draw_elastic_spec(random.Random(f"{seed}/elastic"))
         super().__init__(seed, engine=engine, factories=factories, spec=spec, codec=codec)
 
-    # Processes.
-
     def _start(self) -> None:
         super()._start()
         for _ in range(self._n_standbys):
@@ -166,8 +164,6 @@ class ElasticCluster(SimulatedCluster):
     def _replenish(self) -> None:
         self.count("replenished")
         self.start_standby()
-
-    # Inspection.
 
     def newest(self) -> Rubberband:
         """Return the Config of the live router that has learned the most."""

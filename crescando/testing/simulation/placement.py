@@ -77,8 +77,8 @@ class _PlacedCluster(ElasticCluster):
         self, seed: int, spec: ClusterSpec, is_valid: Callable[[StoredRow], bool], standbys: int
     ) -> None:
         self._is_valid = is_valid
-        self._seen: dict[ProcessId, object] = {}
-        self._keys: dict[ProcessId, set[int]] = {}
+        self._seen: dict[ProcessId, object] = {}  # Each engine's key ranges at its last inspection.
+        self._keys: dict[ProcessId, set[int]] = {}  # The keys that it held then.
         self.is_loaded = False
         self.violations: dict[int, str] = {}
         super().__init__(seed, engine=ScanEngine, spec=spec, n_standbys=standbys)

@@ -98,7 +98,7 @@ def schedule_load(world: SimulatedCluster, from_s: float, until_s: float) -> Non
 
 
 def run_to_rest(world: SimulatedCluster) -> None:
-    """Run a healed cluster until it is quiescent, and two seconds longer."""
+    """Run a healed cluster until it is quiescent or `LIVENESS_S` has passed, and two seconds longer."""
     begin_s = now_s = world.time.now_s()
     while now_s < begin_s + LIVENESS_S:
         now_s += 1.0

@@ -59,7 +59,7 @@ class StepTracker:
 
     Attributes
     ----------
-    known : dict of MessageId to Change
+    known : dict of MessageId to RingChange
         Every change that was pending on any router, as first seen.
     counted : Counter
         The number of changes that reached each step.
@@ -72,8 +72,8 @@ class StepTracker:
         self.counted: Counter[str] = Counter()
         self.on_step: OnStep | None = None
         self._reached: set[tuple[MessageId, str]] = set()
-        self._followed: dict[ProcessId, Rubberband] = {}
-        self._ended_at: dict[ProcessId, RingChange] = {}
+        self._followed: dict[ProcessId, Rubberband] = {}  # The last Config seen on each process.
+        self._ended_at: dict[ProcessId, RingChange] = {}  # The last change that ended on each process.
         self._n_chunks: dict[tuple[MessageId, int], int] = {}
 
     def note(self, step: str, change: RingChange | None, process: ProcessId) -> None:

@@ -99,16 +99,16 @@ class GroupBroadcast:
         self.round = self.answered_round = 0
         peers = [each for each in topology.members if each != self._me]
         self.values = Values(peers, timing, self.ballot.attempt, context.learned)
-        self._claimed = 0
-        self._vacant_since_s: float | None = None
+        self._claimed = 0  # The last attempt that this router claimed.
+        self._vacant_since_s: float | None = None  # Since when the leader has been unable to lead.
         self._digests: dict[int, bytes] = {}
-        self._attested: dict[str, tuple[int, bytes]] = {}
+        self._attested: dict[str, tuple[int, bytes]] = {}  # Each peer's newest instance and digest.
         self._reset_proposals()
 
     def _reset_proposals(self) -> None:
         self._inherited = self._proposed = self._stable = self.values.decided
-        self._marked = self._stable, 0
-        self._holders: dict[int, set[str]] = {}
+        self._marked = self._stable, 0  # The instance and read round of the last mark.
+        self._holders: dict[int, set[str]] = {}  # The routers that hold each unmarked value.
         self._sent = dict.fromkeys(self.values.reported, self._stable)
 
     @property
@@ -259,6 +259,7 @@ class GroupBroadcast:
         return entry is not None
 
     def _next_mark(self) -> Mark | None:
+        """Return a mark if more values have become stable or a read round has begun."""
         while (holders := self._holders.get(self._stable + 1)) and self._is_stable(holders):
             self._stable += 1
             del self._holders[self._stable]
@@ -278,6 +279,7 @@ class GroupBroadcast:
         )
 
     def _next_claim(self, now_s: float) -> Claim | None:
+        """Claim a vacant leadership after a delay that grows with this router's rank as a candidate."""
         candidates = self._candidates()
         if self.ballot.node.node in candidates or self._me not in candidates:
             self._vacant_since_s = None
@@ -321,6 +323,7 @@ class GroupBroadcast:
                 self.answered_round = max(self.answered_round, entry.round)
 
     def _divergence(self) -> str:
+        """Return the reason to stop if a majority attests another digest than this router's, or ""."""
         for (instance, digest), n in Counter(self._attested.values()).items():
             if 2 * n > len(self._ids) and self._digests.get(instance, digest) != digest:
                 return (

@@ -20,7 +20,7 @@ class Values:
     Attributes
     ----------
     attempt : int
-        The current leadership in the stream.
+        The number of the current leader's term.
     decided, learned : int
         The last instance that the stream has decided, and the last one whose value was output.
     reported : dict
@@ -40,9 +40,8 @@ class Values:
         self.snapshot_for: list[str] = []
         self._timing = timing
         self._retained_bytes = 0
-        self._decisions: deque[tuple[int, int]] = (
-            deque()
-        )  # The attempt and last instance of unlearned decisions.
+        # The attempt and last instance of unlearned decisions.
+        self._decisions: deque[tuple[int, int]] = deque()
         self._snapshot: Snapshot[Any] | None = None
         self._fetched = self._n_fetches = 0
         self._retry_at_s = 0.0

@@ -1,4 +1,4 @@
-"""Selects a protocol from the requested guarantees and validates a member's configuration."""
+"""Select the first protocol in `_PREFERRED` that gives the requested guarantees, and validate options."""
 
 from __future__ import annotations
 
@@ -123,6 +123,7 @@ def select(
 
 
 def _survives(protocol: type[GroupMulticast], topology: Topology, survive: str | None) -> bool:
+    """Return whether all survivors make progress after each failure of the given kind."""
     if survive is None:
         return True
     everyone = set(topology.members)

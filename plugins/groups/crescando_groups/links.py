@@ -1,4 +1,8 @@
-"""A reliable FIFO link to one peer across connections, which also detects its failure."""
+"""A reliable FIFO link to one peer across connections, which also detects its failure.
+
+Packets are numbered, kept until acknowledged, and sent again on a new connection. A silent peer is suspected
+after a timeout that grows with each false suspicion. `Member` has one `Link` per peer.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ FRAME_BYTES = 1 << 20
 """A frame takes no further packet once it has this size."""
 
 FLIGHT_BYTES = 16 << 20
-"""Unacknowledged bytes on one connection, well below the transport's queue limit."""
+"""Unacknowledged bytes on one connection at which sending waits; well below the transport's queue limit."""
 
 Packet = tuple[int, bytes]
 """A channel number and an encoded value."""
@@ -66,7 +70,7 @@ class Link:
         self._unreliable: list[Packet] = []
         self._acknowledged = self._sent = self._received = 0
         self._flight_bytes = self._unreported_bytes = 0
-        self._is_new = False
+        self._is_new = False  # Whether the connection's first frame is still due.
         self._heard_s, self._timeout_s, self._heartbeat_at_s = now_s, settings.suspicion_s, now_s
 
     def put(self, packet: Packet, is_reliable: bool) -> None:
@@ -123,7 +127,7 @@ class Link:
         return False
 
     def frames(self, now_s: float, with_heartbeat: bool) -> list[Frame]:
-        """Return the frames that are due. With `beats`, an idle connection gets a heartbeat."""
+        """Return the frames that are due. `with_heartbeat` adds one on an idle connection."""
         frames: list[Frame] = []
         if not self.is_connected:
             return frames

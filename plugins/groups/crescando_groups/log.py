@@ -1,4 +1,4 @@
-"""A replicated log among some members, on crescando's Multi-Paxos."""
+"""A replicated log for the multicast protocols: members forward values to a Multi-Paxos leader."""
 
 from __future__ import annotations
 
@@ -48,7 +48,8 @@ PAXOS_MESSAGES: dict[str, Any] = {each.kind.__struct_config__.tag: each.kind for
 class Log(Generic[V]):
     """Orders the values that its members submit, while a majority of them is alive.
 
-    Every value of a correct member is decided exactly once, in the order of submission.
+    Every value of a correct member is decided exactly once, in the order of submission. A member that
+    lags beyond the retained log stops, because there is no state transfer.
 
     Parameters
     ----------
@@ -87,8 +88,8 @@ class Log(Generic[V]):
         self._channel: Channel[Any] = context.channel(name, _PACKET, self._receive, is_reliable=False)
         self._undecided: deque[Entry] = deque()
         self._n_submitted = self._n_forwarded = 0
-        self._target: object = None
-        self._queue: deque[Entry] = deque()
+        self._target: object = None  # The leader and ballot to which entries were forwarded.
+        self._queue: deque[Entry] = deque()  # Entries that this leader has yet to propose.
         self._decided = dict.fromkeys(members, 0)
         self._is_dirty = True
         self._wake_at_s: float | None = None

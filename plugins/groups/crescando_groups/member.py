@@ -153,6 +153,7 @@ class Member(Generic[G]):
         channel.handle(self.context.me, channel.decode(packet[1]))
 
     def _detect_failures(self) -> None:
+        """Suspect silent peers, and expel those whose backlog exceeds the limit."""
         context, links = self.context, self.context.links.values()
         for link in links:
             link.check(context.now_s)

@@ -115,6 +115,7 @@ class _TlsWire(Endpoint):
                 self._driver.on_connection(peer, True)
 
     def _refusal(self, peer: str, data: bytes) -> str:
+        """Return why a greeting is refused, or "". Stops this member if the peer knew an earlier run."""
         try:
             greeting = msgspec.msgpack.decode(data, type=Greeting)
         except (msgspec.DecodeError, ValueError):

@@ -56,7 +56,7 @@ class Relay(Generic[P]):
         groups = context.topology.groups
         self._group_peers = [each for each in groups[context.group] if each != context.me]
         self._retained: dict[str, deque[Numbered]] = {group: deque() for group in groups}
-        self._early: dict[str, dict[int, P]] = {group: {} for group in groups}
+        self._early: dict[str, dict[int, P]] = {group: {} for group in groups}  # Arrived out of order.
         self._n_sent: Counter[str] = Counter()
         self._n_acknowledged: Counter[str] = Counter()
         self._n_transmitted: Counter[str] = Counter()
@@ -124,6 +124,7 @@ class Relay(Generic[P]):
                 self._transmit(group, is_leader)
 
     def _transmit(self, group: str, is_leader: bool) -> None:
+        """Send from leader to leader, or to all members if the destination lacks a trusted majority."""
         topology, retained, trusted = self._context.topology, self._retained[group], self._trusted(group)
         if not topology.has_majority(group, trusted):
             # The group may never acknowledge, so the links take over; their backlog is bounded.

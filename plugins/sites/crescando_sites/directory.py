@@ -1,4 +1,4 @@
-"""A router's record of the sites: their nodes, routers and coordinators, and which are not responding."""
+"""A router's record of the sites: their nodes, routers, coordinators (Paxos leaders) and heartbeats."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A site's copy of the global log: the state machine that its Multi-Paxos group replicates.
 
-A value is committed once every site of a view has stored it. Every active site therefore holds all
-committed values, and a new primary continues from its own log without asking for the others'.
+A value is committed once every site of a `View` (the active sites) has stored it. Each of them therefore
+holds all committed values, and a new primary continues from its own log without asking for the others'.
 
 A site adopts a view only from a primary that is active in its current view. Views that are not forced
 contain a majority of the sites, so any two share a site, which refuses a primary that was removed.

@@ -94,14 +94,14 @@ class Sites:
         self._site = view.find(self._name) if view else None
         # The site's Multi-Paxos member.
         self._local = self._make_local(directory.rosters[self._name].members)
-        self._applied = 0
+        self._applied = 0  # The last instance applied from the site's own log.
         self._primary: Primary | None = None
         self._claim: Claim | None = None
-        self._inbox: deque[Append[Any] | SiteSnapshot[Any, Any]] = deque()
+        self._inbox: deque[Append[Any] | SiteSnapshot[Any, Any]] = deque()  # From the primary, to order here.
         self._connected: dict[ProcessId, None] = {}
         self._rejoining: dict[str, ProcessId] = {}
         self._declared: set[str] = set()  # Sites that an operator has declared lost.
-        self._announced: object = None
+        self._announced: object = None  # The state at the last `_tick`.
         self._now_s, self._tick_at_s = 0.0, -math.inf
         self._out: BroadcastOutput[Any] = BroadcastOutput()
         self._is_excluded = False
@@ -351,6 +351,7 @@ class Sites:
             self._rejoining[peer.node] = peer
 
     def _on_beacon(self, peer: ProcessId, beacon: Beacon, now_s: float) -> None:
+        """Stop if this site was declared lost; after a restart, rejoin according to the view."""
         self._directory.on_beacon(peer, beacon, now_s)
         view = beacon.view
         if view is None:
@@ -424,6 +425,7 @@ class Sites:
         return result.wake_at_s
 
     def _apply(self, record: object) -> None:
+        """Apply a record that this site has ordered. A backup's coordinator acknowledges an `Append`."""
         log = self._log
         if isinstance(record, Claim):
             if log.claim(record) and record.ballot.node == self.me:
@@ -484,6 +486,7 @@ class Sites:
         return view if view.sites[0] == self._site else None
 
     def _forward(self, primary: Primary, now_s: float) -> None:
+        """Send new values to each backup coordinator, restarting a link that is new or has stalled."""
         for site, link in primary.links.items():
             peer, beacon = self._directory.coordinators.get(site, (None, None))
             if peer is None or beacon is None or peer not in self._connected:

@@ -18,10 +18,10 @@ class Link:
     """One backup site. `target` is its coordinator and that coordinator's attempt."""
 
     target: tuple[ProcessId, int] | None = None
-    sent: int | None = None
-    synced_s: float = -math.inf
+    sent: int | None = None  # The last instance sent; None on a new link.
+    synced_s: float = -math.inf  # When the link was last restarted.
     heard_s: float = -math.inf
-    stored: int = -1
+    stored: int = -1  # The last instance acknowledged.
     round: int = 0
 
 

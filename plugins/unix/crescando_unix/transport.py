@@ -1,4 +1,4 @@
-"""The transport: its options, and which peers it accepts."""
+"""The transport plug-in ``unix``: a socket file per port, with peers checked by ``SO_PEERCRED``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log whose followers learn decisions from each other, as the step counts of SC09 Table 6.1 assume."""
+"""A `Log` whose followers learn a decision from a majority's acceptances (as in SC09 Table 6.1)."""
 
 from __future__ import annotations
 

@@ -77,8 +77,8 @@ class BatchedCertification(Replica):
         # By step, transaction and voting group.
         self._votes: dict[int, dict[MessageId, dict[str, bool]]] = {}
         self._voted: dict[MessageId, set[str]] = {}  # The groups that were sent each vote in this step.
-        self._open: deque[Submission] = deque()
-        self._written: set[str] = set()
+        self._open: deque[Submission] = deque()  # The unfinished transactions of the current step.
+        self._written: set[str] = set()  # The items that the current step has written.
         context.steps.append(self._advance)
 
     @classmethod

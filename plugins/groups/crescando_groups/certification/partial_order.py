@@ -1,4 +1,4 @@
-"""Certification in the partial order of a genuine atomic multicast (SC09 section 6.4)."""
+"""Certification ordered by a genuine multicast, which involves only its addressees (SC09 section 6.4)."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ class GenuineCertification(Replica):
         self._queue: deque[Submission] = deque()
         self._own_vote: bool | None = None
         self._votes: dict[tuple[str, int], bool] = {}
-        self._n_received: Counter[str] = Counter()
-        self._n_used: Counter[str] = Counter()
+        self._n_received: Counter[str] = Counter()  # Votes received from each member.
+        self._n_used: Counter[str] = Counter()  # Votes consumed from each group.
         context.steps.append(self._advance)
 
     def _submit(self, message: Message) -> None:

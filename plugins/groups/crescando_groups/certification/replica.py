@@ -38,11 +38,11 @@ class Replica(GroupMulticast):
     def __init__(self, context: Context, placement: Prefixes | None = None) -> None:
         super().__init__(context)
         self.placement = Placement(context.topology, placement)
-        self._items: dict[str, tuple[bytes | None, int]] = {}
+        self._items: dict[str, tuple[bytes | None, int]] = {}  # Value and version.
         self._n_open = 0
         self._backlog: Counter[str] = Counter()
-        self._paused: set[str] = set()
-        self._paused_by: set[str] = set()
+        self._paused: set[str] = set()  # Senders that this replica has paused.
+        self._paused_by: set[str] = set()  # Replicas that have paused this member.
         self._pauses: Channel[bool] = context.channel("certify-pause", bool, self._on_pause)
 
     def can_send(self) -> bool:

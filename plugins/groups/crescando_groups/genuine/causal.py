@@ -63,6 +63,7 @@ class CausalOrder(Generic[V]):
             self._deliver(ready, value)
 
     def _is_deliverable(self, sender: str) -> bool:
+        """Return whether all causal predecessors of a sender's next value were delivered to this group."""
         needed, own = self._waiting[sender][0][0][self._row[self._context.group]], self._column[sender]
         return all(n <= self._n_delivered[column] or column == own for column, n in enumerate(needed))
 

@@ -61,7 +61,7 @@ class Fenced(GroupMulticast):
         super().__init__(context)
         self._clock = 1
         self._n_arrived = self._n_down = 0
-        self._latest: Counter[str] = Counter()
+        self._latest: Counter[str] = Counter()  # The last message number received from each sender.
         self._agreements: dict[MessageId, Maximum] = {}
         self._open: dict[MessageId, _OpenMessage] = {}
         # A heap of timestamp, identifier, the number of arrivals that may precede it, and message.
@@ -139,6 +139,7 @@ class Fenced(GroupMulticast):
             self._deliver()
 
     def _deliver(self) -> None:
+        """Deliver in timestamp order, while no open message arrived early enough to precede the next."""
         oldest = next(iter(self._open.values()), None)
         while self._acknowledged and (oldest is None or oldest.arrival > self._acknowledged[0][2]):
             self.ready.append(heapq.heappop(self._acknowledged)[3])

@@ -67,7 +67,7 @@ class FifoOrder(Generic[V]):
         self._context, self._deliver = context, deliver
         self._is_fenced, self._is_gated = is_fenced, is_gated
         self._decode = msgspec.msgpack.Decoder(kind).decode
-        self._n_cast: Counter[str] = Counter()
+        self._n_cast: Counter[str] = Counter()  # Own values sent to each group.
         self._unsent: deque[Envelope] = deque()
         # Confirmers of this member's values, by destinations and number.
         self._unstable: dict[tuple[str, ...], dict[int, set[str]]] = {}
@@ -132,6 +132,7 @@ class FifoOrder(Generic[V]):
                 del self._unstable[to]
 
     def _advance(self, sender: str, queue: dict[int, _Pending]) -> None:
+        """Confirm a sender's values as far as permitted, and deliver the stable ones in order."""
         while True:
             while following := queue.get(self._n_confirmed[sender] + 1):
                 previous = queue.get(self._n_confirmed[sender])

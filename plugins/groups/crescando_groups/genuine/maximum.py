@@ -31,7 +31,7 @@ class Maximum:
         self._context = context
         self._values: dict[Phase, dict[str, int]] = {phase: {} for phase in Phase}
         self._estimate: int | None = None
-        self._n_turns = 0
+        self._n_turns = 0  # The coordinators whose turn has passed.
 
     def receive(self, peer: str, phase: Phase, value: int) -> None:
         """Record a participant's value, which may arrive before this member has proposed."""

@@ -96,7 +96,7 @@ class Timestamps(GroupMulticast):
         self._unsubmitted: dict[MessageId, Cast | Final] = {}
         self._proposals: dict[MessageId, dict[str, int]] = {}
         self._pending: dict[MessageId, _Pending] = {}
-        self._order: list[tuple[int, MessageId]] = []
+        self._order: list[tuple[int, MessageId]] = []  # A heap of the pending messages by timestamp.
         self._casts: Channel[Cast] = context.channel("cast", Cast, self._on_cast)
         self._exchange: Relay[Proposal] = Relay(
             context, "proposal", Proposal, self._on_proposal, batching=batching
@@ -148,6 +148,7 @@ class Timestamps(GroupMulticast):
         self._deliver()
 
     def _stamp(self, cast: Cast) -> None:
+        """Give a decided message this group's clock, and propose that to its other groups."""
         message = cast.message
         self._pending[message.id] = pending = _Pending(message, self._clock)
         heapq.heappush(self._order, (self._clock, message.id))
@@ -172,6 +173,7 @@ class Timestamps(GroupMulticast):
             self._on_collected(pending, max(self._proposals.pop(key).values()))
 
     def _on_collected(self, pending: _Pending, timestamp: int) -> None:
+        """Adopt the largest proposal; unless it is this group's, it must go through the log."""
         if timestamp == pending.timestamp:
             self._finalize(pending, timestamp)  # The first decision already advanced the clock beyond it.
         else:

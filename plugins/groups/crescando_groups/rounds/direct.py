@@ -1,4 +1,4 @@
-"""Round-based atomic multicast among groups that each keep a majority (SC09 4.2.3, 4.2.4 and 5.1)."""
+"""Atomic multicast in rounds (see `base`) while each group keeps a majority (SC09 4.2.3, 4.2.4, 5.1)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
 """Generic broadcast in which bundles commute and view changes conflict with everything (SC09 4.3.2).
 
+A *bundle* is one group's batch of messages, and a *view* is the set of live groups (see `views`).
 Time is divided into epochs. Within one, a bundle is delivered once a majority of all members has
 acknowledged it. A view change goes through a system-wide log and ends the epoch: members stop acknowledging
 and report what they hold, and the first majority of reports determines the cut. The two majorities intersect,
@@ -95,7 +96,7 @@ class GenericBroadcast:
         self._requested: set[Change] = set()
         self._changes: list[Change] = []
         self._reports: list[Report] = []
-        self._cuts: deque[tuple[dict[str, int], list[Change]]] = deque()
+        self._cuts: deque[tuple[dict[str, int], list[Change]]] = deque()  # Decided, not yet installed.
         self._has_reported = self._is_dirty = False
         self._quorum = len(members) // 2 + 1
         self._relay: Relay[list[Message]] = Relay(
@@ -179,6 +180,7 @@ class GenericBroadcast:
             self._forward()
 
     def _install_cuts(self) -> None:
+        """Once all bundles of a cut are held, deliver them and the view changes, and end the epoch."""
         while self._cuts and all(self.n_held[group] >= n for group, n in self._cuts[0][0].items()):
             cut, changes = self._cuts.popleft()
             for group, number in cut.items():
@@ -190,6 +192,7 @@ class GenericBroadcast:
                 self._on_change(change)
 
     def _deliver_stable(self) -> None:
+        """Deliver the bundles that a majority has acknowledged in this epoch."""
         context = self._context
         for index, (group, members) in enumerate(context.topology.groups.items()):
             if self.n_held[group] == self.n_delivered[group]:

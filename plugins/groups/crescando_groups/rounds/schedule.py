@@ -30,7 +30,7 @@ class Schedule:
         if not (isinstance(instance_s, int | float) and 0 < instance_s < float("inf")):
             raise SpecError(f"the option instance_s must be a positive number, not {instance_s!r}")
         self._lag_s, self._period_s = kappa * instance_s, eta * instance_s
-        self._paused_s, self._seal_s = 0.0, float("-inf")
+        self._paused_s, self._seal_s = 0.0, float("-inf")  # Total pause; the next seal on that clock.
         self._paused_at_s: float | None = None
         self._deliveries_s: deque[float] = deque()
 

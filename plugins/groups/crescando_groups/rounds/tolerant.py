@@ -1,4 +1,4 @@
-"""Round-based atomic multicast that survives the loss of whole groups (SC09 section 4.3.2)."""
+"""Atomic multicast in rounds (see `base`) that removes lost groups from its view (SC09 section 4.3.2)."""
 
 from __future__ import annotations
 

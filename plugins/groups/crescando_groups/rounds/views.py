@@ -95,6 +95,7 @@ class ViewExchange:
                 self._on_bundle(group, self._waiting[group].popleft())
 
     def _request_changes(self) -> None:
+        """Request the removal of other groups that are not live, and the return of this one."""
         context, members = self._context, self._context.topology.members
         if context.now_s < self._check_at_s:
             return

@@ -1,4 +1,8 @@
-"""The base class of the semantic protocols: annotations, delivery queue and flow control (PE02 5.2)."""
+"""The base class of the semantic protocols, whose readers may skip obsolete messages (PE02 5.2).
+
+An *annotation* names the earlier messages that a message makes obsolete; they are purged from the delivery
+queue. Readers report their unread counts, and a sender blocks while a trusted reader's buffer is full.
+"""
 
 from __future__ import annotations
 
@@ -54,9 +58,9 @@ class SemanticMulticast(GroupMulticast):
         self._n_sent = 0
         self._accepted_by = {member: dict.fromkeys(members, 0) for member in members}
         self._accepted = self._accepted_by[context.me]
-        self._unread_from = dict.fromkeys(members, 0)
-        self._unread_at = dict.fromkeys(self._peers, 0)
-        self._outdated: set[str] = set()
+        self._unread_from = dict.fromkeys(members, 0)  # Unread here, by sender.
+        self._unread_at = dict.fromkeys(self._peers, 0)  # This member's messages unread at each peer.
+        self._outdated: set[str] = set()  # Members that are due a new `Status`.
         # A status supersedes all earlier ones, so a new connection needs only the current one.
         self._status: Channel[Status] = context.channel("status", Status, self._on_status, is_reliable=False)
         context.on_connection.append(lambda peer, _: self._outdated.add(peer))

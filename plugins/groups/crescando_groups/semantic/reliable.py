@@ -1,4 +1,4 @@
-"""Semantically reliable multicast with its uniform and causal variants (PE02 chapter 4)."""
+"""Broadcast that may skip obsolete messages, with uniform and causal variants (PE02 chapter 4)."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from crescando_groups.topology import Topology
 class SemanticReliable(SemanticSender):
     """Survivors agree on a crashed sender's messages, apart from obsolete ones.
 
-    A message is *safe* once f + 1 members have accepted it, because one of them survives to relay it. Only
-    a safe message may purge a window: otherwise a crash could lose both it and the message it replaced.
+    A message is *safe* once at least half of the members have accepted it, so that one survives to relay it.
+    Only a safe message may purge a `Window`: otherwise a crash could lose both it and the one it replaced.
     """
 
     name = "semantic"

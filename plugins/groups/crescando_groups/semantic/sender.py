@@ -1,4 +1,4 @@
-"""Sender-based semantic multicast (PE02 section 4.2), and the windows that its extensions share."""
+"""Broadcast in which the sender purges obsolete messages from its queue for each peer (PE02 4.2)."""
 
 from __future__ import annotations
 
@@ -73,6 +73,7 @@ class SemanticSender(SemanticMulticast):
         return len(self._windows[self.context.me].get(reader, ()))
 
     def _transmit(self) -> None:
+        """Move queued messages into flight, up to a limit per peer."""
         context = self.context
         for sender, windows in self._windows.items():
             # Other members' messages are relayed only when their sender is suspected (appendix B.3).

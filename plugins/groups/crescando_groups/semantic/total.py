@@ -1,4 +1,4 @@
-"""Semantic multicast in total order (PE02 section 4.6)."""
+"""Totally ordered broadcast in which slow readers skip obsolete messages (PE02 section 4.6)."""
 
 from __future__ import annotations
 

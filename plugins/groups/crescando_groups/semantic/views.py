@@ -1,4 +1,4 @@
-"""Semantic view synchrony (PE02 section 4.4)."""
+"""View-synchronous broadcast in which slow readers skip obsolete messages (PE02 section 4.4)."""
 
 from __future__ import annotations
 
@@ -102,6 +102,7 @@ class SemanticViews(SemanticMulticast):
             self._outdated.update(self._view.members)
 
     def _step(self) -> None:
+        """Flush if a member is suspected or has flushed; propose a view once all trusted ones have."""
         context, view = self.context, self._view
         if context.me not in view.members:
             return

@@ -1,4 +1,4 @@
-"""Tests a protocol's declared guarantees in seeded runs with faults."""
+"""Test a protocol in seeded runs with faults, using the checker named after each declared guarantee."""
 
 from __future__ import annotations
 
