@@ -123,6 +123,7 @@ def _entry_points(kind: str) -> list[EntryPoint]:
 
 
 def _name_of(kind: str, factory: Factory) -> str:
+    """Return a factory's entry-point name, or else register it for this process under its import path."""
     path = f"{getattr(factory, '__module__', '')}:{getattr(factory, '__qualname__', type(factory).__name__)}"
     package = path.partition(":")[0].partition(".")[0]
     for entry in installed(kind):

@@ -54,7 +54,7 @@ class Administration:
     ) -> None:
         self._connect = connect
         self._timeout_s = timeout_s
-        self._opening = threading.Lock()
+        self._opening = threading.Lock()  # Guards the creation of the client.
         self._dispatcher: Dispatcher | None = None
         self._client: LoopBackend | None = None
         self._queries = AdminQueries(self._connected_client)
@@ -63,7 +63,7 @@ class Administration:
             self._connected_client, self._queries, self._event_log, lambda: self._denial
         )
         self._worker = Worker(self._moves.poll, self._moves.fail_all)
-        self._last_config: StoreConfig | None = None
+        self._last_config: StoreConfig | None = None  # Reported as stale while no leader responds.
 
     # Ring changes.
 

@@ -66,7 +66,6 @@ class Occurrence:
 
 
 def describe_event(what: EventBody | Missed) -> str:
-    """Describe an event in one line."""
     match what:
         case Joined(process):
             return f"{process} joined"
@@ -110,7 +109,7 @@ class EventLog:
         self._since: int = NO_POSITION
         """Events are complete above this position and up to `_upto`, inclusive."""
         self._upto: int = NO_POSITION
-        self._polling: set[ProcessId] = set()
+        self._polling: set[ProcessId] = set()  # Supervisors with an outstanding request.
         self._gaps: dict[ProcessId, int] = {}
         """The supervisors that no longer have the next event, and where their history begins."""
         self._is_started = False

@@ -38,7 +38,7 @@ from crescando.routing.rubberband.placement import RangeSize
 from crescando.routing.rubberband.ring import Ring
 
 ATTEMPTS = 5
-"""Limit on planning attempts; two concurrent administrators cause one retry."""
+"""Limit on planning attempts; a layout change causes a retry, and the last refusal is raised."""
 
 POLL_S = 0.1
 
@@ -109,7 +109,7 @@ class Move(ControlHandle[Moved]):
         """The progress at the last poll."""
         self._cancel = cancel
         self._cancel_reason = ""
-        self._n_polls = 0
+        self._n_polls = 0  # Polls spent waiting for the event that ends the move.
         self._started_s = time.monotonic()
 
     def cancel(self, reason: str = "cancelled by an administrator") -> None:
@@ -147,7 +147,7 @@ class MoveTracker:
         self._queries = queries
         self._event_log = event_log
         self._tracked: dict[MessageId, Move] = {}
-        self._position = -1
+        self._position = -1  # The highest log position that a poll has seen.
 
     # Starting.
 

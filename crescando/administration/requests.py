@@ -111,6 +111,7 @@ class ChangeRequest:
         return Expand(process, best_position(config.target, process, weights, permits=config.permits))
 
     def _rebalance(self, config: Rubberband, ring: Ring, weights: RangeSizes) -> Rebalance:
+        """Choose the permitted move that minimises the largest process; see `GAIN_MIN`."""
         weights = weights.or_uniform()
         if self.process is not None:
             process = self._ring_member(self.process, config, ring)

@@ -45,7 +45,7 @@ class CatalogRequests(ConfigRequests):
     def __init__(
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
     ) -> None:
-        self.catalog_changes: set[Future[Any]] = set()
+        self.catalog_changes: set[Future[Any]] = set()  # DDL requests that have not completed.
         self._tables: Catalog = {}
         super().__init__(core, loop, transport, ended)
 
@@ -79,7 +79,6 @@ class CatalogRequests(ConfigRequests):
         return done
 
     def drop_table(self, name: str) -> Future[None]:
-        """Drop a table."""
         done: Future[None] = Future()
 
         def is_dropped(catalog: Catalog, *, is_last: bool) -> bool:
@@ -92,15 +91,12 @@ class CatalogRequests(ConfigRequests):
         return done
 
     def add_column(self, table: str, column: ColumnDef) -> Future[None]:
-        """Add a column."""
         return self._alter(AddColumn(table, column))
 
     def drop_column(self, table: str, column: str) -> Future[None]:
-        """Drop a column."""
         return self._alter(DropColumn(table, column))
 
     def rename_column(self, table: str, old: str, new: str) -> Future[None]:
-        """Rename a column."""
         return self._alter(RenameColumn(table, old, new))
 
     def _alter(self, message: ColumnMessage) -> Future[None]:

@@ -82,7 +82,7 @@ class ClientDriver:
         self.timeout_s = TIMEOUT_S_DEFAULT
         self.read_refusal = ""
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
-        self.on_change: dict[int, Callable[[], None]] = {}
+        self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
         self._on_closed = ended
         self._loop = loop
         self._transport = transport
@@ -96,7 +96,7 @@ class ClientDriver:
         self._last_token = self._last_dequeued = 0
         self._last_write = 0
         """No dequeued operation with a higher token is a write."""
-        self._is_pipelining = False
+        self._is_pipelining = False  # Whether several batches left the queue together last time.
         self._closed = ""
         """Why new work is refused; empty while the session is open."""
         loop.call(self._pump.start)

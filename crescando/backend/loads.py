@@ -55,7 +55,6 @@ class LoadRequests(CatalogRequests):
         return self.order(CloseLoad(load))
 
     def abort_load(self, load: LoadId) -> Future[None]:
-        """Abort a load."""
         return self.order(AbortLoad(load))
 
     def borders(self) -> tuple[int, ...]:

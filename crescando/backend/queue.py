@@ -61,7 +61,8 @@ class SubmissionQueue:
         self._drain_max = drain_max
         self._backlog_max = backlog_max
         self._batches: deque[TokenBatch] = deque()
-        self._n_added = self._n_taken = 0
+        self._n_added = self._n_taken = 0  # Operations queued and dequeued so far.
+        # Whether a drain is scheduled, the `DEFER_MAX_S` timer is set, and a burst is being held.
         self._is_scheduled = self._has_timer = self._is_lingering = False
         self._linger: TimerHandle | None = None
         self._caller_loop: AbstractEventLoop | None = None

@@ -1,7 +1,8 @@
 """A session that outlives its client process: after an expulsion or a restart it joins as a new one.
 
 Work is held here, in order, while there is no leader to send it to, so it is known to be unsent. Work that
-may be in a log is never sent again. The held work is only accessed in the loop's thread.
+may be in a log is never sent again. Held work fails with `NoQuorumError` at the session's timeout, or earlier
+if the routers are known to lack a majority. It is only accessed in the loop's thread.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ Otherwise it gets time to reach a router, which reports exact outcomes if it was
 """
 
 LOADS_MAX = 4096
-"""The most loads that a session tracks across reconnections."""
+"""The most loads that a session tracks across reconnections; beyond it, the oldest is forgotten."""
 
 
 @dataclass(slots=True)
@@ -98,7 +99,7 @@ class ReconnectingBackend(LoopBackend):
         self._starting: _Control | None = None
         self._loads: dict[LoadId, bool] = {}
         """The loads that this session has used, and whether each had ended when it last rejoined."""
-        self._rejoined: StoreConfig | None = None
+        self._rejoined: StoreConfig | None = None  # The configuration at the last reconnection.
         self._is_successor = self._is_ticking = self._is_searching = False
         self._absences = self._join_token = 0
         super().__init__(make_core(), loop, transport, ended)
@@ -282,6 +283,7 @@ class ReconnectingBackend(LoopBackend):
         self._pump.schedule_turn()
 
     def _on_discovered(self, found: asyncio.Future[StoreConfig | None]) -> None:
+        """Replace the client process if it has closed, or if the cluster keeps omitting it (`ABSENCES`)."""
         self._is_searching = False
         if found.cancelled() or not self._pump.is_running or (self._closed and not self._has_work()):
             return

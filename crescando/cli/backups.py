@@ -1,4 +1,9 @@
-"""The ``backup``, ``restore`` and ``recover`` commands."""
+"""The ``backup``, ``restore`` and ``recover`` commands.
+
+The first two copy all tables between a directory and a cluster or embedded store (`durability.backup`).
+``recover`` rebuilds a cluster without a data directory from the memory of its storage nodes after it has lost
+its router majority (`nodes.recovery.coordinator`), and exits with status 1 if rows were lost.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,6 @@ from crescando.errors import SpecError
 
 
 def register(commands: Any) -> None:
-    """Register the commands."""
     for name, summary in (
         ("backup", "copy all tables, as of one log position, into a new directory"),
         ("restore", "create and fill the tables of a backup"),

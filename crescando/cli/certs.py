@@ -1,4 +1,4 @@
-"""``crescando certs``: the command-line interface to `crescando.certificates`."""
+"""``crescando certs``: create a CA, and issue, check and renew TLS certificates, using `certificates`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ ADMIN_NODE = "client/admin"
 
 
 def register(commands: Any) -> None:
-    """Register the command."""
     certs = commands.add_parser(
         "certs",
         help="create, check and renew TLS certificates",

@@ -1,7 +1,8 @@
-"""The ``up``, ``down``, ``status``, ``consensus`` and ``doctor`` commands, and helpers for locating a
-cluster.
+"""Commands that start, stop and inspect a cluster, and the helpers with which all commands locate one.
 
-`crescando.nodes` starts and queries the processes. ``docs/reference/cli.md`` lists the exit statuses.
+``up`` runs the launcher (`nodes.launch`) or a single node, and ``down`` signals the launcher to stop.
+``status`` queries every node, ``doctor`` also checks this host, and ``consensus`` sends a command to the
+consensus plug-in. ``docs/reference/cli.md`` lists the exit statuses.
 """
 
 from __future__ import annotations
@@ -40,7 +41,6 @@ _CLEAR = "\x1b[H\x1b[2J"
 
 
 def register(commands: Any) -> None:
-    """Register the commands."""
     up = commands.add_parser(
         "up",
         help="start a cluster, or one of its nodes, on this host",

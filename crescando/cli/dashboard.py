@@ -17,7 +17,6 @@ HOST = "127.0.0.1"
 
 
 def register(commands: Any) -> None:
-    """Register the command."""
     command = commands.add_parser("dashboard", help="serve a read-only web page with the cluster's status")
     command.add_argument(
         "-f",

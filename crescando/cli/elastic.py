@@ -1,6 +1,7 @@
-"""Commands that change and monitor a running cluster, such as ``expand``, ``ring`` and ``top``.
+"""Commands that change and monitor a running cluster, through the public ``store.cluster`` API.
 
-All of them use the public ``store.cluster`` API.
+``expand``, ``contract``, ``replace`` and ``rebalance`` start a move and wait for it; ``plan`` previews one.
+``remove`` and ``routers`` change the membership. ``ring``, ``moves``, ``events`` and ``top`` only report.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ ACTIONS = ("expand", "contract", "replace", "rebalance")
 
 
 def register(commands: Any) -> None:
-    """Register the commands."""
     plan = _add_command(commands, "plan", _plan, "preview a ring change without applying it")
     plan.add_argument("action", choices=ACTIONS, help="ring change to preview")
     plan.add_argument(

@@ -1,4 +1,7 @@
-"""The ``load`` and ``export`` commands."""
+"""``crescando load`` and ``export``: copy files into a table atomically, or a table to a file.
+
+`crescando.files` detects formats and does the work; this module adds options, progress and signal handling.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,6 @@ _LOADED = (*_FORMATS, "json", "xlsx", "arrow", "feather")
 
 
 def register(commands: Any) -> None:
-    """Register the commands."""
     summary = "CSV, TSV, JSON, xlsx, Parquet or Arrow files into a table, atomically"
     load = commands.add_parser("load", help=f"load {summary}", description=f"Load {summary}.")
     load.add_argument(

@@ -1,4 +1,4 @@
-"""Executing SQL statements and dot commands, for both scripts and the interactive shell."""
+"""Execute SQL statements and dot commands (``.tables``), and print the results, for `sql` and `shell`."""
 
 from __future__ import annotations
 

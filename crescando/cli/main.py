@@ -1,6 +1,7 @@
-"""Argument parsing, exit statuses and the ``demo`` command.
+"""The ``crescando`` entry point: it dispatches to the command modules and maps errors to exit statuses.
 
-Commands import their implementations lazily, so that ``--help`` is fast.
+Each module's ``register`` adds its subcommands, which import their implementations lazily so that ``--help``
+is fast. ``demo``, defined here, runs a workload while killing processes and verifies the results.
 """
 
 from __future__ import annotations

@@ -14,7 +14,6 @@ _COLUMNS = ("kind", "name", "version", "distribution")
 
 
 def register(commands: Any) -> None:
-    """Register the command."""
     command = commands.add_parser(
         "plugins",
         help="list the installed plug-ins",

@@ -26,7 +26,6 @@ TIMEOUT_S = 600.0
 
 
 def register(commands: Any) -> None:
-    """Register the command."""
     restart = commands.add_parser(
         "restart",
         help="restart nodes one at a time while the cluster stays available",

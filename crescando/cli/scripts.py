@@ -1,4 +1,4 @@
-"""Reading scripts and splitting them into statements and dot commands."""
+"""Read SQL scripts and split them into statements and dot commands, which are lines such as ``.tables``."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from crescando.errors import SpecError
 
 _DOT_LINE = re.compile(r"^[ \t]*(\.[A-Za-z].*)", re.MULTILINE)
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+# Strings, quoted names, line comments and ``.read`` lines, in which ``/*`` opens nothing; or ``/*`` itself.
 _OPAQUE = re.compile(r"""(?m)'[^']*'?|"[^"]*"?|--[^\r\n]*|^[ \t]*\.read\s.*|/\*""")
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 

@@ -1,4 +1,8 @@
-"""The ``sql`` and ``shell`` commands."""
+"""``crescando sql`` runs statements up to the first error; ``crescando shell`` prompts for them.
+
+Both pass commands to an `interpreter.Interpreter` on the store that ``--db`` names, and roll back a
+transaction that is left open. With redirected input, ``shell`` behaves like ``sql``.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +18,10 @@ from crescando.errors import CrescandoError, SpecError
 
 TERMINAL_ROWS = 50
 SHORT_SCRIPT = 20
-"""Up to this many statements, loading the compiled kernels would cost more time than it saves."""
+"""Up to this many statements run on the NumPy kernels; loading the compiled ones would not pay off."""
 
 
 def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Register the commands."""
     sql = commands.add_parser(
         "sql",
         help="run SQL statements",

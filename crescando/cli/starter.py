@@ -44,7 +44,6 @@ enabled = false
 
 
 def register(commands: Any) -> None:
-    """Register the command."""
     init = commands.add_parser("init", help="write a starter cluster file; never overwrites one")
     init.add_argument(
         "-f", "--file", type=Path, default=DEFAULT_FILE, help=f"file to create (default: {DEFAULT_FILE})"

@@ -1,4 +1,4 @@
-"""The ``--db`` option: a data directory or the URL of a running store."""
+"""Open the store that ``--db`` names for the SQL and file commands: a directory, a URL or ``:memory:``."""
 
 from __future__ import annotations
 
@@ -83,6 +83,7 @@ def open_target(args: argparse.Namespace, *, create: bool) -> Iterator[crescando
 
 @contextmanager
 def _new_store(target: str, timeout_s: float) -> Iterator[crescando.Store[Any]]:
+    """Create a store, and delete it again if it ends without tables and nobody else has opened it."""
     from crescando.durability.directory import LOCK, MARKER, locked
 
     root = Path(target).expanduser().resolve()

@@ -78,7 +78,7 @@ class Cluster(Administration):
         super().__init__(self.connect, timeout_s=timeout_s)
         self.spec = spec
         self.path: Path | None = None
-        self._disk_error: DiskError | None = None
+        self._disk_error: DiskError | None = None  # Once set, all work fails with it.
         self.components = components = Components.of(spec)
         self._server: EmbeddedServer | None = None
         self._backends: dict[ProcessId, LoopBackend] = {}
@@ -91,7 +91,7 @@ class Cluster(Administration):
         # Any plug-in may raise; that must leave no thread, socket or lock behind.
         with ExitStack() as undo:
             self._directory_lock = undo.enter_context(ExitStack())
-            self._team = HelperPool(spec.scan_threads)
+            self._team = HelperPool(spec.scan_threads)  # Threads that share a scan.
             undo.callback(self._team.close, timeout_s)
             make_engine = partial(components.make_engine, self._team, durable=path is not None)
             stored = None
@@ -468,8 +468,8 @@ def open(  # Shadows the built-in, like `gzip.open`.
     Returns
     -------
     Store
-        A context manager. A store that is not closed runs until the
-        interpreter exits, because its tables may still be in use.
+        A context manager. A store that is not closed runs until the interpreter exits, because its tables may
+        still be in use.
 
     Raises
     ------

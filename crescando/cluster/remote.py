@@ -125,8 +125,8 @@ class RemoteCluster(Administration):
         self._nodes: list[ProcessId] = []
         self._addresses = AddressBook()
         self._refreshed_s = 0.0
-        self._description: NodeStatus
-        self._hosted: list[ProcessStatus] = []
+        self._description: NodeStatus  # The latest reply of a node with a ready router.
+        self._hosted: list[ProcessStatus] = []  # From the last status request.
         self._unresponsive: set[str] = set()
         self._refreshing: asyncio.Task[bool] | None = None
         self._search: asyncio.Task[StoreConfig | None] | None = None
@@ -375,6 +375,7 @@ class RemoteCluster(Administration):
         return self._change_routers(_name_of(node), timeout_s, is_added=False)
 
     def _change_routers(self, node: str, timeout_s: float, *, is_added: bool) -> ProcessId:
+        """Submit the change to the leader until it takes effect, is refused for good or times out."""
         deadline_s = time.monotonic() + timeout_s
         target: ProcessId | None = None
         fault = NO_LEADER

@@ -33,7 +33,7 @@ class RouterGroup:
         self._assembly = assembly
         self._loop = loop
         self._seed = seed
-        self._removed: set[ProcessId] = set()
+        self._removed: set[ProcessId] = set()  # Removed on request, and so not restarted.
 
     def start(self, me: ProcessId) -> None:
         """Start a router; called in the loop's thread."""

@@ -1,4 +1,8 @@
-"""Build a cluster's process cores, in the same way for embedded stores, nodes and the simulator."""
+"""Build a cluster's process cores, in the same way for embedded stores, nodes and the simulator.
+
+`Assembly` combines a `ClusterSpec` with the selected plug-ins and the initial Config. It starts nothing;
+`hosting` runs the cores.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Resolve a cluster's settings to plug-ins and instantiate them. No other module selects one."""
+"""Resolve a cluster's settings to plug-ins (`crescando.registry`), and instantiate them on request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Assemble a cluster that resumes from stored data."""
+"""Assemble a cluster that resumes from stored data, for an embedded store (`LocalStore`) or for nodes."""
 
 from __future__ import annotations
 
@@ -38,8 +38,9 @@ def resume_assembly(
 ) -> Assembly:
     """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
-    The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`. `names` are
-    the initial processes, if some of those in `spec` are absent.
+    The stored ring is kept if its replication is unchanged, all its nodes are among `nodes` and the placement
+    rule permits it; otherwise a new one is laid out. `names` are the initial processes, if some of those in
+    `spec` are absent.
     """
     names, components = names or InitialProcesses.of(spec), Components.of(spec)
     _check_plugins(components, state)

@@ -2,7 +2,7 @@
 
 All of them share one event loop. Scan cycles run in a scan thread and return their results to the loop. While
 that thread is idle, a brief cycle runs in the loop itself, which saves two thread switches. Deferred scans
-have their own thread.
+(long reads that run in slices, apart from the cycles) have their own thread.
 
 Except for `identify` and `checkpoint`, methods must be called in the loop's thread.
 """
@@ -77,7 +77,7 @@ class Processes:
         self._transport = transport
         self._scanner = scanner
         self._meter = meter
-        self._n_scanning = 0
+        self._n_scanning = 0  # Cycles submitted to the scan thread and not yet returned.
         self.on_disk_error: Callable[[DiskError], object] | None = None
         self._hosted: dict[ProcessId, HostedProcess] = {}
 
@@ -201,6 +201,7 @@ class Processes:
         defers_all = getattr(type(engine), "defers_all", None)
 
         def runs_inline(work: Execution) -> bool:
+            """Accept a light cycle if no scan is running and the engine finds it brief or defers it all."""
             if not work.is_light or self._n_scanning or not is_brief:
                 return False
             if is_brief(hosted.engine, work.steps[0]):

@@ -1,6 +1,7 @@
 """The default memory limit, which the storage processes of one OS process share.
 
-It is about half of what is available, because a column exists twice while it is enlarged or compacted.
+It is about half of what is available, because a column exists twice while it is enlarged or compacted. At a
+fraction of the limit, the *watermark*, writes that add data are refused. `hosting` keeps the limits current.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Samples a cluster in the background, so that requests neither load it nor wait for it."""
+"""The dashboard's HTTP server. A thread samples the cluster, so that requests neither load nor await it.
+
+If sampling fails or is slow, the last sample is served and marked as stale.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The content of the page as JSON values. None stands for a figure that is unknown."""
+"""Turn two consecutive `Health` samples into the dashboard's JSON document; None is an unknown figure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders SQLAlchemy's statements and DDL in the store's SQL."""
+"""Render SQLAlchemy's statements and DDL in the store's SQL, for `dialect`; `sequences` generates keys."""
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

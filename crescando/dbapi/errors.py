@@ -65,6 +65,7 @@ class NotSupportedError(DatabaseError):
 
 
 def _class_of(error: errors.CrescandoError) -> type[Error]:
+    """Return the PEP 249 class of a store error; `OperationalError` unless a more specific one applies."""
     match error:
         case errors.ConflictError():
             return ConflictError

@@ -188,6 +188,7 @@ class IntervalCompiler(compiler.SQLCompiler):
         return text if is_enclosed else _from_micros(_rounded(text) if name == "avg" else text)
 
     def _arithmetic(self, operator: Any, left: Any, right: Any, kw: dict[str, Any]) -> str | None:
+        """Render arithmetic that involves or yields an interval; None leaves it to SQLAlchemy."""
         if operator is operators.add and not _is_native(right):
             # An untyped parameter takes the type of the other operand, but only an interval can be added.
             if isinstance(right, BindParameter) and _kind(left) is _kind(right) is DateTime:

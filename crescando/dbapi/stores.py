@@ -1,4 +1,8 @@
-"""Shares one store between a process's connections to a database, and closes it after the last one."""
+"""Shares one store between a process's connections to a database, and closes it after the last one.
+
+`dbapi.connect` looks the store up by the directory's real path, the in-memory name, or the URL with its
+options. A plain ``:memory:`` database is never shared, and a forked child opens its own stores.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """The write-ahead log, checkpoints and recovery.
 
+In this package a *generation* is the set of files written between one start of a store and the next.
+
 Entry point: `directory.DataDirectory`.
 Reading order: format, disk, log, checkpoint, journal, recovery, directory.
 """

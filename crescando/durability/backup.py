@@ -1,7 +1,8 @@
 """Online backup and restore. A backup is a data directory with one checkpoint and no log.
 
-Its marker names generation 0 until the checkpoint is complete. An interrupted backup is thus never
-restored, and the next attempt can distinguish its files from anything else and replace them.
+A backup reads a pin of all tables, and a restore runs one load per table. The backup's marker
+(``store.json``) names generation 0, meaning no data, until the checkpoint is complete. An interrupted backup
+is thus never restored, and the next attempt can distinguish its files from anything else and replace them.
 """
 
 from __future__ import annotations

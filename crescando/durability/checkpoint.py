@@ -1,4 +1,7 @@
-"""Checkpoints: Parquet files, and the manifest that makes them valid."""
+"""Write and read checkpoints: Parquet files, and the manifest that lists them with their checksums.
+
+The manifest is written last and atomically, so an interrupted checkpoint leaves the previous one in effect.
+"""
 
 from __future__ import annotations
 

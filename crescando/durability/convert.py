@@ -1,4 +1,4 @@
-"""Conversion between the disk format and the types of the running system."""
+"""Convert configurations, schemas, statements and load steps to and from their stored form (`format`)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
 """A data directory: its lock, its format marker and its generations.
 
-Each start of a store begins a generation. Its first checkpoints are written next to the previous
-generation, which stays valid until ``store.json`` names the new one; so recovery can be interrupted.
-
-A generation is deleted only if recovery read it from this disk. Any other is set aside.
+Each start of a store begins a *generation*, a subdirectory for its logs and checkpoints. The previous one
+stays valid until the marker, ``store.json``, names the new one, so recovery can be interrupted. A generation
+is deleted only if recovery read it from this disk. Any other is kept for the operator (see `set_aside`).
 """
 
 from __future__ import annotations

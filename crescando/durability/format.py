@@ -20,7 +20,7 @@ Ranges = tuple[tuple[int, int], ...]
 
 
 class Marker(Struct, frozen=True):
-    """``store.json``: identifies a data directory and names its current generation; 0 if it has none."""
+    """``store.json``: identifies a data directory and its current generation (see `directory`), or 0."""
 
     format: int
     store: str

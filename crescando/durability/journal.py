@@ -1,7 +1,8 @@
 """The log and the checkpoints of one storage process; runs in its scan thread.
 
 A cycle's writes are logged after they execute and before any result leaves the process. An operation
-that stops the engine is therefore never replayed.
+that stops the engine is therefore never replayed. A checkpoint is due when the log is too large or too slow
+to replay (`spec.Durability`); it is written from a snapshot, a part after each cycle.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from crescando.types import ProcessId, Scope
 
 
 class DiskJournal:
-    """Implements `roles.storage.persistence.Journal` in a directory of one generation."""
+    """Implements `roles.storage.persistence.Journal` within one generation (see `directory`)."""
 
     def __init__(self, disk: Disk, generation: str, me: ProcessId, settings: Durability) -> None:
         self._disk = disk
@@ -40,14 +41,14 @@ class DiskJournal:
         self._log = LogWriter(disk, self._folder)
         self._manifest: stored.Manifest | None = None
         self._state = stored.State()
-        self._keeps: Scope = ()
+        self._keeps: Scope = ()  # The ranges whose writes this process receives.
         self._position = -1
         self._record = stored.Record([], [])
-        self._shapes: dict[int, tuple[int, Shape]] = {}
+        self._shapes: dict[int, tuple[int, Shape]] = {}  # Index in `_record`, by ``id(shape)``.
         self._logged_bytes = self._checkpoint_bytes = 0
         self._staged_bytes: Counter[str] = Counter()
         """The part of `_logged_bytes` that belongs to each open load."""
-        self._replay_s = 0.0
+        self._replay_s = 0.0  # Execution time of the writes logged since the last checkpoint began.
         self._writing: tuple[CheckpointWriter, Image] | None = None
         self._next_chunk = 0
 
@@ -178,6 +179,7 @@ class DiskJournal:
         self._manifest, self._checkpoint_bytes = manifest, sum(file.size for file in manifest.files)
 
     def _trim(self) -> None:
+        """Delete the log before the checkpoint, and the directories of this node's former incarnations."""
         assert self._manifest is not None
         for number in segments(self._disk, self._folder):
             if number < self._manifest.number:

@@ -5,7 +5,7 @@ Invariants:
 - An empty frame ends a segment. It is written after the next segment exists and before that is used,
   so a missing or truncated segment is detected.
 - A header's checksum covers its offset, so row data that resembles a frame is not taken for one.
-- An invalid frame is a torn write only if nothing valid follows it.
+- An invalid frame is a torn write, and is skipped, only if nothing valid follows; otherwise reading fails.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Rebuild any key range from the directories that one generation's storage processes left.
+"""Rebuild any key range from the files that the storage processes wrote in one generation (`directory`).
 
 An operation is recovered if any process logged it. A range is restored from one replica's checkpoint and
 log, followed by the later operations in the other logs. A write that spans ranges is thus applied to
@@ -211,6 +211,7 @@ def _has_data(source: ReadableDisk, folder: str) -> bool:
 
 
 def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream) -> None:
+    """Load a replica's checkpoint, replay its log and then `tail`, and abort the uncommitted loads."""
     manifest = replica.manifest
     engine.set_ranges(scope)
     tables = schemas_of(manifest.state)

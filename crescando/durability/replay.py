@@ -2,7 +2,7 @@
 
 A record holds the writes of one scan cycle. The memory of a pass grows with the rows that all its writes
 match and the strings that they compute, neither of which the log shows. Records are therefore combined
-only while their writes have a cost that their size bounds.
+only while their writes have a cost that their size bounds; a batch ends after a record with any other write.
 """
 
 from __future__ import annotations

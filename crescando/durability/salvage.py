@@ -1,7 +1,8 @@
 """Recover a cluster without a data directory from the memory of its storage processes.
 
-Each process writes a checkpoint into memory. A process executes a prefix of the operations on its ranges,
-so the replica with the highest position has every write that any replica of the range has.
+`nodes.recovery.participant` makes each process write a checkpoint into memory. A process executes a prefix of
+the operations on its ranges, so each range is taken from the replica with the highest position, which has
+every write that any other has.
 """
 
 from __future__ import annotations

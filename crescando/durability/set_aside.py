@@ -1,4 +1,7 @@
-"""Files that recovery did not use and that may hold the only copy of a write. Nothing deletes them."""
+"""Keep files that recovery did not use and that may hold the only copy of a write.
+
+`directory` moves unread generations, and copies torn log segments, to ``set-aside/``. Nothing deletes them.
+"""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ class ClusterFile:
         Cluster name, as it appears in certificates.
     spec : ClusterSpec
         The founding processes, and all timeouts and limits.
-    seats : tuple of Seat
+    seats : tuple of NodeEntry
         All nodes: routers, storage processes, then supervisors, each in numeric order.
     certificates : Path
         Certificate directory, as created by ``crescando certs``.

@@ -1,10 +1,9 @@
 """Background compilation of the scan kernels.
 
-Scans use the NumPy kernels until the compiled ones are ready, so no query waits
-for the compiler. One low-priority subprocess compiles them into a cache
-directory, and each process loads them from there in a thread. Without numba or
-a writable cache, the NumPy kernels stay in use and the reason is logged. Both
-sets of kernels return the same results.
+Scans use the NumPy kernels until the compiled ones are ready, so no query waits for the compiler. One
+low-priority subprocess compiles them into a cache directory, and each process loads them from there in a
+thread. Without numba or a writable cache, the NumPy kernels stay in use and the reason is logged. Both sets
+of kernels return the same results.
 
 Reading order: this file, cache, locator.
 """

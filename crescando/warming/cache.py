@@ -1,7 +1,8 @@
 """The directory that holds the compiled kernels.
 
 The file ``ready`` lists what was compiled and a checksum of every file. A process loads the kernels only if
-all checksums match, because numba would otherwise compile the missing ones in the calling process.
+all checksums match, because numba would otherwise compile the missing ones in the calling process. Until then
+it uses the NumPy kernels.
 """
 
 from __future__ import annotations

@@ -33,11 +33,9 @@ class KernelLocator:
         return cls(function, path) if path.parent == SOURCES else None
 
     def ensure_cache_path(self) -> None:
-        """Create the directory."""
         self.directory.mkdir(parents=True, exist_ok=True)
 
     def get_cache_path(self) -> str:
-        """Return the directory."""
         return str(self.directory)
 
     def get_source_stamp(self) -> str:

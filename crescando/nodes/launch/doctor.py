@@ -52,8 +52,7 @@ JAVA_MIN = 17
 class CheckResult:
     """The result of one check.
 
-    `what` is its category, such as ``certificates``, and `fix` the suggested fix, if any. The field names
-    are the keys of ``crescando doctor --json``.
+    `what` is its category, such as ``certificates``, and `fix` the suggested fix, if any.
     """
 
     what: str

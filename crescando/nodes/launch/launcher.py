@@ -64,8 +64,8 @@ class _Child:
     process: subprocess.Popen[bytes]
     started_s: float
     is_ready: bool = False
-    fault: str = ""
-    unread: bytes = b""
+    fault: str = ""  # The failure that the node reported, if any.
+    unread: bytes = b""  # Output after the last complete line.
 
 
 @dataclass

@@ -1,4 +1,8 @@
-"""Restart the nodes of a cluster one at a time, each only while the cluster can tolerate its loss."""
+"""Restart the nodes of a cluster one at a time, each only while the cluster can tolerate its loss.
+
+Storage nodes go first, then supervisors and routers, the leader last. After each restart the cluster must
+become healthy again, or the run stops. `cli.restart` supplies the means of restarting a node.
+"""
 
 from __future__ import annotations
 
@@ -110,6 +114,7 @@ class RollingRestart:
             self.report(_processes(health)[entry])
 
     def _check(self, entry: NodeEntry, health: Health) -> None:
+        """Refuse a restart that would lose the router majority or the only replica of a range."""
         process, config = _processes(health).get(entry), health.config
         assert config is not None
         routers = [
@@ -136,6 +141,7 @@ class RollingRestart:
         raise SpecError(f"refusing to restart {entry.node}: {problem}, or {instead}")
 
     def _restart(self, entry: NodeEntry, health: Health) -> Health:
+        """Move unreplicated rows away, restart, replace the old process unless healing does, and wait."""
         old, config = _processes(health)[entry], health.config
         assert config is not None
         is_on_ring = bool(config.owned_arcs(old))

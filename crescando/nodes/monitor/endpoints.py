@@ -1,5 +1,6 @@
 """The HTTP endpoints ``/metrics``, ``/healthz`` and ``/readyz`` of a node or an embedded store.
 
+``/healthz`` fails if the local processes have stopped, and ``/readyz`` also while they are not ready.
 Requests run in their own threads, so a stalled event loop yields a 503 response instead of a hang.
 """
 
@@ -89,6 +90,7 @@ class MonitoringServer:
 
 
 def _liveness(described: NodeStatus) -> str:
+    """Return a problem only if every local process of some role has stopped."""
     # A node that waits for its peers has no process yet and is alive: restarting it would not help.
     running = {host.process.role for host in described.hosts if host.is_running}
     # The reason is omitted because it may quote row values, and this port is unauthenticated.
@@ -96,6 +98,7 @@ def _liveness(described: NodeStatus) -> str:
 
 
 def _cluster_readiness(described: NodeStatus) -> str:
+    """Return a problem unless a majority of the routers and one replica of every range are ready."""
     ready = {host.process for host in described.hosts if host.is_ready}
     if not described.config or 2 * len(ready.intersection(described.routers)) <= len(described.routers):
         return "no leader has a majority of the routers"

@@ -30,11 +30,11 @@ class NodeHealth:
 
     Attributes
     ----------
-    host : Hosts or None
+    host : ProcessState or None
         The state of its process; None if that has not started or the node does not respond.
     fault : str
         Why it is unhealthy; empty otherwise.
-    described : Described or None
+    described : NodeStatus or None
         The node's full reply.
     skew_s : float
         A lower bound on how far its clock is ahead of this host's; negative if it is behind.

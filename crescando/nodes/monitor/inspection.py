@@ -1,4 +1,4 @@
-"""Describe the processes of an event loop, for discovery replies and metrics; call it in that loop."""
+"""Build the `NodeStatus` of an event loop's processes, for discovery replies and metrics; call it there."""
 
 from __future__ import annotations
 

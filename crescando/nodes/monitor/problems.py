@@ -78,6 +78,7 @@ class Diagnosis:
         return sum(process in self._running for process in processes)
 
     def _has_ended(self, process: ProcessId) -> bool:
+        """Return whether a process is known to be gone: its node responds and no longer runs it."""
         reply = self._replies.get(process.node)
         if reply is None or process in self._running:
             return False

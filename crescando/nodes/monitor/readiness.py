@@ -1,6 +1,9 @@
 """Whether a node has restored the redundancy that its restart removed, so that another may stop.
 
-The checks read only the node's own state and take no locks, so any thread may call them.
+A router is ready as a settled member or standby of a group that needs no repair. Other processes must have
+joined, with former incarnations expelled; after a failure, a storage process also waits while it is needed as
+a replacement or a range has one replica. The result backs ``/readyz`` and rolling restarts. The checks read
+only the node's own state and take no locks, so any thread may call them.
 """
 
 from __future__ import annotations

@@ -134,7 +134,7 @@ class _Coordinator:
         return report
 
     async def _resume(self) -> bool:
-        """Complete an attempt that has started some nodes, which have released their checkpoints."""
+        """Complete an interrupted attempt whose started nodes have released their checkpoints, if any."""
         states = await self._step(QUERY, self._present)
         for attempt in {each.attempt for each in states.values() if each.step == START and not each.fault}:
             waiting = [n for n, each in states.items() if (each.attempt, each.step) == (attempt, RESTORE)]

@@ -77,9 +77,9 @@ class RecoveryParticipant:
         self._incarnation = incarnation
         self._state = Recovering()
         self._task: asyncio.Task[None] | None = None
-        self._halted: tuple[Storage, Engine] | None = None
+        self._halted: tuple[Storage, Engine] | None = None  # Kept until `_dump` has succeeded.
         self._disk = MemoryDisk()
-        self._holding = b""
+        self._holding = b""  # The encoded `StorageHolding`; empty without rows.
         self._start: ProcessStart | None = None
         self._position = -1
 

@@ -31,7 +31,7 @@ def serve_file(disk: Disk, request: ReadFile) -> FileContent:
 
 
 class RemoteSource:
-    """Implements `durability.disk.ReadableDisk`; its methods block, so call them outside the event loop."""
+    """A `ReadableDisk` on another node, for the recovery attempt `view`. Its methods block."""
 
     def __init__(self, rpc: NodeClient, loop: asyncio.AbstractEventLoop, node: str, view: str) -> None:
         self._rpc, self._loop, self._node, self._view = rpc, loop, node, view

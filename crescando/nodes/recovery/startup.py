@@ -8,7 +8,8 @@ not respond. The nodes poll each other through three barriers:
 2. `RECOVERED`: every storage node has written the new generation, so the old one may be deleted.
 3. `COMMITTED`: every ``store.json`` names the new generation, so writes may begin.
 
-If a node restarts in between, its token changes and all start over.
+If a node restarts in between, its random token changes and all start over. A *generation* is the set of files
+written since one start of the cluster; see `durability.directory`.
 """
 
 from __future__ import annotations

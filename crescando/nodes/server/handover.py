@@ -3,6 +3,9 @@
 The Config lags behind failures, so a replica counts only if its node responds and is not stopping. A node
 marks itself as stopping before it polls the others. Of two replicas that stop together, at least one
 therefore sees that it cannot rely on the other.
+
+A standby replaces the process if possible; otherwise the ring contracts. If no move is possible within the
+grace period, the node stops anyway and reports the loss (`lifecycle.EXIT_DATA_LOST`).
 """
 
 from __future__ import annotations
@@ -70,7 +73,7 @@ class Handover:
         self._hosted, self._rpc, self._grace_s = hosted, rpc, grace_s
         self._attempts: Counter[Transformation] = Counter()
         self.is_last = False
-        self._submitted = 0
+        self._submitted = 0  # The message number of the last move submitted.
         self._activity = ""
 
     async def run(self) -> str:

@@ -1,4 +1,8 @@
-"""Run a node in the main thread: signal handling, readiness reporting and the exit status."""
+"""Run a node in the main thread: signal handling, readiness reporting and the exit status.
+
+``crescando up --node`` and the launcher's child processes call `make_node` and then `run_node`. To *hand
+over* is to move rows that have no other replica before stopping; see `handover`.
+"""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ class Node:
         self._assembly = Assembly(file.spec)
         self._components = self._assembly.components
         self._scanner: ScanThreads | None = None
-        self._team: HelperPool | None = None
+        self._team: HelperPool | None = None  # Threads that share a scan.
         self._startup = DurableStartup(file, entry, self._restart) if file.data_dir else None
         self._restart_reason = ""
         self._is_stopping = False
