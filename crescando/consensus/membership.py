@@ -2,7 +2,7 @@
 
 Invariants (Lamport, Malkhi, Zhou 2010, R-alpha):
 
-- A change decided in instance j governs the instances from j + alpha on.
+- A change decided in instance j governs the instances from j + alpha on, where alpha is the window size.
 - One change, of one member, is in flight at a time. Another that is decided meanwhile is void.
 - A change names the membership that it replaces, so a repeated or late change is void too.
 - A removed incarnation never returns (INV-9). Routers have no disk and forget their promises, so the node
@@ -19,7 +19,7 @@ from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
 MEMBERS_MAX = 15
-"""Maximum group size; every value is sent to every member."""
+"""Maximum group size, because every value is sent to every member. A further addition is refused."""
 
 LEAVERS_MAX = 8
 """Maximum number of leavers retained. Changes are sequential, so older ones are no longer needed."""

@@ -1,4 +1,8 @@
-"""What a consensus plug-in receives, and its completion to the full `AtomicBroadcast` interface."""
+"""The arguments of a consensus plug-in, and `create_member`, which builds a router's member from one.
+
+A plug-in need only implement `BasicBroadcast`. An adapter supplies defaults for the rest of
+`AtomicBroadcast`; requests that need a missing capability are refused.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,8 @@ A client has that right through its certificate. Creating and dropping tables do
 client that can write a table can also empty it. Changes to placement or routers affect all tables and do.
 
 An unauthorized request is not dropped. The decoder marks it with the reason, so the sender cannot omit
-the mark, and every router refuses it at the same log position.
+the mark, and the receiver refuses it. A marked configuration message is logged as `Denied`, which all routers
+refuse at the same log position.
 """
 
 from __future__ import annotations

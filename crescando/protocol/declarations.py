@@ -1,4 +1,7 @@
-"""The messages between roles and nodes, and who may send them. Consensus and E-Cast declare their own."""
+"""List the wire messages, each with the (sender, receiver) roles that may exchange it.
+
+`codec` builds its decoders from these lists and rejects all else. Consensus and E-Cast supply their own.
+"""
 
 from __future__ import annotations
 

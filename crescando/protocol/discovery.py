@@ -229,12 +229,10 @@ class DiscoveryClient:
         self._out.send += [(peer, request) for request, _ in self._waiting.get(peer, ())]
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Fail the pending requests to the peer."""
         self._connected.discard(peer)
         self._fail_pending(peer)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Fail the pending requests to the peer."""
         self._fail_pending(peer)
 
     def on_executed(self, result: Any, now_s: float) -> None:

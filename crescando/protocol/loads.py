@@ -16,7 +16,7 @@ CHUNK_BYTES_MAX = 16 << 20
 """Maximum size of a chunk."""
 
 HOLDERS_MAX = 64
-"""Maximum number of `holders` in a chunk's log entry."""
+"""Maximum number of `holders` in a chunk's log entry; one with more is malformed."""
 
 RESTORE_JOB = "crescando restore"
 """The prefix of the job names with which backups are restored."""
@@ -47,7 +47,6 @@ ORDERED_CHUNK = -1
 
 
 def encode_chunk(entry: ChunkEntry) -> bytes:
-    """Serialise a chunk's log entry."""
     return _ENCODER.encode(entry)
 
 
@@ -71,7 +70,6 @@ class ChunkData(msgspec.Struct, frozen=True, array_like=True, tag="bring"):
 
     @property
     def n_bytes(self) -> int:
-        """The size of the payload."""
         return len(self.payload)
 
 

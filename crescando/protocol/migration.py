@@ -1,5 +1,4 @@
-"""Out-of-band messages of range transfers between storage processes (RB13 §6.4), and of their progress
-reports.
+"""Out-of-band messages that transfer key ranges between storage processes (RB13 §6.4) and report progress.
 
 The receiver requests numbered parts, so a transfer resumes where it stopped after a lost connection. The
 receiver's credit limits the bytes in flight.
@@ -19,9 +18,7 @@ from crescando.types import ProcessId, Scope
 
 
 class TransferId(NamedTuple):
-    """Identifies a range transfer: the message that began the ring change, and the transfer's number within
-    it.
-    """
+    """A range transfer's id: the message that began the ring change, and the transfer's number in it."""
 
     change: MessageId
     number: int

@@ -1,7 +1,8 @@
 """Store the results of many reads in shared columns, in which each read has a slice of rows.
 
-Conversion to Python values runs on slices of many rows, so that reads share its fixed cost. In return,
-holding one result keeps the whole block in memory.
+The client builds these blocks from the storage processes' replies. Conversion to Python values runs on slices
+of many rows, so that reads share its fixed cost. In return, holding one result keeps the whole block in
+memory.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ SLICE_ROWS = 1 << 12
 """
 
 SLICES_MAX = 8
-"""Number of converted slices that a block caches. It limits the memory that one retained result holds."""
+"""Converted slices that a block caches. The oldest is evicted, to bound what one retained result holds."""
 
 FEW_ROWS = 64
 """Fewer rows than this are converted value by value."""

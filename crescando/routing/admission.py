@@ -1,7 +1,7 @@
 """Validate the configuration messages common to all store Configs: the sender's role and the preconditions.
 
 `Rubberband` and `TableConfig` call these checks at a message's log position, so all routers refuse the same
-messages. The role ``super`` is a supervisor.
+messages. The role ``super`` is a supervisor. A failed check raises `Refusal`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from crescando.routing.membership import ROLES, AppMembership
 from crescando.types import ProcessId
 
 LEASE_S_MAX = 86_400.0
-"""Maximum lease of a pin, which can be renewed."""
+"""Maximum lease of a pin, which can be renewed. A longer one is refused."""
 
 FOLLOW_S_MAX = 14 * 86_400.0
 

@@ -1,4 +1,4 @@
-"""Routing that sends every write to every storage process.
+"""Routing that sends every write to every storage process, and each read to one of them.
 
 `FullReplication` is ``routing="broadcast"``. `Broadcast` is the same rule as a bare `Config`, without a
 catalog or votes, for use with the multicast layer alone.

@@ -1,4 +1,4 @@
-"""The catalog of tables, an immutable value inside the Config.
+"""The catalog of tables, an immutable value inside the Config. `Catalog.after` applies a DDL message.
 
 Invariants:
 
@@ -92,6 +92,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def _with_column(self, table: TableSchema, message: AddColumn) -> Catalog:
+        """Append a column under the table's next column id; it must be nullable."""
         _check_unused(table, message.column.name)
         if not message.column.nullable:
             raise Refusal(

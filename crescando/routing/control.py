@@ -58,7 +58,7 @@ class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
 class Expel(msgspec.Struct, frozen=True, array_like=True, tag="expel"):
     """Removes processes that consensus has declared lost.
 
-    One supervisor suffices, because a majority of them may be lost too.
+    One supervisor suffices, because a majority of them may be lost too. A last live replica remains a member.
     """
 
     processes: tuple[ProcessId, ...]

@@ -1,7 +1,9 @@
 """Refuse writes that their destinations have no memory for.
 
-A Config keeps a `Headroom` value and filters its routes through it, whatever its placement. All routers
-then refuse the same writes, and a refused write reaches no replica and no disk.
+A storage process that is short of memory logs the largest write that it accepts. A larger write to it is
+refused if it may add data (`batch.GROWS`); other writes and reads pass. A Config keeps a `Headroom` value and
+filters its routes through it, whatever its placement. All routers then refuse the same writes, and a refused
+write reaches no replica and no disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Derive membership and catalog events by comparing the Configs before and after a message."""
+"""Derive cluster events (see `events`) by comparing the Configs before and after a message.
+
+It covers storage processes, supervisors and tables under any Config; `rubberband.history` adds ring changes.
+"""
 
 from __future__ import annotations
 

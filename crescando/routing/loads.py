@@ -1,7 +1,8 @@
 """The state of atomic bulk loads, an immutable value inside the Config.
 
-A client begins a load, stages rows directly on the storage processes, and then commits or aborts. Only the
-messages that control a load are logged; this module validates and applies them.
+A client begins a load, stages rows directly on the storage processes, and then commits or aborts. This module
+validates and applies the logged messages that control a load. Each input *partition* may be staged in several
+*attempts*, and the commit names one of them, the *winner*.
 
 Invariants:
 
@@ -51,10 +52,10 @@ WRITES = ("insert", "upsert", "update", "delete", "overwrite")
 RULES = ("fail", "keep", "replace")
 
 LOADS_MAX = 1024
-"""Maximum number of open loads."""
+"""Maximum number of open loads. A further `BeginLoad` is refused."""
 
 JOBS_MAX = 1024
-"""Number of most recently committed named jobs that are retained.
+"""Number of most recently committed named jobs that are retained; a repeat of an older one commits again.
 
 Engines must not retain more, or they would ignore as a repeat a commit that is new here.
 """
@@ -73,7 +74,7 @@ ATTEMPT_MAX = (1 << 42) - 1
 """The largest partition and attempt numbers that engines accept."""
 
 WINNERS_MAX = 1 << 16
-"""Maximum number of partitions in one load."""
+"""Maximum number of input partitions in one load. A commit that names more is refused."""
 
 LEASE_MS_MAX = 30 * 24 * 3_600_000
 
@@ -225,6 +226,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(f"{LOADS_MAX} loads are open; commit or abort some")
 
     def _check_end(self, body: CommitLoad | SealLoad | PublishLoad, load: Load) -> None:
+        """Require the load's own job and epoch, valid winners, and sealing exactly for the rule ``fail``."""
         if body.epoch == AT_COMMIT or not 0 < len(body.job) <= NAME_MAX:
             raise Refusal(f"ending load {load.id} requires a valid job name and epoch")
         named = _named(load, body)
@@ -293,6 +295,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def _committed(self, body: CommitLoad | PublishLoad) -> Loads:
+        """End a load, record its epoch, and abort its job's open loads up to that epoch."""
         others = self._with_open(*(load for load in self.open if load.id != body.load))
         load = self.find(body.load)
         if load is None or self.is_repeat(body.table, body.job, body.epoch):

@@ -1,7 +1,8 @@
 """The wire format of submissions and deliveries, with all header columns in one byte string.
 
-A column with its usual content (one kind, one table, one ring position per message) is omitted. The `flags`
-field records which columns are present, and receivers share a read-only array for the others.
+The codec converts batches to and from this form, as declared in `ecast.wire`. A column with its usual content
+(one kind, one table, one ring position per message) is omitted. The `flags` field records which columns are
+present, and receivers share a read-only array for the others.
 
 Invariants:
 

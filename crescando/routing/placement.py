@@ -1,4 +1,7 @@
-"""The `Placement` contract: which nodes may store which part of the ring, by their labels."""
+"""The `Placement` contract: which nodes may store which part of the ring, by their labels.
+
+Rubberband calls the plug-in through `PlacementRule`, for the first ring, each ring change and each new table.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Route reads that bypass the log around busy or unreachable replicas.
 
 A read's *replica offset* is the random number by which the Config chooses among replicas. Trying the
-following offsets finds other replicas without knowledge of the Config's placement.
+following offsets finds other replicas without knowledge of the Config's placement. The leader calls this for
+snapshot reads and the client for basic reads, each with its own ranking of the replicas.
 """
 
 from __future__ import annotations

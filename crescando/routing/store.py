@@ -1,4 +1,7 @@
-"""`StoreConfig`: what a running store needs from a routing plug-in, in addition to `Config`."""
+"""`StoreConfig`: what a running store needs from a routing plug-in, in addition to `Config`.
+
+`Rubberband` and `TableConfig` implement it. `decode_config` finds the plug-in from an encoding's first field.
+"""
 
 from __future__ import annotations
 

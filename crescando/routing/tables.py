@@ -3,7 +3,7 @@
 Invariants:
 
 - A table's holders are fixed at its creation and name incarnations, so an empty process never serves it.
-- A write reaches every live holder or none, whatever the plug-in returns.
+- A write reaches every live holder (a process that stores the table) or none, whatever the plug-in returns.
 - Plug-in code runs only for configuration messages. Its results become part of the encoding, whose digest
   the routers compare, and data messages are routed by lookup.
 """
@@ -150,15 +150,15 @@ class _Table(msgspec.Struct, frozen=True, array_like=True):
     """A table's holders, failed or not, and the destinations or refusal of each kind of access."""
 
     holders: tuple[ProcessId, ...]
-    fault: str = ""
+    fault: str = ""  # Set if the plug-in failed or diverged on this table; all access is then refused.
     read: tuple[ProcessId, ...] | str = ()
     write: tuple[ProcessId, ...] | str = ()
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
     plugin: Plugin
-    rules: str
-    founders: tuple[ProcessId, ...]
+    rules: str  # The fields of the `BaseConfig` subclass, as JSON.
+    founders: tuple[ProcessId, ...]  # The first storage processes; no others can hold tables.
     labels: dict[str, dict[str, str]]
     membership: AppMembership
     catalog: Catalog = EMPTY_CATALOG
@@ -454,6 +454,7 @@ class TableConfig:
         return after if is_same else after._routed(self.tables)
 
     def _with_newest_placed(self, is_strict: bool) -> Self:
+        """Let the plug-in choose the newest table's holders among the responding founders."""
         schema = self.tables[-1]
         live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
         try:
@@ -465,6 +466,7 @@ class TableConfig:
         return self._with(tables=self._tables | {schema.id: table})._routed([schema], is_strict)
 
     def _confirmed(self, report: ConfirmHolders) -> Self:
+        """Mark a table as faulty if a storage process computed different holders for it."""
         schema = self.catalog.by_id(report.table)
         if schema is None or report == self.confirmation(schema.id):
             return self
@@ -476,6 +478,7 @@ class TableConfig:
         return self._with(tables=self._tables | {schema.id: table})._routed([schema])
 
     def _commanded(self, command: Command, is_strict: bool) -> Self:
+        """Apply a command to the plug-in's state, expel the nodes that it suspects, and reroute tables."""
         saved = self._call("apply", lambda rules: _saved(rules.apply(command), self.rules_type))
         members = self.membership
         for node in self._call("suspects", lambda rules: _names(rules.suspects(command))):
@@ -522,6 +525,7 @@ class TableConfig:
         return self._with(tables=tables)
 
     def _targets(self, kind: AccessKind, table: str, live: tuple[ProcessId, ...]) -> tuple[ProcessId, ...]:
+        """Return the plug-in's choice among `live`; it must be a non-empty subset, and all for a write."""
         nodes = _nodes(live)
         if not nodes:
             raise Refusal(f"table {table!r} is unavailable: no storage node is responding")

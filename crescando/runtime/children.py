@@ -1,4 +1,4 @@
-"""Starting a Python child process that does not import from the working directory.
+"""Build the command for a Python child process that does not import from the working directory.
 
 ``python -m`` puts the working directory first on the module path, where a stray ``platform.py`` would
 run. The child executes this file as a script instead. The script loads the parent's copy of the package

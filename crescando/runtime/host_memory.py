@@ -1,4 +1,4 @@
-"""Read how much memory the operating system allows this process."""
+"""Read the operating system's memory limits, from which `composition.memory_budget` derives its defaults."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class Meter:
 
     def __init__(self) -> None:
         self.spent_ns: dict[str, int] = {}
-        self._nested_ns = self._scanned_ns = 0
+        self._nested_ns = self._scanned_ns = 0  # Time in nested wrapped calls, and in scan threads.
 
     def instrument(self, layer: str, part: Any) -> None:
         """Wrap the methods of a core, or of a part of one, so that their time counts towards `layer`."""

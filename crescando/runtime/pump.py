@@ -58,10 +58,10 @@ class Pump:
         self._now_s = scheduler.now_s
         self._call_soon = scheduler.call_soon
         self._channels: dict[ProcessId, Channel] = {}
-        self._has_turn = False
+        self._has_turn = False  # Whether a turn is scheduled.
         self._wake: Handle | None = None
-        self._wake_at_s: float | None = None
-        self._armed_s = math.inf
+        self._wake_at_s: float | None = None  # When the core next wants a turn.
+        self._armed_s = math.inf  # When the timer `_wake` fires, which may be earlier.
 
     def start(self) -> None:
         """Attach to the transport and start the core."""
@@ -190,6 +190,7 @@ class Pump:
             self._stopped(f"{type(error).__name__}: {error}")
 
     def _carry_out(self, output: Output) -> None:
+        """Perform a turn's output: close, connect, send, start slow work, then stop or set the timer."""
         channels = self._channels
         for peer in output.reset:
             channel = channels.get(peer)

@@ -1,4 +1,4 @@
-"""Admission control for incoming connections of the socket transport.
+"""Admission control for the incoming connections of `sockets.SocketTransport`.
 
 At the limit for half-open (unauthenticated) connections, the oldest is evicted. A flood of idle connections
 therefore cannot lock out peers that complete the handshake quickly. At the limit for established connections,

@@ -29,7 +29,10 @@ is the reason the sender may not administer the cluster, or an empty string if i
 """
 
 QUEUE_BYTES = 64 << 20
-"""Limit on bytes in flight in one direction of a connection; larger than any flow-control window."""
+"""Bytes in flight in one direction above which an in-process or simulated connection is closed.
+
+It is larger than any flow-control window.
+"""
 
 MESSAGE_BYTES = 128
 """Approximate per-message overhead in bytes."""

@@ -1,6 +1,7 @@
 """Translate socket and TLS errors into messages that state the problem and its fix.
 
-TLS reports little to the refused side, and late: a TLS 1.3 client learns of a refusal only on its first read.
+The socket transport calls this; messages are looked up by OpenSSL's error code or the peer's first bytes. TLS
+reports little to the refused side, and late: a TLS 1.3 client learns of a refusal only on its first read.
 """
 
 from __future__ import annotations

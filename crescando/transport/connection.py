@@ -6,7 +6,7 @@ Invariants:
 
 - Frames are queued until `write`, so that one event-loop iteration costs one system call.
 - The send queue is bounded, except for one frame of any size. Overflow aborts the connection.
-- An unauthenticated peer can send only a limited amount of data.
+- An unauthenticated peer can send only `UNAUTHENTICATED_BYTES_MAX`; more aborts the connection.
 - The handler's `ended` is called exactly once, and only `gone` follows it.
 """
 
@@ -129,9 +129,9 @@ class StreamConnection(asyncio.Protocol):
         self._queue: list[bytes] = []
         self._n_queued = 0
         self._n_buffered = 0  # Bytes in the event loop's write buffer when last checked.
-        self._n_longest = 0
+        self._n_longest = 0  # The largest unsent frame, which is exempt from the queue limit.
         self._n_unauthenticated = 0
-        self._first_bytes = b""
+        self._first_bytes = b""  # The peer's first four bytes, to recognise a foreign protocol.
         self._has_socket = False
         self._is_open = False
         self._is_ended = False

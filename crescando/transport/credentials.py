@@ -143,6 +143,7 @@ class FileCredentials(Credentials):
         return True
 
     def _stamp(self) -> tuple[tuple[int, int, int] | None, ...]:
+        """Return each file's modification time, inode and size, by which `refresh` detects a change."""
         lists = self._list_path(self._revoked, REVOKED_FILE), self._list_path(self._denied_path, DENIED_FILE)
         paths = self.path, self._authorities, *lists
         return tuple(_stamp_of(path) if path is not None else None for path in paths)

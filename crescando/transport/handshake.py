@@ -121,7 +121,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The dialler's first message. Of two concurrent dials, the higher `attempt` wins."""
+    """The connecting side's first message. Of two dials by the same sender, the higher `attempt` wins."""
 
     protocol: int
     cluster: str

@@ -103,6 +103,7 @@ class Keepalive:
                 link.expires_s = wall_s
 
     def _check_link(self, link: SocketLink, now_s: float, wall_s: float) -> None:
+        """Close an expired connection, ping one that is idle, and abort it after ``idle_s``."""
         connection = link.connection
         if wall_s >= link.expires_s:
             connection.close("certificate expired or credentials changed")

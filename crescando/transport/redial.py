@@ -15,7 +15,7 @@ from crescando.transport.handshake import SocketLimits
 from crescando.types import ProcessId
 
 PEERS_MAX = 4096
-"""Limit on remembered peers; each incarnation counts separately."""
+"""Limit on remembered peers, counting each incarnation. Above it, the oldest failure is forgotten."""
 
 _DOUBLINGS_MAX = 16
 
@@ -27,7 +27,7 @@ STABLE_S = 1.0
 class _PeerFailures:
     n_failures: int
     error: SessionRefusedError | None
-    until_s: float
+    until_s: float  # After a permanent refusal, the time before which no dial is made.
     connected_s: float = 0.0
     """When the current connection was established; valid if `error` is None."""
 

@@ -98,11 +98,11 @@ class SimulatedChannel(Channel):
         self.is_initiator = is_initiator
         self.other: SimulatedChannel | None = None
         self.is_open = True
-        self.is_announced = False
-        self.is_broken = False
+        self.is_announced = False  # Whether the owner has been notified that it is open.
+        self.is_broken = False  # Half-open: messages are dropped silently.
         self.unread_bytes = 0
-        self.arrives_s = 0.0
-        self.held: list[Callable[[Endpoint], None]] = []
+        self.arrives_s = 0.0  # The arrival time of the last event sent, which keeps the order FIFO.
+        self.held: list[Callable[[Endpoint], None]] = []  # Events sent while the link is cut.
         self.arrived: deque[Any] = deque(maxlen=network.keep_arrived)
 
     def send(self, message: Any) -> None:

@@ -10,7 +10,7 @@ Invariants:
 - A confirmed connection replaces an existing one, which the dialler has evidently lost.
 - If two processes dial each other at once, the dial of the one with the lower name wins.
 - Both sides check the peer's identity before notifying an endpoint. Until then, frame size, handshake time
-  and the number of connections are limited.
+  and the number of connections are limited; a connection that exceeds a limit is closed.
 - A connection closes when either of its certificates expires.
 """
 
@@ -275,6 +275,7 @@ class SocketTransport(NetworkTransport):
             await self.open_connection(lambda: self._new_connection(link), address)
 
     def _refuse(self, pair: Pair, cause: CloseReason) -> None:
+        """Fail a pending dial: record the cause for the backoff, and notify the local process."""
         if self._cancel_dial(pair):
             self._backoff.fail(pair[1], cause, self._loop.time())
             # The caller handles transient failures; a permanent one needs an operator.
@@ -445,6 +446,7 @@ class SocketTransport(NetworkTransport):
         self.flush()
 
     def _on_hello(self, link: SocketLink, hello: Hello) -> None:
+        """Welcome a dial, unless the peer is not authorized, a competing dial wins or a limit is reached."""
         pair = hello.receiver, hello.sender
         fault = identity_mismatch(hello.sender, hello.cluster, self.cluster, link.certificate)
         fault = fault or plugin_mismatch(hello, self._plugins)

@@ -35,13 +35,11 @@ class Attestations:
         return Attestation(instance, self.own[instance])
 
     def record(self, instance: int, digest: bytes) -> None:
-        """Record this member's digest after an instance."""
         self.own[instance] = digest
         while len(self.own) > DIGESTS_MAX:
             del self.own[next(iter(self.own))]
 
     def report(self, peer: ProcessId, attestation: Attestation | None) -> None:
-        """Record a peer's newest attestation."""
         if attestation is not None:
             self.reported[peer] = attestation
 

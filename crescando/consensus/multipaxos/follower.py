@@ -71,8 +71,8 @@ class Follower(ABC, Generic[V]):
         self._peers = tuple(member for member in membership.members if member != me)
         self._election = Election(timing.election_s, epoch, rng)
         self._connected: set[ProcessId] = set()
-        self._deferred: dict[int, tuple[ProcessId, Accept[V]]] = {}
-        self._fetching: tuple[ProcessId, int] | None = None
+        self._deferred: dict[int, tuple[ProcessId, Accept[V]]] = {}  # Proposals too far ahead to vote on.
+        self._fetching: tuple[ProcessId, int] | None = None  # The open `Fetch`: peer and first instance.
         self._change_took_effect = False
         self._out: BroadcastOutput[V] = BroadcastOutput()
 
@@ -138,6 +138,7 @@ class Follower(ABC, Generic[V]):
         self._send(peer, self.acceptor.on_accept(message))
 
     def _promise(self, prepare: Prepare) -> Promise[V]:
+        """Return the phase 1b reply: this member's votes, overridden by the values known to be decided."""
         votes = {vote.instance: vote for vote in self.acceptor.votes_from(prepare.first)}
         for instance, value in self.learner.decided.items():
             if instance >= prepare.first:
@@ -240,6 +241,7 @@ class Follower(ABC, Generic[V]):
             self._send(peer, Fetch(first, self.epoch))
 
     def _on_fetch(self, peer: ProcessId, message: Fetch) -> None:
+        """Send the requested values, or have the router send a snapshot if they have been trimmed."""
         if not self._knows_members:
             return
         if message.first <= self.learner.trimmed:

@@ -62,7 +62,7 @@ class Leader(Generic[V]):
     is_prepared: bool = False
     next_instance: int = field(init=False)
     open: dict[int, OpenInstance[V]] = field(default_factory=dict)
-    _quorate: Membership | None = None
+    _quorate: Membership | None = None  # The last membership found to have a quorum of promises.
 
     def __post_init__(self) -> None:
         self.next_instance = self.first

@@ -3,7 +3,7 @@
 Invariants:
 
 - Only decided values are recorded, and they are output without gaps (INV-3).
-- Values above `trimmed` are retained for members that need to catch up.
+- Values above `trimmed` are retained for members that need to catch up; one further behind needs a snapshot.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Learner(Generic[V]):
     trimmed: int = 0
     _sizes: dict[int, int] = field(default_factory=dict)
     _sized_upto: int = 0
-    _n_bytes: int = 0
+    _n_bytes: int = 0  # The sum of `_sizes`, which covers the retained values up to `_sized_upto`.
 
     def decide(self, instance: int, value: V | Change | None) -> None:
         if instance > self.learned:

@@ -27,7 +27,7 @@ class MembershipPolicy:
     removal_s : float
         Time without a reply after which a member is removed.
     minimum : int
-        Group size below which unresponsive members are not removed.
+        Group size at or below which unresponsive members are not removed.
     applicants : dict of ProcessId to None
         Connected routers that have asked to join, oldest first.
     """

@@ -95,9 +95,9 @@ class Replica(Follower[V]):
         self.is_leader = False
         self._leader: Leader[V] | None = None
         self._tenure = Tenure(me, timing)
-        self._sent_membership: dict[ProcessId, int] = {}
-        self._join_at_s: float | None = None
-        self._is_change_due = False
+        self._sent_membership: dict[ProcessId, int] = {}  # The membership number sent to each applicant.
+        self._join_at_s: float | None = None  # When to ask to join again; None for a member.
+        self._is_change_due = False  # Whether to consult `reconfiguration`; set at each heartbeat.
         self._wake_at_s: float | None = None
         self.is_quiet = False
 
@@ -329,6 +329,7 @@ class Replica(Follower[V]):
     # Timers.
 
     def _run_timers(self, now_s: float) -> None:
+        """Send heartbeats, step down without a majority's replies, or start an election, as due."""
         overdue_s = now_s - self._wake_at_s if self._wake_at_s is not None else 0.0
         if overdue_s > self.timing.election_s / 2:
             # This process was paused, and its peers' messages are still queued. Restart the timeouts, which
@@ -391,6 +392,7 @@ class Replica(Follower[V]):
         self._open_if_granted(now_s)
 
     def _on_pre_vote(self, peer: ProcessId, message: PreVote, now_s: float) -> None:
+        """Grant it if no leader is alive, the ballot is higher, and the candidate needs no snapshot."""
         is_granted = (
             not self._election.has_live_leader(now_s)
             and not self.is_backed(now_s)
@@ -409,6 +411,7 @@ class Replica(Follower[V]):
             self._open_if_granted(now_s)
 
     def _open_if_granted(self, now_s: float) -> None:
+        """Begin phase 1 once a quorum has granted the pre-vote."""
         granted = self._election.granted
         if granted is None or not self.memberships.is_quorum(granted, self.learned + 1):
             return

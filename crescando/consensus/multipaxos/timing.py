@@ -19,7 +19,7 @@ class PaxosTiming:
     removal_s : float
         Time after which an unresponsive member is removed.
     minimum : int
-        Group size below which unresponsive members are not removed. Two members are as fault-tolerant
+        Group size at or below which unresponsive members are not removed. Two members are as fault-tolerant
         as three of which one has failed, and leave room for a replacement.
     window : int
         Maximum number of open instances. A membership change takes effect this many instances later,

@@ -60,7 +60,7 @@ class Application:
     def __init__(self, me: ProcessId, routers: Sequence[ProcessId]) -> None:
         self.me = me
         self.routers = tuple(routers)
-        self._membership = (0, -1)
+        self._membership = (0, -1)  # The (epoch, number) of the router list in `routers`.
         self.ballot: Ballot = NO_BALLOT
         self.lead: ProcessId | None = None
         self.delivered: int = NO_POSITION
@@ -68,14 +68,14 @@ class Application:
         self.acknowledged = 0
         self._holds_confirms = False
         self._confirm_limit = 1 << 63
-        self._is_starved = self._reported_starved = False
+        self._is_starved = self._reported_starved = False  # The `lift_credit` request, and as last sent.
         self.is_expelled = False
-        self.fenced = 0
+        self.fenced = 0  # The number of deliveries rejected for an outdated ballot.
         self.confirmed: int = NO_POSITION
         self._outgoing = SendQueue()
         self._reconnect_at_s: dict[ProcessId, float] = {}
         self._backoff_s: dict[ProcessId, float] = {}
-        self._confirm_to: ProcessId | None = None
+        self._confirm_to: ProcessId | None = None  # The router that is owed a confirmation.
         self._events: list[MulticastEvent] = []
         self._out = Output()
 
@@ -184,6 +184,7 @@ class Application:
         self.routers = message.routers
 
     def _on_deliver(self, peer: ProcessId, message: Deliver) -> None:
+        """Queue the messages not yet delivered; reject an outdated ballot, and reconnect after a gap."""
         if message.ballot is not self.ballot:
             if message.ballot < self.ballot:
                 self.fenced += 1

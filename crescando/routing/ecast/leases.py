@@ -24,7 +24,7 @@ from crescando.types import ProcessId
 C = TypeVar("C", bound=Config)
 
 REQUESTS_MAX = 8
-"""Maximum number of waiting requests per process; more than accumulate during a slow round."""
+"""Maximum number of waiting requests per process; more than a slow round needs. Others get no lease."""
 
 
 class Leases:
@@ -32,7 +32,7 @@ class Leases:
 
     def __init__(self) -> None:
         self.needed_round = 0
-        self._waiting: dict[ProcessId, deque[tuple[float, int]]] = {}
+        self._waiting: dict[ProcessId, deque[tuple[float, int]]] = {}  # (send time, awaited round)
         self._fresh: dict[ProcessId, None] = {}
         """The processes that have sent a request since the last call of `replies`."""
 

@@ -1,4 +1,7 @@
-"""Memory, batch and time limits of a router."""
+"""Memory, batch and time limits of a router, and the credit that it grants to senders.
+
+When the router is full, logged messages wait, whereas snapshot reads are refused and the client retries them.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +95,8 @@ class RouterLimits:
     def undecided(self) -> int:
         """The maximum number of undecided messages per sender, twice what its credit allows.
 
-        This bounds the refusals and losses that a router retains until it has reported them.
+        This bounds the refusals and losses that a router retains until it has reported them. The router
+        closes the connection of a sender that exceeds it.
         """
         return 2 * (self.sender_bytes + CONFIG_CREDIT_BYTES) // HEADER_BYTES
 

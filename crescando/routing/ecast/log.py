@@ -1,4 +1,4 @@
-"""One router's view of the log: the m-seq, the send window and the unrouted backlog.
+"""One router's view of the log: the replicated state (`MSeq`), the send window and the unrouted backlog.
 
 A leader routes each instance as it learns it. A follower keeps instances unrouted until the leader reports
 them stable, and must route that backlog before it can lead or provide a snapshot. It does so in bounded
@@ -51,7 +51,7 @@ class RouterLog(Generic[C]):
         self._config_type = type(config)
         self._backlog: Backlog[C] = Backlog()
         self._refused = RefusedInstances()
-        self._hinted = 0
+        self._hinted = 0  # The instance up to which `hint` has been applied.
 
     @property
     def n_pending(self) -> int:

@@ -1,6 +1,6 @@
 """The m-seq (message sequence, or log): the state that every router computes from the learned batches.
 
-Sources: RB13 Alg. 2, lines 13–14, and §5.6; EC11 §4.
+Sources: RB13 Alg. 2, lines 13–14, and §5.6; EC11 §4. INV-n refers to docs/internals/invariants.md.
 
 Invariants:
 
@@ -167,6 +167,7 @@ class MSeq(Generic[C]):
         return found
 
     def _append(self, instance: int, base: int, submission: Submission, learned: LearnedBatch[C]) -> None:
+        """Append a submission's new messages; skip duplicates, and record a gap or a non-member sender."""
         sender = submission.sender
         # Fast path: a member that has a watermark cannot have departed.
         watermark = self.learned.get(sender, 0)
@@ -217,6 +218,7 @@ class MSeq(Generic[C]):
     def _append_config(
         self, instance: int, base: int, submission: Submission, index: int, learned: LearnedBatch[C]
     ) -> None:
+        """Apply one configuration message, or record its refusal; the processes that it suspects depart."""
         message = submission.message(index)
         sender = message.sender
         at = position(instance, base + index)

@@ -26,7 +26,7 @@ class SendQueue:
     def __init__(self) -> None:
         self.credit = 0
         self.sent = 0
-        self._stable = 0
+        self._stable = 0  # The number up to which all messages are stable.
         self._in_flight: deque[Submission] = deque()
         self.waiting: deque[Submission] = deque()
         self._data_bytes = 0
@@ -85,6 +85,7 @@ class SendQueue:
         self._data_bytes += part.n_bytes - config
 
     def _n_allowed(self, head: Submission) -> int:
+        """Return how many messages fit the credit; failing that, one oversized or the leading config ones."""
         n = head.n_fitting(self.credit - self._data_bytes)
         if n:
             return n

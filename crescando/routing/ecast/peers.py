@@ -1,4 +1,4 @@
-"""Decide when a router connects to other routers.
+"""Decide when a router connects to other routers. `Router` makes the attempts.
 
 - Of two members, the one that joined later connects, because a lagging earlier member may not know it.
 - A router without a known leader connects to all its peers.
@@ -31,7 +31,7 @@ class RouterPeers:
         self.due_s: dict[ProcessId, float] = {}
         self._connected: set[ProcessId] = set()
         self._notify_at_s = 0.0
-        self._notified: set[ProcessId] = set()
+        self._notified: set[ProcessId] = set()  # The former members already tried in this rotation.
 
     def wanted(self) -> Iterator[ProcessId]:
         """Return the peers to which this router must initiate the connection."""

@@ -74,11 +74,12 @@ class Proposer(Generic[C]):
         self._new_senders: Turns = OrderedDict()
         self._backlogged: Turns = OrderedDict()
         self._blocked: dict[ProcessId, None] = {}
+        # The slow destinations and the Config under which `_blocked` was computed.
         self._blocked_by: tuple[frozenset[ProcessId], C | None] = (frozenset(), None)
         # Totals over the queues of the senders that are not blocked.
         self._ready_messages = 0
         self._ready_bytes = 0
-        self._owes_turn = False
+        self._owes_turn = False  # Whether the backlogged senders were crowded out of the last batch.
         self._taken: dict[ProcessId, int] = {}
         self._open: deque[tuple[int, int]] = deque()
         """The data bytes and configuration bytes of each open proposal, oldest first."""

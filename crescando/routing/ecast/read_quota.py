@@ -1,11 +1,12 @@
-"""Limit the snapshot reads queued in a router, per client and in total.
+"""Limit the snapshot reads queued in a router, per client and in total. `ReadRouter` refuses the excess.
 
 Invariants:
 
 - A read counts from its admission until it is sent or refused; after routing, once per destination.
 - A client may hold no more than remains free, so one whose reads are stuck behind its own writes leaves room
   for others (Choudhury and Hahne 1998, "dynamic queue length thresholds").
-- A request above the per-client limit is admitted if that client has nothing else queued.
+- A request above the per-client limit is admitted if that client has nothing else queued and the request fits
+  the totals, or if no client has anything queued.
 """
 
 from __future__ import annotations

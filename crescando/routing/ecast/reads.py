@@ -241,6 +241,7 @@ class ReadRouter(Generic[C]):
             self.injected += len(part)
 
     def _rank(self, process: ProcessId, outboxes: Mapping[ProcessId, Outbox[C]]) -> int:
+        """Rank a destination: idle if it has been sent everything, else busy, or full at a queue limit."""
         outbox = outboxes.get(process)
         if outbox is None or not outbox.is_open:
             return _UNREACHABLE

@@ -99,11 +99,11 @@ class Router(Generic[C]):
         self.leases = Leases()
         self.presence = LeaderPresence(self.limits.leaderless_s)
         self._connected: dict[ProcessId, None] = {}
-        self._acknowledged: dict[ProcessId, int] = {}
-        self._lead_ballot: Ballot | None = None
-        self._must_reset = False
+        self._acknowledged: dict[ProcessId, int] = {}  # By sender, the last outcome that it has received.
+        self._lead_ballot: Ballot | None = None  # Set while this router acts as the leader.
+        self._must_reset = False  # Whether a snapshot has invalidated the leader state.
         self._pulse_at_s = 0.0
-        self._pulsed: deque[ProcessId] = deque()
+        self._pulsed: deque[ProcessId] = deque()  # The processes yet to get a heartbeat in this rotation.
         self._snapshot_for: dict[ProcessId, None] = {}
         self.peers = RouterPeers(me, broadcast)
         self._is_leaderless = True
@@ -323,6 +323,7 @@ class Router(Generic[C]):
         return max(self.proposer.taken(sender), self.mseq.learned_of(sender))
 
     def _on_route(self, peer: ProcessId, submission: Submission) -> None:
+        """Queue a submission's new messages. After a gap, ask for a resend; on invalid input, disconnect."""
         n_undecided = submission.first - submission.acknowledged
         if submission.sender != peer or submission_error(submission) or n_undecided > self.limits.undecided:
             self._out.reset.append(peer)
@@ -519,6 +520,7 @@ class Router(Generic[C]):
             self._out.send.extend((peer, notice) for peer in self._connected)
 
     def _change_leadership(self) -> None:
+        """Discard the previous term's state, and welcome every application process again."""
         self.proposer = Proposer(self.broadcast, self.limits)
         self.lag_monitor = LagMonitor(self.limits.max_lag_s)
         self._pulse_at_s = 0.0
@@ -565,6 +567,7 @@ class Router(Generic[C]):
                     send += [(peer, read) for read in reads.due(peer, outbox, ballot)]
 
     def _pulse(self, now_s: float) -> None:
+        """Do the leader's periodic work: heartbeats, lag checks and the stability notice for followers."""
         self._pulse_at_s = now_s + self.limits.pulse_s
         self._out.connect += self.lag_monitor.to_connect(self.window, self._connected, now_s)
         self._out.connect += self.peers.former_to_notify(now_s)

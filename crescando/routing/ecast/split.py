@@ -1,8 +1,8 @@
 """Split routed messages into one `Delivery` per destination, using column operations.
 
 The destinations, with their last positions and sizes, are computed eagerly for the send window. The
-deliveries themselves are built only when a leader sends them. Destinations that receive a whole run share its
-columns.
+deliveries themselves are built only when a leader sends them. Destinations that receive a whole *run*
+(consecutive messages of one submission, routed by one Config) share its columns.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The send window: routed instances that are waiting for their destinations' confirmations.
 
-A message is *stable* once each destination has confirmed it or been declared failed (*suspected*). It is
-*lost* if, by then, no replica has confirmed one of its key ranges.
+`RouterLog` adds the instances, and `Router` reports the confirmations. A message is *stable* once each
+destination has confirmed it or been declared failed (*suspected*). It is *lost* if, by then, no replica has
+confirmed one of its key ranges.
 
 Sources: RB13 Alg. 2, lines 11–12 and 17–27; EC11 §4.6 (quiescence).
 
@@ -298,6 +299,7 @@ class SendWindow(Generic[C]):
         self.n_bytes = 0
         self.config_bytes = 0
         self.slow: set[ProcessId] = set()
+        # By sender, the first number and the group of each unstable run, in order.
         self._pending: dict[ProcessId, deque[tuple[int, SenderGroup]]] = {}
 
     def outbox(self, process: ProcessId) -> Outbox[C]:
@@ -410,6 +412,7 @@ class SendWindow(Generic[C]):
         return settled
 
     def _settle(self, entry: WindowEntry[C], group: SenderGroup) -> Iterable[ProcessId]:
+        """Record the lost messages of a group that awaits no more confirmations, and complete it."""
         for sender, number in entry.lost(group):
             self.lost.setdefault(sender, set()).add(number)
         return self._advance(group)

@@ -49,7 +49,7 @@ V = TypeVar("V")
 
 
 class PackedBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
-    """The wire form of a `Batch`."""
+    """The wire form of an `InstanceBatch`."""
 
     submissions: tuple[PackedSubmission, ...]
 

@@ -1,4 +1,8 @@
-"""Choose ring moves that even out the row counts, for the supervisor's automatic balancing (RB13 §6.4)."""
+"""Choose ring moves that even out the row counts, for the supervisor's automatic balancing (RB13 §6.4).
+
+The supervisor has the rows of each sub-range counted. `placement.best_move` then moves one of the emptiest
+processes so that it relieves the fullest; the move is proposed only if the gain is large enough.
+"""
 
 from __future__ import annotations
 

@@ -142,6 +142,7 @@ def _check_copies(
     storages: frozenset[ProcessId],
     responding: frozenset[ProcessId],
 ) -> None:
+    """Require that responding owners send each receiver exactly the ranges that it gains, once."""
     wanted = {
         process: difference.gained(process) for process in difference.after.processes if process in storages
     }
@@ -208,7 +209,7 @@ class Settled(NamedTuple):
 
 
 def settled(ring: Ring, changes: RingChanges, membership: AppMembership) -> Settled:
-    """Expel convicted processes, drop the changes that cannot complete, and apply the completed ones.
+    """Expel the processes voted out, drop the changes that cannot complete, and apply the completed ones.
 
     This repeats, because a completed change can alter which processes are exempt as last replicas.
     """

@@ -280,7 +280,6 @@ class Rubberband:
 
     @property
     def plugin(self) -> Plugin:
-        """The plug-in that implements this Config."""
         return select("routing", "rubberband")
 
     def stores(self, process: ProcessId, table: int) -> bool:
@@ -469,6 +468,7 @@ class Rubberband:
         return found
 
     def _admitted(self, message: Message) -> ConfigMessage | None:
+        """Run `admitted`, then check the placement rule, and that a load's owners can all commit it."""
         body = admitted(
             message, self.membership, self.ring, self.catalog, self.changes, self.layout, self.loads
         )

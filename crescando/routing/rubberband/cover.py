@@ -38,7 +38,9 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId, Scope
 
 CACHED_ROUTES_MAX = 4096
-"""Maximum number of cached routes, not tuned. They take a few megabytes, or tens with 100 processes."""
+"""Maximum number of cached routes, not tuned: a few megabytes, or tens with 100 processes. The cache is
+cleared when it is full.
+"""
 
 CACHED_RUNS_MAX = 8
 """Maximum number of cached runs, equal to the default consensus window. They keep submissions alive."""
@@ -112,7 +114,7 @@ class Cover:
                 reports[owners[0]] |= 1 << i
             else:
                 unwritable |= 1 << i
-        self._reports = tuple(reports)
+        self._reports = tuple(reports)  # By process, the partitions whose write results it reports.
         self._unwritable = unwritable
         # Divisible by every number up to f (for f up to 4), so equivalent owners get equal load.
         self._turns = f * max(1, f - 1)
@@ -201,6 +203,7 @@ class Cover:
         return found
 
     def _search_starts(self, mask: int) -> tuple[tuple[int, ...], int]:
+        """Try each possible start, and keep those that need the fewest further owners."""
         primaries = self.ring.primaries_of(mask)
         if primaries & self._unreadable:
             return (), 1

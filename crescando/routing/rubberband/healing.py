@@ -1,7 +1,9 @@
 """Plan the ring changes that replace failed storage processes (RB13 §6.5).
 
-The supervisor calls `RingHealer` and submits the result. Planning has no state of its own. A *failed* process
-has been expelled; an *unresponsive* one (`Rubberband.pending`) remains a member as a last replica.
+The supervisor calls `RingHealer` and submits the result. Planning has no state of its own. The member whose
+ranges have the fewest responding owners is replaced first, by a standby; without one, it is removed if the
+supervisor allows that. A *failed* process has been expelled; an *unresponsive* one (`Rubberband.pending`)
+remains a member as a last replica.
 
 Invariants:
 
@@ -31,7 +33,7 @@ from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
 
 STEPS_MAX = 2_000
-"""Search steps for one transfer plan. Few, because planning blocks the supervisor's message handling."""
+"""Search steps after which the best transfer plan so far is taken. Few: planning blocks the supervisor."""
 
 PLACEHOLDER_ID = MessageId(ProcessId("super", "healer"), 0)
 """Stands in for the message id while a planned change is validated."""

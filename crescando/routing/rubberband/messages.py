@@ -1,4 +1,4 @@
-"""The messages that change a `Rubberband` configuration: `routing.control` and ring changes."""
+"""Decode the configuration messages of `Rubberband`: those common to all Configs, and `Reconfigure`."""
 
 from __future__ import annotations
 

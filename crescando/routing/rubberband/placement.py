@@ -1,8 +1,9 @@
 """Estimate how rows are distributed over the ring, and choose positions that balance them.
 
-Rows are assumed to be uniform within each measured range, so finer ranges give better estimates. A process
-holds its primary partition and replicas of the preceding ones (RB13 §6.2). The best position minimises the
-rows of the fullest process, and then the sum of squares over all processes. Results are deterministic.
+`balancing` and the administration commands call this; placement *rules* are checked in `zones`. Rows are
+assumed to be uniform within each measured range, so finer ranges give better estimates. A process holds its
+primary partition and replicas of the preceding ones (RB13 §6.2). The best position minimises the rows of the
+fullest process, and then the sum of squares over all processes. Results are deterministic.
 """
 
 from __future__ import annotations
@@ -181,6 +182,7 @@ def _rows_held(below: list[int], n_rows: int, replication: int) -> list[int]:
 
 
 def _candidates(ring: Ring, sizes: RangeSizes, partitions: Collection[int] | None) -> Iterator[int]:
+    """Yield the positions that divide each partition into `CANDIDATES` parts with equal row counts."""
     for index in range(len(ring.ids)):
         if partitions is not None and index not in partitions:
             continue

@@ -7,7 +7,8 @@ To score a solution, each possible single failure is propagated along the edges,
 its sender. Over all these failures, the best solution leaves the fewest replica groups with all f members
 failed, then with f - 1 failed, and so on. Ties go to the solution whose busiest sender has least to send.
 
-The search is limited by steps, not time, so the result is deterministic.
+The search is limited by steps, not time, so the result is deterministic. At the limit, the best solution so
+far is returned. `healing` and the administration commands call `make_plan`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Route a run of consecutive reads and writes with a few NumPy calls.
 
-This module only groups the messages, so that `Cover` is asked once per group; the result equals that of
-routing them one by one. Most messages touch a single key range and are grouped arithmetically. The others are
-grouped by the bit mask of their ranges. Short runs are grouped in a Python loop.
+`Rubberband.route` calls this. It only groups the messages, so that `Cover` is asked once per group; the
+result equals that of routing them one by one. Most messages touch a single key range and are grouped
+arithmetically. The others are grouped by the bit mask of their ranges. Short runs are grouped in a Python
+loop.
 """
 
 from __future__ import annotations
@@ -88,6 +89,7 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
 
 
 def _route_short(cover: Cover, batch: Submission, start: int, stop: int) -> Routes:
+    """Group the messages in a Python loop, by the mask of their key ranges and their replica choice."""
     offsets = batch.range_offsets[start : stop + 1].tolist()
     base, here = offsets[0], slice(offsets[0], offsets[-1])
     ranges: list[Any] = list(

@@ -1,7 +1,8 @@
 """Check a ring against a placement rule, and find an initial ring that satisfies one.
 
 A rule divides the ring into *zones* and decides, by their labels, which nodes may together replicate a range.
-The processes of one zone, in ring order, form its *circle*.
+The processes of one zone, in ring order, form its *circle*. `Rubberband` calls this module. The initial ring
+is found by backtracking over the nodes' labels; after `STEPS_MAX` steps, the search raises `PluginError`.
 """
 
 from __future__ import annotations
@@ -70,6 +71,7 @@ def initial_ring(
 def _positions(
     rule: PlacementRule, storages: Sequence[ProcessId], replication: int, labels: Mapping[ProcessId, Labels]
 ) -> list[int]:
+    """Find a permitted order of the nodes in each zone, and space them evenly within it."""
     nodes = Counter(labels.get(process, ()) for process in storages)
     search = _RingSearch(rule, replication, nodes)
     circles = search.arrange(0, nodes)
