@@ -1,6 +1,8 @@
 """Prepared statements, which are validated once and submitted many times.
 
-Unprepared `Table` calls use the same machinery through `submit_once`, which caches their plans.
+Unprepared `Table` calls go through `submit_once`, which caches their plans by their arguments without
+constants. If a call is uncacheable or invalid, it is bound as written, so that errors quote the user's
+values.
 """
 
 from __future__ import annotations
@@ -215,6 +217,7 @@ class PreparedStatement(Generic[H]):
         return handle.result(timeout_s)
 
     def _current(self) -> _CurrentPlan[H]:
+        """Return the plan for the cached catalog, preparing it again if the table's schema changed."""
         plan = self._plan
         catalog = self._dispatcher.backend.catalog()
         if catalog is not plan.catalog:

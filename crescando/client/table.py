@@ -1,4 +1,8 @@
-"""Reads, writes and schema changes on one table."""
+"""`Table`, the public API for reads, writes and schema changes on one table.
+
+Methods submit through `prepared.submit_once` or `execution.inserts`, and validate against the cached catalog.
+After a schema error, most refresh the catalog and retry once; ``_nowait`` reads only start the refresh.
+"""
 
 from __future__ import annotations
 

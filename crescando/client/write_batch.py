@@ -56,11 +56,7 @@ class BatchDispatcher(Dispatcher):
 
     @property
     def operation(self) -> OperationFuture:
-        """The operation that was sent.
-
-        Raises `StatementError` before the block ends, and `RefusedError` if it ended without sending
-        anything.
-        """
+        """The sent operation. Raises `StatementError` within the block, `RefusedError` if none was sent."""
         if self._operation is None:
             if not self._end_reason:
                 raise StatementError(

@@ -1,9 +1,8 @@
-"""Converts the arguments of the table API to templates.
+"""Converts the arguments of `Table` methods to templates, which are statements before binding.
 
 A string that equals one of the column `names` means that column, and any other is SQL; the parser is imported
 only if it is more than a name. In a SET mapping, a string is a constant. Each ``?`` is numbered as it would
-be
-in the equivalent statement: output columns, then SET, then WHERE.
+be in the equivalent statement: output columns, then SET, then WHERE.
 """
 
 from __future__ import annotations
@@ -112,11 +111,7 @@ def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Te
 def aggregate_template(
     where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None, names: Names = ()
 ) -> Template:
-    """Return the template of an aggregate query.
-
-    The grouping keys are themselves the outputs, so ``group_by="1"`` is a constant and not an output
-    position.
-    """
+    """Return an aggregate query's template. ``group_by="1"`` is a constant, not an output position."""
     keys = _outputs(group_by, names)
     if not aggregates and not keys:
         raise PredicateError("name at least one aggregate, such as n=agg.count()")
@@ -226,10 +221,9 @@ def orderings_of(order_by: OrderBy, outputs: Names, columns: Names = ()) -> tupl
 def with_sort_keys(
     template: Template, orderings: Sequence[Ordering], schema: TableSchema
 ) -> tuple[Template, tuple[tuple[int, bool], ...]]:
-    """Append a read's sort keys to its outputs, with the primary key as the tie-breaker.
+    """Append a read's sort keys to its outputs, unless present, with the primary key as the tie-breaker.
 
-    Return the new template and an (output index, is descending) pair per key. Existing output columns are
-    reused.
+    Return the new template and an (output index, is descending) pair per key.
     """
     outputs = list(template.outputs or ((name, ColumnName(name)) for name in schema.column_names))
     terms = dict(outputs)

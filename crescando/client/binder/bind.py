@@ -273,6 +273,7 @@ class Binder:
         return self._as_parameter(bound, peer_type) if isinstance(bound, _Untyped) else bound
 
     def _bind(self, expression: Expr) -> Term | _Untyped:
+        """Resolve an expression. A constant stays `_Untyped` until its use determines its type."""
         match expression:
             case ColumnName():
                 name = resolve(expression, self._names)
@@ -465,6 +466,7 @@ class Binder:
         return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
 
     def _arguments(self, op: str, bound: Sequence[Term | _Untyped]) -> tuple[Term, ...]:
+        """Type the constants among a call's arguments, from its signature or the other arguments."""
         if op == "case":
             values = self._unified([*bound[1::2], bound[-1]])
             conditions = [self._as_term(each, DataType.BOOL) for each in bound[:-1:2]]
@@ -548,6 +550,7 @@ class Binder:
         return Apply("date_add", (date, days), result_type("date_add", (date.type, days.type)))
 
     def _comparison(self, op: str, left: Term | _Untyped, right: Term | _Untyped, expression: Call) -> Term:
+        """Bind a comparison: a constant adapts to the other side, and a date widens to a timestamp."""
         if isinstance(left, _Untyped) and (not isinstance(right, _Untyped) or _defers_to(left, right)):
             op, left, right = _MIRRORED[op], right, left
         if isinstance(left, _Untyped):

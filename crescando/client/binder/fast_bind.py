@@ -1,7 +1,7 @@
-"""Conversion of a call's values to the parameters of a cached plan.
+"""Fast conversion of a call's values to the parameters of a plan that `template.Prepared` has cached.
 
-The result always equals that of `crescando.client.expressions.parameters.fill`. Most values need only a
-range check; values that fail it raise `Rebind` and take the general path, which also reports errors.
+The result always equals that of `crescando.client.expressions.parameters.fill`. Most values need only a range
+check; values that fail it raise `Rebind` and take the general path, which also reports errors.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Computes the key ranges of operations that share a shape.
+"""Computes the key ranges that operations of one shape can touch, which decide where they are sent.
 
-The result is never narrower than that of the general `crescando.engine.statement.ranges.key_ranges`. Two
-common
-cases are faster: a predicate that does not mention the partition key covers the whole ring, and the positions
-for an equality on it are computed for a whole batch at once.
+The result is never narrower than that of `crescando.engine.statement.ranges.key_ranges`, the general path.
+Two common cases are faster: a predicate that does not mention the partition key covers the whole ring, and
+the positions for an equality on it are computed for a whole batch at once.
 """
 
 from __future__ import annotations

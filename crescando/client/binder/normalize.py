@@ -1,9 +1,9 @@
-"""Computes cache keys for statements by removing their constants.
+"""Computes cache keys for statements by removing their constants, for `crescando.client.prepared`.
 
 Statements with equal keys share one binding, so a program that builds a new expression for every query is
 type-checked only once. Keys are equal only if the statements differ in nothing but constants, whose types are
 checked when the parameters are filled. The functions that replace constants with placeholders must visit them
-in the same order as those that extract them.
+in the same order as those that extract them. An `Uncacheable` statement is bound at every call.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks the size of a request before it is sent.
+"""Checks the size of a request before it is sent, and raises `StatementError` if it is too large.
 
 The receiver would reject an oversized request, and the client would resend it forever. Only variable-length
 values are counted.
@@ -18,7 +18,7 @@ _NUMBER_BYTES = 9
 """The maximum encoded size of a number in an IN list."""
 
 _COUNT_MAX, _LENGTH_MAX = 1024, 1024
-"""A request within both limits is never too large."""
+"""Parameters per request, and length of each. A request within both limits is never too large."""
 
 
 def are_short(parameters: Sequence[object]) -> bool:

@@ -1,9 +1,8 @@
-"""Turns a statement and its parameter values into requests.
+"""Turns a statement and its parameter values into requests, for the table API and for SQL.
 
 A `Template` is the statement as written, with column names. Binding it to a schema yields a `BoundPlan`: the
-shape that engines execute, and the source of each parameter. `Prepared` caches these plans. Every shape
-passes
-the engine's validator here, so errors are reported before anything is sent.
+shape that engines execute, and the source (`Slot`) of each parameter. `Prepared` caches these plans. Every
+shape passes the engine's validator here, so errors are reported before anything is sent.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ Params = Sequence[object] | Mapping[str, object]
 """Values for placeholders: in order, or by name."""
 
 PLANS_MAX = 128
-"""Plans kept per statement; every pattern of NULL parameters has its own."""
+"""Plans per statement, one per pattern of value types and NULLs. A full cache is cleared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +236,7 @@ class Prepared:
         self._bytes_max = bytes_max
         keys = template.keys()
         given = [key for key in keys if key not in constants]
+        # -1 unless the parameters are numbered from 0 without gaps.
         self._n_positional = len(given) if set(given) == set(range(len(given))) else -1
         self._caller_keys = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
         self._keys = (*self._caller_keys, *constants)
@@ -314,6 +314,7 @@ class Prepared:
         return self._batch(found[0], list(parameters), columns)
 
     def _fill(self, params: Params, constants: tuple[Value, ...] = ()) -> tuple[BoundPlan, tuple[Any, ...]]:
+        """Return a plan and its parameters, by the fast path, a cached plan, or else a new binding."""
         given: tuple[Any, ...]
         if (type(params) is tuple or type(params) is list) and len(params) == self._n_positional:
             given = tuple(params) + constants

@@ -240,6 +240,7 @@ class Load:
     def _commit_steps(
         self, winners: tuple[tuple[int, int, int, int], ...], staged_at: int
     ) -> Steps[LoadOutcome]:
+        """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
             return REPEAT
         if self._outcome is not None:
@@ -353,7 +354,7 @@ class StagedPart:
         self._in_flight_bytes = 0
         self._digests: list[bytes] = []
         self._n_rows = 0
-        self._position = -1
+        self._position = -1  # The latest log position of a staged chunk.
         self._receipt: PartReceipt | None = None
 
     def write(self, rows: object, timeout_s: float | None = None, *, nan_is_null: bool | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Read results and their conversion to Python, NumPy, pandas, Polars and Arrow."""
+"""`Answer`, the result that every read returns, and its conversion to Python, NumPy and data frames."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schema inference from existing data."""
+"""Infers a table's schema from the dtypes or Python types of sample data, for ``create_table(like=...)``."""
 
 from __future__ import annotations
 
@@ -150,6 +150,7 @@ def _unsupported(name: str, kind: object) -> TypeMismatchError:
 
 
 def _from_objects(name: str, values: list[Any]) -> DataType:
+    """Infer from Python values. Integers widen to floats or decimals; an all-NULL column is a string."""
     if not values:
         raise TypeMismatchError(
             f"column {name!r} has no values to infer a type from; add one, or declare it with ColumnDef"

@@ -1,4 +1,4 @@
-"""Result columns as a pandas DataFrame. pandas is optional and imported on first use."""
+"""Builds the DataFrame of `Answer.to_pandas`. pandas is optional and imported on first use."""
 
 from __future__ import annotations
 

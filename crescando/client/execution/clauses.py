@@ -1,7 +1,7 @@
 """Evaluate HAVING, ORDER BY, OFFSET and LIMIT in the client, on the output columns of a merged result.
 
 Groups are complete only after the partial results of all scopes have been merged, so storage processes cannot
-apply these clauses. The engine's own evaluator is used, so that three-valued logic and errors agree.
+apply these clauses to them. The engine's own evaluator is used, so that three-valued logic and errors agree.
 
 The sort order is also the engine's: NULL is first ascending and last descending, NaN is above +inf, -0.0
 equals 0.0, and strings compare by code point. Callers append tie-breaking keys to make it deterministic.
@@ -118,7 +118,7 @@ def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Bi
 
 
 BOUND_MAX = 1024
-"""Entries in `BoundTerms`; each combination of parameter types has its own."""
+"""Entries in `BoundTerms`, one per expression and types. Further ones are bound at every use."""
 
 BoundTerms = dict[Hashable, tuple[Term, Sequence[Slot]]]
 """A plan's bound expressions. The keys hold their identities, so the plan must keep the expressions alive."""

@@ -42,7 +42,7 @@ RENEWALS_PER_LEASE = 3
 """Renewals per lease period, so that one late or lost renewal does not let the lease expire."""
 
 LEASES_MAX = 4096
-"""The number of leases tracked; more than can be open at once."""
+"""Leases tracked; more than can be open at once. An evicted lease is due at its next use."""
 
 
 class LeaseRenewals:
@@ -96,7 +96,7 @@ class _Rebound:
 
 
 RESENDS_MAX = 64
-"""Consecutive schema changes that one operation survives."""
+"""Consecutive schema changes that one operation survives; the next raises `RefusedError`."""
 
 STATEMENTS_MAX = 2048
 """Entries in a session's statement cache; a statement takes one or two."""
@@ -265,7 +265,7 @@ class Dispatcher:
         """Called before a table is created (None), altered or dropped; a transaction may refuse."""
 
     def fetch_tables(self, fetch: Any) -> Any:
-        """Run a query's `sql.analytic.extracts.Fetch`: read several tables in one consistent state."""
+        """Run a query's `sql.analytic.extracts.ExtractFetch`: read its tables in one consistent state."""
         return fetch.at_one_position(self)
 
 
@@ -345,6 +345,7 @@ class SentOperation(Pending, gc=False, eq=False):
         return retry
 
     def _on_catalog(self, source: Rebindable, inputs: Any, refreshed: Future[Catalog]) -> None:
+        """Resend for the refreshed catalog; fail if the refusal had another cause, or keeps recurring."""
         retry, refusal = self._retry, self._error
         assert retry is not None
         try:

@@ -1,7 +1,8 @@
-"""Handles of submitted operations.
+"""Handles of submitted operations, which tables, prepared statements and loads return to the user.
 
-A handle can be polled, waited for or awaited. Every wait has a timeout and can be repeated. An operation
-is *stable* once every live replica has received it, and has a *result* once executed.
+A handle can be polled, waited for or awaited; its logic is a generator of promises (`futures.waiting.Steps`).
+A wait that times out raises `DeadlineError` and can be repeated. An operation is *stable* once every live
+replica has received it, and has a *result* once executed.
 """
 
 from __future__ import annotations

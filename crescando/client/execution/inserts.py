@@ -269,7 +269,7 @@ class _InsertSource:
     schemas: tuple[TableSchema]
     definitions: tuple[ColumnDef, ...]
     returning: tuple[ReturnedColumn, ...]
-    by_position: bool
+    by_position: bool  # Whether rows match columns by order instead of by name.
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
         table = self.schemas[0].name

@@ -32,7 +32,7 @@ Finish = Callable[[ReadOutcome], T]
 
 @dataclass(frozen=True, slots=True)
 class Resent(ReadOutcome):
-    """The outcome of a read that was rebuilt for a recreated table, whose columns may differ."""
+    """The outcome of a read that was resent after a schema change, so that its columns may differ."""
 
     outcome: ReadOutcome
     finish: Finish[Any]

@@ -1,4 +1,4 @@
-"""Write results, summed over key ranges and operations."""
+"""Sums the row counts of a write's key ranges and operations into the `WriteResult` of its handle."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Reads that see one state, because no other operation lies between their log positions.
 
-The reads of one submission receive consecutive positions. A session can split them between two submissions,
-so the positions are verified and the reads repeated if necessary.
+SQL statements that read several tables use them through `handles.read_together`. The reads of one submission
+receive consecutive positions. A session can split them between two submissions, so the positions are verified
+and the reads repeated, up to `ATTEMPTS` times; then `ConflictError` is raised.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""When a literal or float is treated as an exact decimal.
+"""The binder's rules for when a literal or float is treated as an exact decimal.
 
+A float stands for its shortest decimal form, and a `Numeral` (an SQL literal with a point) for its digits.
 Decimals have 18 digits, so an operand that would leave too few for the result stays a float.
 """
 

@@ -18,7 +18,7 @@ from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DataType
 
 DEPTH_MAX = 150
-"""Maximum depth of a tree. Engines accept 200 levels, which leaves room for those that binding adds."""
+"""A deeper tree raises `PredicateError`. Engines accept 200 levels, leaving room for those of binding."""
 
 SIZE_MAX = NODES_MAX
 """Maximum nodes in a tree. Shared subtrees could otherwise make it exponentially large."""
@@ -347,7 +347,7 @@ class Placeholder(Expr):
 
 
 class Call(Expr):
-    """An operator or function of the allow-list with its arguments."""
+    """An operator or function with its arguments; `target` is the type of a cast."""
 
     __slots__ = ("args", "op", "target")
 
@@ -519,7 +519,7 @@ def param(key: int | str) -> Placeholder:
 
 
 def call(op: str, *args: Operand) -> Expr:
-    """Apply an operator of the allow-list to expressions and scalars."""
+    """Apply an operator or function, by name, to expressions and scalars."""
     return Call(op, tuple(map(lit, args)))
 
 

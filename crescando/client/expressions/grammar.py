@@ -60,8 +60,8 @@ class _Level:
     """The state within one pair of parentheses, or one CASE."""
 
     closer: str
-    rank: int = -1
-    awaited: list[str] = field(default_factory=list)
+    rank: int = -1  # The index in `_CLAUSES` of the latest clause.
+    awaited: list[str] = field(default_factory=list)  # The AND or THEN still due.
     items: list[str] | None = None
     item_start: int = 0
     is_using: bool = False

@@ -1,7 +1,7 @@
 """The SQL tokenizer, shared by statements and by the expression strings of the table API.
 
-It bounds the size of its input before any parser runs. `sql.tokens.Scanner` and `parser.ExpressionLexer`
-supply the limits, and read long lists of constants as single tokens.
+Oversized input raises an error before any parser runs. The subclasses `sql.tokens.Scanner` and
+`parser.ExpressionLexer` supply the limits, and read long lists of constants as single tokens.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Rewrites SQL's special forms as ordinary function calls, and finds non-reserved keywords.
+"""Rewrites the tokens of INTERVAL, TRIM, POSITION and SUBSTRING as plain calls, before `tree` parses them.
 
-Words such as INTERVAL and ESCAPE are keywords only where a column cannot stand,
-so they remain usable as unquoted column names.
+It also finds non-reserved keywords. Words such as INTERVAL and ESCAPE are keywords only where a column cannot
+stand, so they remain usable as unquoted column names.
 """
 
 from __future__ import annotations

@@ -137,6 +137,7 @@ class TreeBuilder:
         )
 
     def _tokens(self) -> list[Any]:
+        """Convert the tokens to sqlglot's, masking names and replacing values with stand-ins."""
         from sqlglot.tokenizer_core import Token as Emitted
         from sqlglot.tokenizer_core import TokenType as Type
 

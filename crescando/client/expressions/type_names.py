@@ -1,4 +1,4 @@
-"""Type names in column definitions and casts."""
+"""Maps SQL type names to `DataType` and back. Lengths, as in VARCHAR(20), are accepted and ignored."""
 
 from __future__ import annotations
 

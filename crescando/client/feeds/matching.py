@@ -51,7 +51,7 @@ class _EventRows:
 
 
 class TableChanges:
-    """The events returned by one cut, with the cut's log position and the tap's current lease."""
+    """The events of one cut (see `tap`), with the cut's log position and the tap's current lease."""
 
     def __init__(self, events: Events, schema: TableSchema, position: int, lease: bytes) -> None:
         self.events, self.schema, self.position, self.lease = events, schema, position, lease
@@ -148,6 +148,7 @@ class SubscriptionGroup:
         return (members, rows), np.concatenate(failed)
 
     def _candidates(self, side_rows: _EventRows) -> Iterator[_Pairs]:
+        """Yield the pairs to evaluate: those that the hash index finds, or else all, in slices."""
         rows, n = side_rows.exists.nonzero()[0], len(self.members)
         if self._column >= 0:
             values, index = take(side_rows.columns[self._column], rows).to_list(), self._index

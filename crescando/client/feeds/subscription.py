@@ -1,4 +1,8 @@
-"""The log position and unread batches of one subscription. Its `Tap` produces them; its `Feed` reads them."""
+"""The log position and unread batches of one subscription. Its `Tap` produces them; its `Feed` reads them.
+
+Unread changes are merged by key, unless each write must be its own batch. If they exceed `BUFFER_BYTES` and
+no reader is waiting, they are dropped and the reader receives a new snapshot.
+"""
 
 from __future__ import annotations
 

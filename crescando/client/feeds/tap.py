@@ -57,8 +57,10 @@ class Tap:
         self._members: dict[Subscription, None] = {}
         self._groups: list[SubscriptionGroup] | None = None
         self._joining: list[Subscription] = []
+        # `_is_woken`: a full round is due after the pause. `_expects_signal`: a cut has armed the signal.
         self._is_running = self._is_woken = self._expects_signal = False
         self._wakeup: Promise[None] = Promise()
+        # `_retention` is the (retain_s, keeps_all) of the current lease.
         self._lease, self._renew_at_s, self._retention = b"", 0.0, (0.0, False)
         self._table_id = -1
 
@@ -103,8 +105,7 @@ class Tap:
         """Run rounds until no subscription is open.
 
         A full round serves all members. New members get a partial round at once, whose cost does not depend
-        on
-        the others.
+        on the others.
         """
         resume_s = poll_s = 0.0
         while True:
@@ -236,6 +237,7 @@ class Tap:
     def _distribute(
         self, events: Events | None, schema: TableSchema, position: int, members: Sequence[Subscription]
     ) -> None:
+        """Queue each member's matching changes, advance it to `position`, and wake its reader."""
         deltas, resync = [], []
         if events is not None:
             changes, served = TableChanges(events, schema, position, self._lease), set(members)

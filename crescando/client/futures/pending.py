@@ -31,8 +31,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         """The promise of the `ReadOutcome` or `WriteOutcome`, which is this object.
 
         It fails with the errors of `stable`, with `SchemaChanged` if the statement must be rebound, and for a
-        read with `ReadFailedError` or `ReadLostError`. Rejected rows are not an error; the outcome counts
-        them.
+        read with `ReadFailedError` or `ReadLostError`. Rejected rows are counted, not raised.
         """
         return self
 

@@ -106,6 +106,8 @@ def _is_constraint(cursor: Cursor) -> bool:
 
 
 class _Create(SqlPlan):
+    """CREATE TABLE. With AS, it runs the query, creates the table and then inserts the rows."""
+
     is_write = True
 
     def __init__(self, context: PlanContext, cursor: Cursor) -> None:
@@ -176,6 +178,7 @@ class _Create(SqlPlan):
             self._bounds.append(float(bound) if isinstance(bound, float) else bound)
 
     def _schema(self, name: str, columns: list[ColumnDef]) -> TableSchema:
+        """Build the schema. The partition key defaults to the first key column; keys are NOT NULL."""
         kinds = {column.name: column.type for column in columns}
         key = tuple(resolve(each, tuple(kinds)) for each in self._key)
         placed_by = (

@@ -1,7 +1,8 @@
 """Make the subqueries of a write see one database state, by reading at consecutive log positions.
 
 Subqueries do not depend on each other. Each is first started only to collect its reads, which are then sent
-together. When the write runs its subqueries, they receive these outcomes instead of reading again.
+together. When the write runs its subqueries, they receive these outcomes instead of reading again. If the
+joint read fails, they read separately and may see different states. The write has a later log position.
 """
 
 from __future__ import annotations
@@ -75,6 +76,8 @@ class _ReadInterceptor(Dispatcher):
 
 
 class _ReadCollector(_ReadInterceptor):
+    """Records a subquery's reads, then ends it with `_Collected`."""
+
     def __init__(self, dispatcher: Dispatcher) -> None:
         super().__init__(dispatcher)
         self.requests: list[Request] = []

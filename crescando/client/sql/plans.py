@@ -1,4 +1,4 @@
-"""What all plans share. A plan is a statement resolved for one catalog."""
+"""Base classes of SQL plans. A plan is a statement resolved for one catalog; `executor` runs it."""
 
 from __future__ import annotations
 

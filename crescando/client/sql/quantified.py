@@ -1,4 +1,8 @@
-"""IN, ANY and ALL over the result of a subquery, as predicates that storage evaluates for a write."""
+"""Turns IN, ANY and ALL over a subquery's result into a predicate that storage evaluates for a write.
+
+One column becomes an IN list, or comparisons with its extremes. Several become an OR with a branch per value
+of one column or, if all have many values, an IN list of concatenated string keys.
+"""
 
 from __future__ import annotations
 
@@ -94,6 +98,7 @@ def _without(at: int, columns: Sequence[_KeyColumn], rows: Sequence[Row], has_un
 
 
 def _by_key(columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: bool) -> Expr:
+    """Test rows as one concatenated string each, with extra terms for NULLs if `has_unknown`."""
     kinds = [each.key_type for each in columns if each.key_type]
     parts = [x for each, kind in zip(columns, kinds, strict=True) for x in (_key_term(each.term, kind), ",")]
     keys = tuple("".join(f"{x}," for x in map(_key_value, row, kinds)) for row in rows if None not in row)

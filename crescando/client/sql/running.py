@@ -35,7 +35,7 @@ class StatementRun:
         self.dispatcher, self.timeout_s = dispatcher, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
-        self._step: Any = None
+        self._step: Any = None  # The handle or `Cancellation` of the current step.
 
     @property
     def left_s(self) -> float:

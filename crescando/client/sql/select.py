@@ -1,7 +1,8 @@
 """Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
-order are evaluated in the client, where the groups are complete.
+order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
+subqueries, windows and set operations are planned for DuckDB (`analytic`).
 """
 
 from __future__ import annotations
@@ -231,9 +232,7 @@ def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int 
 
 
 class GroupClauses:
-    """The keys and aggregates that a grouped or DISTINCT query reads, and the clauses that the client
-    applies.
-    """
+    """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
 
     def __init__(self, select: Select) -> None:
         self.names = tuple(name for name, _ in select.items)

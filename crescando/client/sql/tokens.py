@@ -12,10 +12,10 @@ from crescando.errors import SqlError
 __all__ = ["LENGTH_MAX", "TOKENS_MAX", "Cursor", "Scanner", "is_complete", "split_statements"]
 
 LENGTH_MAX = 16 << 20
-"""Characters of one statement."""
+"""Characters of one statement; more raise `SqlError`."""
 
 TOKENS_MAX = 100_000
-"""Tokens of one statement. INSERT rows of only constants and parameters bypass sqlglot and do not count."""
+"""Tokens of one statement; more raise `SqlError`. INSERT rows of constants and parameters do not count."""
 
 _CELL = re.compile(rf"[-+]?{NUMBER}|{STRING}|{PARAMETER}|(?i:null|true|false)|{TYPED}")
 _ROW = re.compile(rf"\s*+(,?)\s*+\(\s*+(?:{_CELL.pattern})(?:\s*+,\s*+(?:{_CELL.pattern}))*+\s*+\)")

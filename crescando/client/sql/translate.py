@@ -1,4 +1,4 @@
-"""Resolves the table and column names in the expressions of a statement."""
+"""Extends the expression `Translator` for SQL planners: resolves table and column names in the catalog."""
 
 from __future__ import annotations
 

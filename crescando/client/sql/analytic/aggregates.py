@@ -1,4 +1,8 @@
-"""Aggregates whose DuckDB version returns another result than the storage engine's or the SQL standard's."""
+"""Writes the SQL of aggregates for `scalars`, correcting those in which DuckDB's result differs.
+
+Sums and means are rounded as in the storage engine, and corr or regr of a constant is NULL. Float sums
+with DISTINCT, or with a value outside `_FLOAT_RANGE`, use DuckDB's own, which depends on the row order.
+"""
 
 from __future__ import annotations
 

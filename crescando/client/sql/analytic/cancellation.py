@@ -1,4 +1,4 @@
-"""Cancellation of a statement that takes several steps."""
+"""Cancellation of a DuckDB query: each step registers a function that stops it while it runs."""
 
 from __future__ import annotations
 

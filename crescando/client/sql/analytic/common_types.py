@@ -1,4 +1,8 @@
-"""The type that several values share, as in a column of UNION or VALUES."""
+"""Chooses the type that several values share, as in a column of UNION or VALUES, for the compiler.
+
+Constants adapt to the other values, and dates widen to timestamps. Literals such as 0.1 are floats, but
+become exact when combined with decimals; see `CompiledField.literal_scale`.
+"""
 
 from __future__ import annotations
 

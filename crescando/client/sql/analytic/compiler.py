@@ -1,6 +1,7 @@
-"""Compiles a query's clauses into DuckDB's SQL, by an allow-list.
+"""Compiles a query's sqlglot tree into DuckDB's SQL for `query`; any clause not listed here is an error.
 
-All names are generated: ``t0`` is an extract, ``r1`` a relation and ``c2`` a column.
+All names are generated: ``t0`` is an extract (the rows fetched from one table), ``r1`` a relation and ``c2``
+a column. `scalars` compiles the expressions.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class QueryCompiler:
         self._catalog = catalog
         self._cancellation = cancellation
         self._context = CompileContext(values, Pushdown(values), self._query)
-        self._only = partial(check_args, parsed)
+        self._only = partial(check_args, parsed)  # Rejects a node's arguments other than those named.
         self._relations = (f"r{n}" for n in count())
         self._names: list[str] = []
         self._stored: dict[str, dict[str, str]] = {}

@@ -1,4 +1,8 @@
-"""The process's DuckDB instance, which can reach nothing but the extracts of each query."""
+"""Runs compiled queries in the process's DuckDB instance, which has no file or network access.
+
+A query sees only its extracts, the rows fetched from storage, as Arrow tables. Operators that DuckDB lacks
+are Python functions that call the engine's evaluator (`terms.Callback`).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Reads the rows and columns that a query needs, all at one log position."""
+"""Fetches a DuckDB query's *extracts*: the rows and columns that it needs of each table, from one state.
+
+One table is fetched by an ordinary read. Several tables, or a read that is too large, use a pin: filtered
+tables are read first, and the join keys of a small one filter the tables after it.
+"""
 
 from __future__ import annotations
 

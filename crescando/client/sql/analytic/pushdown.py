@@ -1,6 +1,8 @@
 """Decides which columns and filters storage applies before rows reach DuckDB.
 
-DuckDB still evaluates the whole query, so an extract may hold any superset of the rows that matter.
+The compiler offers each conjunct. One is pushed down if it reads a single scan and cannot fail; a filter on
+one column is also copied across equijoins. DuckDB still evaluates the whole query, so an extract (the rows
+fetched from one table) may hold any superset of the rows that matter.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ class Pushdown:
         self._values = values
         self._scans: dict[str, list[TableScan]] = {}
         self._filters: list[_Filter] = []
+        # For each column, the columns that its filters may be copied to.
         self._equals: dict[Origin, list[Origin]] = {}
 
     def add(self, scan: TableScan) -> int:

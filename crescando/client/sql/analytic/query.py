@@ -1,4 +1,7 @@
-"""Runs one query: compiles it, fetches its extracts and passes both to DuckDB."""
+"""Runs one query in DuckDB, for `select.plan_query`: compiles it, fetches its tables' rows and executes it.
+
+The work runs in its own thread while the caller waits, so that a timeout or cancellation can interrupt it.
+"""
 
 from __future__ import annotations
 

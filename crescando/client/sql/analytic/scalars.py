@@ -194,6 +194,7 @@ class ScalarCompiler(StatementTranslator):
         return Literal(self._context.now.date() if name == "current_date" else self._context.now)
 
     def _leaf(self, value: CompiledField) -> Expr:
+        """Return a uniquely named temporary column that stands for a compiled value."""
         label = value.name
         if self._leaves.setdefault(label, value) != value:
             label = next((name for name, each in self._leaves.items() if each == value), label)
@@ -236,6 +237,7 @@ class ScalarCompiler(StatementTranslator):
         return result
 
     def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[CompiledField, Term]:
+        """Type an expression over its temporary columns with the binder, and write its SQL."""
         leaves = self._leaves_of(expression)
         if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
             expression = self._adapted(expression)

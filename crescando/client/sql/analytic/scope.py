@@ -1,4 +1,4 @@
-"""The names that are visible at a point in a query, and the compiled values that they stand for."""
+"""Name resolution for the compiler: the columns, tables and WITH queries visible at a point in a query."""
 
 from __future__ import annotations
 

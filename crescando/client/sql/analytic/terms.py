@@ -169,6 +169,7 @@ class TermWriter:
         return self._bindings.call(callback, map(self.write, term.args))
 
     def _equivalent(self, term: Apply) -> str | None:
+        """Return native SQL with exactly the engine's result, or None if a callback is needed."""
         op, args, kind = term.op, term.args, term.type
         if op in COMPARISONS:
             return self._comparison(term)

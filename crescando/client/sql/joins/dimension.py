@@ -1,4 +1,8 @@
-"""The rows of a dimension, indexed by their join key."""
+"""Indexes the rows of a dimension, a small table of a shared join, so that `merge` can probe them.
+
+Each distinct join key receives a code, and the rows are grouped by code. A join that expands beyond
+`PAIRS_MAX` rows raises `UnshareableError`, and the query then runs in DuckDB.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,7 @@ class Keys:
 
     def __init__(self, column: Column) -> None:
         present = column if column.valid is None else column.keep(column.valid)
+        # Codes by offset value, if the range is small; otherwise a binary search.
         self._dense: I64 | None = None
         if column.type.is_textual:
             self._codes = dict(zip(dict.fromkeys(present.to_list()), count(), strict=False))

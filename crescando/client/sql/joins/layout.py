@@ -1,4 +1,9 @@
-"""The reads of a join for one choice of the fact, and the expressions that remain for the client."""
+"""Plans the reads of a shared join for one choice of the fact (its large table), and the client's work.
+
+Each other table, a dimension, is linked by equalities to the tables before it and has its own read. Storage
+filters and aggregates the fact, with lists of the dimensions' keys where `JoinLayout.access` finds that
+cheaper. The client evaluates whatever involves a dimension's columns.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +40,10 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING
 
 DIMENSION_ROWS_MAX = 1 << 17
-"""Rows that a dimension may have after its filter."""
+"""Rows that a dimension may have after its filter; with more, the query runs in DuckDB."""
 
 KEY_COLUMNS_MAX = 3
-"""Maximum columns in a join key, so that their codes combine into one int64."""
+"""Columns in a join key, whose codes must combine into one int64. Further equalities are not keys."""
 
 FEW_KEYS = 512
 """A list of at most this many keys is always sent with the fact's read."""
@@ -162,6 +167,7 @@ class JoinLayout:
         return with_columns(term, lambda each: self._fact_column(each) if self._is_on_fact(each) else each)
 
     def _plan_groups(self, groups: GroupClauses) -> list[Expr]:
+        """Assign aggregates of the fact to storage and the others to the client; return its terms."""
         if not all(map(tables_of, groups.keys.values())):
             raise UnshareableError
         self.keys = list(map(self._split, groups.keys.values()))
@@ -176,6 +182,7 @@ class JoinLayout:
         return [*self.keys, *self.arguments.values()]
 
     def _plan_rows(self) -> list[Expr]:
+        """Find the leading sort keys that storage can apply; return the client's terms."""
         query = self.query
         self.outputs = [self._split(term) for _, term in query.items]
         keys = [key for each in query.order_by for key in each.sort_keys(each.term)]
@@ -216,9 +223,7 @@ class JoinLayout:
         return self._dimension_reads[key].request(values)
 
     def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> FactAccess:
-        """Choose how to read the fact. Keys are sent if they are few, or far fewer than the rows they
-        exclude.
-        """
+        """Choose how to read the fact. Keys are sent if few, or far fewer than an unfiltered read's rows."""
         pushed, probed = [], []
         for link, dimension in zip(self.links, dimensions, strict=True):
             n_keys = max([0, *(len(dimension.keys[n].values) for n in link.pushable)])

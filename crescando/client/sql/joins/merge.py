@@ -1,4 +1,8 @@
-"""Joins the groups or rows of the fact to the dimensions, and builds the result."""
+"""The client's part of a shared join: joins the large table (the fact) to the small ones (the dimensions).
+
+`rounds` passes in the fact's rows (`FactRows`), or its partial aggregates by join key (`FactGroups`), which
+are regrouped by the query's own keys after the join.
+"""
 
 from __future__ import annotations
 

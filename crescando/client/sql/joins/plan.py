@@ -1,4 +1,8 @@
-"""Recognizes the queries that can be shared joins, and chooses their fact by counting rows."""
+"""Recognizes the queries that can be shared joins, and chooses their fact, the large table, by counting rows.
+
+The fact is the only table above `DIMENSION_ROWS_MAX` rows, if necessary after filters, or else the largest.
+If several stay above it, or the large one is not an inner-join table, the query runs in DuckDB.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +39,7 @@ FALLBACK_ERRORS = (
     RefusedError,
     SchemaChanged,
 )
-"""Errors after which DuckDB runs the query. It reports them in the user's terms, or never evaluates the row.
-"""
+"""Errors after which DuckDB runs the query. It reports them in the user's terms, or skips the row."""
 
 Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
 """Sends reads as one batch and waits for all of them."""
@@ -64,6 +67,7 @@ class LayoutChooser:
                     self._layouts[table] = JoinLayout(dispatcher, query, table)
         if not self._layouts:
             raise UnshareableError
+        # The layout (None: DuckDB) and when the choice expires.
         self._choice: tuple[JoinLayout | None, float] = None, 0.0
 
     @property

@@ -1,6 +1,7 @@
-"""Translates a SELECT with joins and semi joins into tables, conditions and clauses.
+"""Translates a SELECT with joins and semi joins into tables, conditions and clauses, for `plan`.
 
-Column ``c`` of table number ``n`` is named ``n.c``. Names resolve as they do on the DuckDB path.
+Inner and left joins are accepted, and [NOT] EXISTS and [NOT] IN as conjuncts of WHERE; other queries run in
+DuckDB. Column ``c`` of table number ``n`` is named ``n.c``. Names resolve as they do on the DuckDB path.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from crescando.schema import TableSchema
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
 
 TABLES_MAX = 12
-"""Planning takes time cubic in the number of tables."""
+"""Larger joins run in DuckDB, because planning takes time cubic in the number of tables."""
 
 _CLOCK = ("current_date", "current_timestamp")
 
@@ -135,6 +136,7 @@ class JoinQuery(Select):
                 self.conditions += self._conjuncts(each)
 
     def _semi_join(self, node: Node, kind: JoinKind, tested: Sequence[Node]) -> None:
+        """Add the single table of an EXISTS or IN subquery, with its conditions for a match."""
         self._check_args(node, "expressions", "distinct", "from_", "where")
         if node.key != "select" or not node.args.get("from_") or not node.expressions:
             raise UnshareableError

@@ -1,12 +1,12 @@
-"""A round executes the statements of one shared join that were submitted together.
+"""A round executes the statements of one shared join that `scheduler` has collected.
 
-It sends the reads of all their dimensions and facts as one batch, in which equal reads occur once.
+It reads their small tables (dimensions) and large table (fact) in one batch, in which equal reads occur once.
 
 Invariants:
 
 - A result uses only reads of one batch, between whose log positions lie only other reads of that batch.
-- Cached dimension rows only predict the keys that the fact's read needs. The batch reads them again, and a
-  statement whose keys were predicted wrongly is repeated.
+- Cached dimension rows only predict the keys that the fact's read needs. The batch reads them again.
+- After a gap or a wrong prediction a statement is repeated, and after `ATTEMPTS` batches it runs in DuckDB.
 """
 
 from __future__ import annotations
@@ -161,6 +161,7 @@ class JoinRound:
             self._publish([each for each in self.statements if each.outcome is not None])
 
     def _attempt(self, layout: JoinLayout) -> Steps[None]:
+        """Send one batch, and finish the statements whose reads are consecutive and suit their keys."""
         facts = self._each(lambda statement: _fact_read(layout, statement))
         reads = list(dict.fromkeys(each for statement in facts for each in statement.reads))
         requests = [each.request for each in reads]
@@ -230,6 +231,7 @@ class JoinRound:
             statement.reads.append(reads[key])
 
     def _refresh(self, reads: Sequence[_DimensionRead], sent: Sequence[Pending]) -> None:
+        """Store the dimension reads' results; a dimension is indexed again only if its rows changed."""
         for read, pending in zip(reads, sent, strict=False):
             if (error := pending.exception()) is not None:
                 read.latest = error
@@ -253,6 +255,7 @@ def _dimensions(statement: JoinStatement) -> list[Dimension]:
 
 
 def _fact_read(layout: JoinLayout, statement: JoinStatement) -> _FactRead:
+    """Choose a statement's read of the fact. After two wrong predictions, it sends no keys."""
     dimensions, (offset, limit) = _dimensions(statement), row_bounds(layout.query.bounds, statement.values)
     wanted = FACT_ROWS_MAX + 1
     if layout.can_limit and limit is not None:

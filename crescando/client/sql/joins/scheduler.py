@@ -1,4 +1,9 @@
-"""Collects a session's shared joins into rounds, and drives these without a thread per statement."""
+"""Collects a session's shared joins into rounds, and drives these without a thread per statement.
+
+Submitted statements of one plan share a round (see `rounds`). It starts when it is full, the event loop
+iteration ends, a timer fires or a caller blocks on a result. A statement that it cannot answer runs in
+DuckDB.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Aggregates over a join, each row of which stands for a group of the fact's rows.
+"""Computes a shared join's aggregates for `merge`. Each joined row stands for a group of the large table.
 
-In every function, `groups` holds the result group of each row of the join.
+Aggregates of that table merge its partial states; those of other tables weight each value by the group's row
+count, or raise `UnshareableError` if that could overflow. `groups` holds each joined row's result group.
 """
 
 from __future__ import annotations
