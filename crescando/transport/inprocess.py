@@ -115,7 +115,7 @@ class InProcessChannel(Channel):
     def _has_room_for(self, message: Any) -> bool:
         """Count an incoming message, or return False if the queue limits are exceeded.
 
-        The counts restart whenever the inbox is drained, which `_counted_since` detects.
+        The counts restart whenever the inbox is drained, which `_counted_drain` detects.
         """
         if self._counted_since != self.inbox.n_drained:
             self._counted_since = self.inbox.n_drained

@@ -69,11 +69,11 @@ class Coverage:
         """Return which pairs of an operation and a row's ring position are in scope, or None if all are."""
         if (self.overlap[:, range_indexes] == WHOLE).all():
             return None
-        coverage_of = self.overlap[self.scope[operations], range_indexes]
-        if (coverage_of == WHOLE).all():
+        covered = self.overlap[self.scope[operations], range_indexes]
+        if (covered == WHOLE).all():
             return None
-        in_scope: Mask = coverage_of == WHOLE
-        partial = (coverage_of == PART).nonzero()[0]
+        in_scope: Mask = covered == WHOLE
+        partial = (covered == PART).nonzero()[0]
         numbers = self.scope[operations[partial]]
         for number in np.unique(numbers).tolist():
             pairs = partial[numbers == number]

@@ -110,7 +110,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             self.missing, self.position = left, report.position
             counts = report.counts
             if len(fresh) < len(ranges):
-                counts = tuple(add_counts for add_counts in counts if add_counts.key_range in fresh)
+                counts = tuple(count for count in counts if count.key_range in fresh)
             self.counts = (*self.counts, *counts) if self.counts else counts
 
     def add_pages(self, pages: Sequence[Any]) -> None:

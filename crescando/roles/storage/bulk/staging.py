@@ -249,8 +249,8 @@ class LoadStaging:
         if missing is not None:
             self.n_late += 1
             self._buffer(digest, payload, is_ordered=True)
-            for on_ordered in missing.orders:
-                self._stage(on_ordered, payload)
+            for order in missing.orders:
+                self._stage(order, payload)
             return ""
         known = self._buffered.get(digest)
         if known is not None:
@@ -316,21 +316,21 @@ class LoadStaging:
         """Queue a configuration message's load steps, and return whether its sender awaits an outcome."""
         self._config, self._loads = config, config.loads
         is_awaited = False
-        for on_ordered in orders:
-            load = on_ordered.load
-            if on_ordered.kind == "repeat":
+        for order in orders:
+            load = order.load
+            if order.kind == "repeat":
                 failed = Failed(number, at, WHOLE, "repeat", (), LOAD_REPEAT)
                 self._fail(sender, failed)
                 continue
-            if on_ordered.kind in ("commit", "seal", "abort"):
+            if order.kind in ("commit", "seal", "abort"):
                 # The chunks that count are here, or the Config would have refused a commit or seal.
                 self._stop_fetching(load.id)
-            if on_ordered.kind in ("commit", "publish", "abort"):
+            if order.kind in ("commit", "publish", "abort"):
                 self._submitted.pop(load.id, None)
-            ends = on_ordered.kind in ("commit", "seal", "publish")
+            ends = order.kind in ("commit", "seal", "publish")
             is_awaited = is_awaited or ends
             scope = WHOLE if ends else ()
-            step = LoadStep(at, sender, number, scope, work_of(on_ordered))
+            step = LoadStep(at, sender, number, scope, work_of(order))
             self._put(step, LOAD_CONTROL, 0)
         return is_awaited
 
@@ -364,52 +364,46 @@ class LoadStaging:
         """List the sources: the holders named in the log entry, the current replicas, then the client."""
         sources: dict[ProcessId, None] = {}
         storages = frozenset[ProcessId]() if self._config is None else self._config.storages
-        for on_ordered in missing.orders:
-            sources.update(dict.fromkeys(each for each in on_ordered.chunk.holders if each in storages))
+        for order in missing.orders:
+            sources.update(dict.fromkeys(each for each in order.chunk.holders if each in storages))
             if self._config is not None:
-                sources.update(
-                    dict.fromkeys(sorted(self._config.holders(on_ordered.chunk.ranges) & storages))
-                )
-            if on_ordered.sender in self._clients:
-                sources[on_ordered.sender] = None
+                sources.update(dict.fromkeys(sorted(self._config.holders(order.chunk.ranges) & storages)))
+            if order.sender in self._clients:
+                sources[order.sender] = None
         sources.pop(self.me, None)
         missing.sources = deque(sources)
 
-    def _stage(self, on_ordered: _OrderedChunk, payload: bytes) -> None:
+    def _stage(self, order: _OrderedChunk, payload: bytes) -> None:
         """Queue a chunk for the engine, and pass it to any range transfer that is waiting for it."""
-        for late in [each for each in self._late if each[0] is on_ordered]:
+        for late in [each for each in self._late if each[0] is order]:
             self._late.remove(late)
-            late[1].content = LateChunk(
-                on_ordered.chunk, on_ordered.sender, on_ordered.number, on_ordered.position, payload
-            )
+            late[1].content = LateChunk(order.chunk, order.sender, order.number, order.position, payload)
         step = step_of(
-            on_ordered.chunk,
-            on_ordered.sender,
-            on_ordered.number,
-            on_ordered.position,
-            on_ordered.scope,
+            order.chunk,
+            order.sender,
+            order.number,
+            order.position,
+            order.scope,
             payload,
         )
         if isinstance(step, Failed):
-            self._fail(on_ordered.sender, step)
+            self._fail(order.sender, step)
         else:
             self._put(step, STAGING, len(payload))
 
     def _stop_fetching(self, load: LoadId) -> None:
         """Stop fetching the chunks of a load that is committed, sealed or aborted."""
         for digest, missing in list(self._missing.items()):
-            dropped = [on_ordered for on_ordered in missing.orders if on_ordered.chunk.load == load]
-            missing.orders = [on_ordered for on_ordered in missing.orders if on_ordered.chunk.load != load]
-            for on_ordered in dropped:
-                for late in [each for each in self._late if each[0] is on_ordered]:
+            dropped = [order for order in missing.orders if order.chunk.load == load]
+            missing.orders = [order for order in missing.orders if order.chunk.load != load]
+            for order in dropped:
+                for late in [each for each in self._late if each[0] is order]:
                     self._late.remove(late)
-                    late[1].content = LateChunk(
-                        on_ordered.chunk, on_ordered.sender, on_ordered.number, on_ordered.position, b""
-                    )
+                    late[1].content = LateChunk(order.chunk, order.sender, order.number, order.position, b"")
                 reason = f"{LOAD_GONE}: {load}"
                 self._fail(
-                    on_ordered.sender,
-                    Failed(on_ordered.number, on_ordered.position, on_ordered.scope, "load", (), reason),
+                    order.sender,
+                    Failed(order.number, order.position, order.scope, "load", (), reason),
                 )
             if not missing.orders:
                 del self._missing[digest]
@@ -420,10 +414,10 @@ class LoadStaging:
         """Return the chunks that a snapshot of `scope` at the current log position would lack."""
         found = []
         for missing in self._missing.values():
-            for on_ordered in missing.orders:
-                if common(on_ordered.chunk.ranges, scope):
-                    late = PendingChunk(on_ordered.chunk.digest)
-                    self._late.append((on_ordered, late))
+            for order in missing.orders:
+                if common(order.chunk.ranges, scope):
+                    late = PendingChunk(order.chunk.digest)
+                    self._late.append((order, late))
                     found.append(late)
         return found
 
@@ -488,8 +482,7 @@ class LoadStaging:
             each
             for each in self._missing.values()
             if any(
-                on_ordered.chunk.load == load.id and _attempt_of(on_ordered.chunk) in chosen
-                for on_ordered in each.orders
+                order.chunk.load == load.id and _attempt_of(order.chunk) in chosen for order in each.orders
             )
         ]
         n_lost = sum(each.is_lost for each in missing)
