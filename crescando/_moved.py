@@ -366,6 +366,7 @@ RENAMED: dict[str, str] = {
     ),
     "client.execution.inserts": "PARTS=PARTS_PER_PASS PIECE_BYTES=PART_BYTES",
     "client.execution.unread": "Write=UnreadWrite failure=describe_failure",
+    "client.expressions.expression": "Membership=InList",
     "client.expressions.parameters": (
         "filled=fill_slot gather=list_values settle=type_constant settle_list=type_list"
     ),

@@ -31,8 +31,8 @@ from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.type_names import read_type
-from crescando.client.futures.workers import Workers
-from crescando.client.sql.tokens import Cursor, Scanner
+from crescando.client.futures.workers import WorkerPool
+from crescando.client.sql.tokens import Scanner, TokenCursor
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
@@ -262,7 +262,7 @@ def _type(kind: DataType | str) -> DataType:
     if isinstance(kind, DataType):
         return kind
     try:
-        cursor = Cursor(str(kind), Scanner(str(kind)).tokens)
+        cursor = TokenCursor(str(kind), Scanner(str(kind)).tokens)
         found = read_type(cursor)
         if cursor.peek().kind != "end":
             raise cursor.error()
@@ -312,7 +312,7 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
 
 def _prefetched(batches: Iterator[RowBatch]) -> Generator[RowBatch, None, None]:
     """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
-    reader = Workers(1, "crescando-file")
+    reader = WorkerPool(1, "crescando-file")
 
     def read_next() -> Future[RowBatch | None]:
         future: Future[RowBatch | None] = Future()

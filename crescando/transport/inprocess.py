@@ -37,13 +37,13 @@ class _Inbox:
         Schedules a delivery; call it before appending to an empty inbox.
     """
 
-    __slots__ = ("_has_events", "arrived", "endpoint", "n_drained", "schedule")
+    __slots__ = ("_has_events", "arrived", "endpoint", "n_drains", "schedule")
 
     def __init__(self, endpoint: Endpoint, scheduler: Scheduler) -> None:
         self.endpoint: Endpoint | None = endpoint
         self.schedule: Callable[[], object] = partial(scheduler.call_soon, self._deliver)
         self.arrived: list[tuple[InProcessChannel, Any]] = []
-        self.n_drained = 0
+        self.n_drains = 0
         self._has_events = False
 
     def post_event(self, channel: InProcessChannel, event: object) -> None:
@@ -56,7 +56,7 @@ class _Inbox:
     def _deliver(self) -> None:
         # Later arrivals wait for the next delivery, so that other processes are not starved.
         arrived, self.arrived = self.arrived, []
-        self.n_drained += 1
+        self.n_drains += 1
         if self._has_events:
             self._has_events = False
             self._deliver_one_by_one(arrived)
@@ -86,7 +86,7 @@ class InProcessChannel(Channel):
         self._owner = owner
         self._other: InProcessChannel | None = None
         self._n_queued = self._queued_bytes = self._largest = 0
-        self._counted_since = 0
+        self._counted_drain = 0
         self._is_open = True
 
     def open(self, other: InProcessChannel) -> None:
@@ -117,8 +117,8 @@ class InProcessChannel(Channel):
 
         The counts restart whenever the inbox is drained, which `_counted_drain` detects.
         """
-        if self._counted_since != self.inbox.n_drained:
-            self._counted_since = self.inbox.n_drained
+        if self._counted_drain != self.inbox.n_drains:
+            self._counted_drain = self.inbox.n_drains
             self._n_queued = self._queued_bytes = self._largest = 0
         # The largest message is exempt, so that one of any size can pass.
         if self._n_queued >= QUEUE_MAX or self._queued_bytes > QUEUE_BYTES + self._largest:

@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal
 from crescando.demo.workload import TIME_FORMAT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError
 from crescando.schema import TableSchema
@@ -80,7 +80,7 @@ def sql(expression: object, values: list[Any]) -> str:
         case Literal():
             values.append(plain(expression.value))
             return "?"
-        case Membership():
+        case InList():
             assert isinstance(expression.values, tuple)
             values.extend(expression.values)
             return f"({sql(expression.term, values)} IN ({', '.join('?' * len(expression.values))}))"

@@ -41,8 +41,8 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Identifier,
+    InList,
     Literal,
-    Membership,
     Placeholder,
     resolve,
 )
@@ -289,7 +289,7 @@ class Binder:
                 return _Untyped(expression.value, expression)
             case Placeholder():
                 return _Untyped(self._scalar(expression), expression)
-            case Membership():
+            case InList():
                 return self._membership(expression)
             case Aliased():
                 return self._bind(expression.term)
@@ -311,7 +311,7 @@ class Binder:
             raise TypeMismatchError(f"{placeholder!r} is bound to a list, which only IN and isin() take")
         return value
 
-    def _membership(self, expression: Membership) -> Term:
+    def _membership(self, expression: InList) -> Term:
         source = expression.values
         listed = list_values(source, self._values)
         with self._decimal_context(expression):

@@ -19,8 +19,8 @@ from crescando.client.expressions.expression import (
     Call,
     ColumnName,
     Expr,
+    InList,
     Literal,
-    Membership,
     Ordering,
     Placeholder,
     lit,
@@ -147,7 +147,7 @@ def _expression_key(expression: Any, constants: list[Value]) -> Hashable:
         return (kind, expression.key)
     if kind is Aliased:
         return (kind, expression.name, _expression_key(expression.term, constants))
-    if kind is Membership:
+    if kind is InList:
         term, listed = _expression_key(expression.term, constants), expression.values
         if isinstance(listed, Placeholder):
             return (kind, term, listed.key)
@@ -187,10 +187,10 @@ class _ConstantReplacer:
                 return Call(expression.op, args, expression.target)
             case Literal():
                 return self._next()
-            case Membership():
+            case InList():
                 term = self.replace(expression.term)
                 is_bound_later = isinstance(expression.values, Placeholder)
-                return Membership(term, expression.values if is_bound_later else self._next())
+                return InList(term, expression.values if is_bound_later else self._next())
             case Aliased():
                 return self.replace(expression.term)
         return expression

@@ -173,12 +173,12 @@ class Expr:
             Constants, or a `param` to be bound to a list. None means NULL. An empty list matches no row.
         """
         if isinstance(values, Placeholder):
-            return Membership(self, values)
+            return InList(self, values)
         if isinstance(values, (str, bytes)) or not isinstance(values, Iterable):
             raise TypeMismatchError(
                 f"isin() takes a list of values, not {values!r}; write isin([{values!r}])"
             )
-        return Membership(self, tuple(_list_item(value) for value in values))
+        return InList(self, tuple(_list_item(value) for value in values))
 
     def between(self, low: Operand, high: Operand) -> Expr:
         """Test ``low <= self <= high``, both ends included."""
@@ -385,7 +385,7 @@ class Call(Expr):
         return f"{self.op}({', '.join(map(repr, self.args))})"
 
 
-class Membership(Expr):
+class InList(Expr):
     """A value's membership in a list of constants."""
 
     __slots__ = ("term", "values")

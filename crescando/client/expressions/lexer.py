@@ -188,7 +188,7 @@ def syntax_error(text: str, token: Token, hint: str = "") -> SqlError:
     return SqlError(f"syntax error {where}" + (hint and f": {hint}"), text, token.start)
 
 
-class Cursor:
+class TokenCursor:
     """Reads tokens from left to right. It never moves past the last one."""
 
     def __init__(self, text: str, tokens: list[Token]) -> None:

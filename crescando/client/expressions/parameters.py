@@ -36,7 +36,7 @@ from crescando.client.data.constant import (
     units_of,
 )
 from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import Expr, Membership, Placeholder
+from crescando.client.expressions.expression import Expr, InList, Placeholder
 from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 
@@ -333,7 +333,7 @@ def _collect(expression: Expr, found: dict[int | str, None]) -> None:
         found[expression.key] = None
     for child in expression.children():
         _collect(child, found)
-    if isinstance(expression, Membership):
+    if isinstance(expression, InList):
         listed = (expression.values,) if isinstance(expression.values, Placeholder) else expression.values
         for each in listed:
             if isinstance(each, Placeholder):

@@ -20,8 +20,8 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Identifier,
+    InList,
     Literal,
-    Membership,
     Placeholder,
     resolve,
 )
@@ -169,7 +169,7 @@ def _substituted(expression: Expr, values: Mapping[int | str, Any]) -> Expr:
             return Call(
                 expression.op, tuple(_substituted(arg, values) for arg in expression.args), expression.target
             )
-        case Membership():
+        case InList():
             source = expression.values
             listed = (
                 values[source.key]

@@ -18,8 +18,8 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Identifier,
+    InList,
     Literal,
-    Membership,
     Placeholder,
     call,
     connect,
@@ -252,10 +252,10 @@ class Translator:
             listed = self.expression(field)
             if not isinstance(listed, Placeholder):
                 raise self._error(field, "IN takes a list in parentheses, or one parameter bound to a list")
-            return Membership(tested, listed)
+            return InList(tested, listed)
         items: list[Node] = list(node.args.get("expressions") or ())
         if len(items) == 1 and isinstance(items[0].meta.get("value"), tuple):
-            return Membership(tested, items[0].meta["value"])
+            return InList(tested, items[0].meta["value"])
         constants: list[Any] = []
         others: list[Expr] = []
         for item in map(self.expression, items):
@@ -264,7 +264,7 @@ class Translator:
             else:
                 others.append(call("=", tested, item))
         if constants or not others:
-            others.insert(0, Membership(tested, tuple(constants)))
+            others.insert(0, InList(tested, tuple(constants)))
         return connect("or", *others)
 
     # Values.

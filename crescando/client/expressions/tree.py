@@ -18,7 +18,7 @@ from typing import Any
 
 from crescando.client.expressions.expression import Placeholder
 from crescando.client.expressions.grammar import RESERVED, check, nesting_error, unexpected
-from crescando.client.expressions.lexer import KEYWORDS, Cursor, Lexer, Token, syntax_error, unquoted
+from crescando.client.expressions.lexer import KEYWORDS, Lexer, Token, TokenCursor, syntax_error, unquoted
 from crescando.client.expressions.precedence import grouped
 from crescando.client.expressions.syntax import rewritten
 from crescando.client.expressions.type_names import read_type
@@ -97,7 +97,9 @@ class TreeBuilder:
         self._is_statement = is_statement
         self._item_sources = check(self._text, tokens, is_statement=is_statement)
         self._token_at = {token.start: token for token in tokens}
-        self._cursor = Cursor(self._text, grouped(self._text, rewritten(tokens), is_statement=is_statement))
+        self._cursor = TokenCursor(
+            self._text, grouped(self._text, rewritten(tokens), is_statement=is_statement)
+        )
 
     def tree(self) -> Node:
         """Parse the tokens, or raise `SqlError`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.client.expressions.lexer import Cursor
+from crescando.client.expressions.lexer import TokenCursor
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -26,7 +26,7 @@ _SPELLINGS = {
 _TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
 
 
-def read_type(cursor: Cursor) -> DataType:
+def read_type(cursor: TokenCursor) -> DataType:
     """Consume a type name with its arguments."""
     token = cursor.peek()
     word = token.text.lower()

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-class Workers:
+class WorkerPool:
     """Runs functions in submission order, in up to `size` threads. It is thread-safe."""
 
     def __init__(self, size: int, name: str, *, is_daemon: bool = False) -> None:
@@ -57,5 +57,5 @@ class Workers:
 async def in_thread(function: Callable[[], T]) -> T:
     """Like `asyncio.to_thread`, but also available after the main thread has returned."""
     future: Future[T] = Future()
-    Workers(1, "crescando-call").submit(future, function)
+    WorkerPool(1, "crescando-call").submit(future, function)
     return await asyncio.wrap_future(future)

@@ -13,7 +13,7 @@ from dataclasses import replace
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, Placeholder
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Placeholder
 from crescando.client.expressions.functions import all_of, any_of
 from crescando.client.sql.plans import Binding, ParamValues
 from crescando.client.sql.writes import WriteScope
@@ -95,8 +95,8 @@ class ConflictUpdate:
                 *others, last = (Placeholder(_key(term.name, index)).cast(kind) for index in range(width))
                 branches = [each for pair in zip(matches, others, strict=False) for each in pair]
                 return Call("case", (*branches, last)) if others else last
-            if isinstance(term, Membership):
-                return Membership(bound(term.term), term.values)
+            if isinstance(term, InList):
+                return InList(bound(term.term), term.values)
             return (
                 Call(term.op, tuple(map(bound, term.args)), term.target) if isinstance(term, Call) else term
             )

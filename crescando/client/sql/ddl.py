@@ -15,7 +15,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.constant import to_stored
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Cursor, number, unquoted
+from crescando.client.expressions.lexer import TokenCursor, number, unquoted
 from crescando.client.expressions.type_names import read_type, type_name
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.parsing import parse, quote_name
@@ -53,7 +53,7 @@ _CONSTRAINTS = {
 def plan_ddl(context: PlanContext) -> SqlPlan:
     """Plan a CREATE, DROP or ALTER statement."""
     assert context.parsed.ddl is not None
-    cursor = Cursor(context.parsed.text, context.parsed.ddl)
+    cursor = TokenCursor(context.parsed.text, context.parsed.ddl)
     verb = cursor.take().text.upper()
     if not cursor.accept("table"):
         if cursor.peek().kind != "word":
@@ -68,7 +68,7 @@ def plan_ddl(context: PlanContext) -> SqlPlan:
     return plan
 
 
-def _unexpected(cursor: Cursor) -> SqlError:
+def _unexpected(cursor: TokenCursor) -> SqlError:
     word = cursor.peek().text.lower()
     if word in _CONSTRAINTS:
         return cursor.unsupported(*_CONSTRAINTS[word])
@@ -81,7 +81,7 @@ def _unexpected(cursor: Cursor) -> SqlError:
     return cursor.error()
 
 
-def _name(cursor: Cursor) -> ColumnName:
+def _name(cursor: TokenCursor) -> ColumnName:
     token = cursor.peek()
     if token.kind not in ("word", "quoted"):
         raise cursor.error("expected a name")
@@ -92,14 +92,14 @@ def _name(cursor: Cursor) -> ColumnName:
     return (Identifier if token.kind == "word" else ColumnName)(unquoted(cursor.take()))
 
 
-def _names(cursor: Cursor) -> list[ColumnName]:
+def _names(cursor: TokenCursor) -> list[ColumnName]:
     names = [_name(cursor)]
     while cursor.accept(","):
         names.append(_name(cursor))
     return names
 
 
-def _is_constraint(cursor: Cursor) -> bool:
+def _is_constraint(cursor: TokenCursor) -> bool:
     if cursor.peek().is_word("check", "unique"):
         return cursor.peek(1).text.lower() in ("(", "key")
     return cursor.peek().is_word("constraint", "like") or cursor.peek(1).is_word("key")
@@ -110,7 +110,7 @@ class _Create(SqlPlan):
 
     is_write = True
 
-    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: TokenCursor) -> None:
         super().__init__(context)
         self._context = context
         self._may_exist = cursor.accept("if not exists")
@@ -131,7 +131,7 @@ class _Create(SqlPlan):
         if cursor.accept("partition by"):
             self._partition(cursor)
 
-    def _element(self, cursor: Cursor) -> None:
+    def _element(self, cursor: TokenCursor) -> None:
         if _is_constraint(cursor):
             if cursor.accept("constraint"):
                 _name(cursor)
@@ -156,12 +156,12 @@ class _Create(SqlPlan):
             ColumnDef(resolve(name, [each.name for each in self._columns]), kind, is_nullable)
         )
 
-    def _accept_key(self, cursor: Cursor) -> bool:
+    def _accept_key(self, cursor: TokenCursor) -> bool:
         if self._key and cursor.peek().is_word("primary"):
             raise cursor.error("a table has one primary key; write PRIMARY KEY (a, b) for several columns")
         return cursor.accept("primary key")
 
-    def _partition(self, cursor: Cursor) -> None:
+    def _partition(self, cursor: TokenCursor) -> None:
         is_range = cursor.accept("range")
         if not is_range and not cursor.accept("hash"):
             raise cursor.unsupported(f"PARTITION BY {cursor.peek().text.upper()}", "use HASH or RANGE")
@@ -241,7 +241,7 @@ def _fill(run: StatementRun, table: str, answer: Answer) -> None:
 class _Drop(SqlPlan):
     is_write = True
 
-    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: TokenCursor) -> None:
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._tables = _names(cursor)
@@ -269,7 +269,7 @@ class _Drop(SqlPlan):
 class _Alter(SqlPlan):
     is_write = True
 
-    def __init__(self, context: PlanContext, cursor: Cursor) -> None:
+    def __init__(self, context: PlanContext, cursor: TokenCursor) -> None:
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._table = _name(cursor)

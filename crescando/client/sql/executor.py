@@ -27,7 +27,7 @@ from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
-from crescando.client.futures.workers import Workers
+from crescando.client.futures.workers import WorkerPool
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
@@ -135,8 +135,8 @@ class Executor:
         self._queued: dict[Future[Any], StatementRun] = {}
         self._reading: dict[Future[Any], StatementRun] = {}
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
-        self._queue = Workers(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
-        self._readers = Workers(READERS, "crescando-sql-read", is_daemon=True)
+        self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
+        self._readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
         self._joins = JoinScheduler(dispatcher.home)
         self._is_closed = False
 
@@ -379,7 +379,7 @@ class Executor:
     def _defer(
         self,
         dispatcher: Dispatcher,
-        pool: Workers,
+        pool: WorkerPool,
         pending: dict[Future[Any], StatementRun],
         action: Callable[[StatementRun], Any],
     ) -> StatementHandle:

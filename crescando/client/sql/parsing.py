@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Cursor, Token
+from crescando.client.expressions.lexer import Token, TokenCursor
 from crescando.client.expressions.tree import UNRESERVED, Parsed, TreeBuilder
 from crescando.client.sql.tokens import Scanner, is_complete, split_statements
 from crescando.errors import SqlError
@@ -39,7 +39,7 @@ def parse(text: str) -> Parsed:
     if not isinstance(text, str):
         raise SqlError(f"a statement must be a str, not {type(text).__name__}")
     scanner = Scanner(text)
-    cursor, keys, ddl = Cursor(text, scanner.tokens), tuple(scanner.keys), None
+    cursor, keys, ddl = TokenCursor(text, scanner.tokens), tuple(scanner.keys), None
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
     is_explain = cursor.accept("explain query plan") or cursor.accept("explain")
@@ -71,7 +71,7 @@ def quote_name(name: str) -> str:
     return name if is_plain else '"' + name.replace('"', '""') + '"'
 
 
-def _skip_to_query(cursor: Cursor) -> bool:
+def _skip_to_query(cursor: TokenCursor) -> bool:
     depth = 0
     while (token := cursor.take()).kind != "end":
         depth += (token.text == "(") - (token.text == ")")

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.constant import physical, units_of
-from crescando.client.expressions.expression import Expr, Literal, Membership, call
+from crescando.client.expressions.expression import Expr, InList, Literal, call
 from crescando.client.expressions.functions import all_of, any_of, concat, when
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
@@ -74,7 +74,7 @@ def _member(columns: Sequence[_KeyColumn], rows: Sequence[Row], *, has_unknown: 
     if not rows:
         return Literal(False)
     if len(columns) == 1:
-        return Membership(columns[0].term, tuple(x for (x,) in rows))
+        return InList(columns[0].term, tuple(x for (x,) in rows))
     counts = [len(set(values)) for values in zip(*rows, strict=True)]
     if min(counts) > _BRANCHES_MAX and all(each.key_type for each in columns):
         return _by_key(columns, rows, has_unknown)
@@ -102,7 +102,7 @@ def _by_key(columns: Sequence[_KeyColumn], rows: Sequence[Row], has_unknown: boo
     kinds = [each.key_type for each in columns if each.key_type]
     parts = [x for each, kind in zip(columns, kinds, strict=True) for x in (_key_term(each.term, kind), ",")]
     keys = tuple("".join(f"{x}," for x in map(_key_value, row, kinds)) for row in rows if None not in row)
-    found = [Membership(concat(*parts), keys).is_true()]
+    found = [InList(concat(*parts), keys).is_true()]
     # Where either side is NULL, a match of the other columns makes the result unknown.
     for at, column in enumerate(columns if has_unknown else ()):
         nulls = [row for row in rows if row[at] is None]

@@ -28,8 +28,8 @@ from crescando.client.expressions.expression import (
     Call,
     ColumnName,
     Expr,
+    InList,
     Literal,
-    Membership,
     Ordering,
     Placeholder,
     call,
@@ -263,8 +263,8 @@ class GroupClauses:
             return term
         if name in self.keys:
             return ColumnName(name)
-        if isinstance(term, Membership):
-            return Membership(self._over_groups(term.term, select), term.values)
+        if isinstance(term, InList):
+            return InList(self._over_groups(term.term, select), term.values)
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
             if not key or any(repr(ColumnName(each)) not in self.keys for each in key):

@@ -6,10 +6,19 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from crescando.client.expressions.lexer import NUMBER, PARAMETER, SPACE, STRING, TYPED, Cursor, Lexer, Token
+from crescando.client.expressions.lexer import (
+    NUMBER,
+    PARAMETER,
+    SPACE,
+    STRING,
+    TYPED,
+    Lexer,
+    Token,
+    TokenCursor,
+)
 from crescando.errors import SqlError
 
-__all__ = ["LENGTH_MAX", "TOKENS_MAX", "Cursor", "Scanner", "is_complete", "split_statements"]
+__all__ = ["LENGTH_MAX", "TOKENS_MAX", "Scanner", "TokenCursor", "is_complete", "split_statements"]
 
 LENGTH_MAX = 16 << 20
 """Characters of one statement; more raise `SqlError`."""

@@ -29,18 +29,18 @@ def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
     if len(columns[0]) == 0:
         none = np.zeros(0, np.int64)
         return none, none
-    number, span = _rebase(columns[0])
+    ids, span = _rebase(columns[0])
     for column in columns[1:]:
         codes, width = _rebase(column)
         if span * width > _SPAN_MAX:
-            first, number = _densify(number, span)
+            first, ids = _densify(ids, span)
             span = len(first)
         if span * width > _SPAN_MAX:
             first, codes = _densify(codes, width)
             width = len(first)
-        number = number * width + codes
+        ids = ids * width + codes
         span *= width
-    return _densify(number, span)
+    return _densify(ids, span)
 
 
 def _rebase(column: I64) -> tuple[I64, int]:
@@ -52,15 +52,15 @@ def _rebase(column: I64) -> tuple[I64, int]:
     return column - low, high - low + 1
 
 
-def _densify(number: I64, span: int) -> tuple[I64, I64]:
+def _densify(ids: I64, span: int) -> tuple[I64, I64]:
     """Factorise one column of values below `span`, by a lookup table or, if it is sparse, by sorting."""
-    n = len(number)
+    n = len(ids)
     if span > 16 * n + 1024:
-        _, first, dense = np.unique(number, return_index=True, return_inverse=True)
+        _, first, dense = np.unique(ids, return_index=True, return_inverse=True)
         return first, dense
     seen = np.zeros(span, np.bool_)
-    seen[number] = True
-    dense = (np.cumsum(seen) - 1)[number]
+    seen[ids] = True
+    dense = (np.cumsum(seen) - 1)[ids]
     first = np.empty(int(np.count_nonzero(seen)), np.int64)
     # Assign in reverse: the last assignment wins, so each group gets its first row.
     first[dense[::-1]] = np.arange(n - 1, -1, -1)

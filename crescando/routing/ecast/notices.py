@@ -21,18 +21,18 @@ C = TypeVar("C", bound=Config)
 
 
 def exceptions_of(
-    refused: Mapping[int, str], lost: Iterable[int], *, reported: int, upto: int
+    refused: Mapping[int, str], lost: Iterable[int], *, acknowledged_upto: int, upto: int
 ) -> tuple[NotStable, ...]:
     """Return a sender's refused and lost messages above `reported`; lost ones only up to `upto`."""
     found = [
         NotStable(number, Verdict.REFUSED.value, reason)
         for number, reason in sorted(refused.items())
-        if reported < number
+        if acknowledged_upto < number
     ]
     found += [
         NotStable(number, Verdict.LOST.value, "every owner of a range failed")
         for number in sorted(lost)
-        if reported < number <= upto
+        if acknowledged_upto < number <= upto
     ]
     return tuple(found)
 
@@ -52,12 +52,14 @@ def stable_notices(
     notices: list[tuple[ProcessId, Stable]] = []
     for sender in senders:
         upto = window.stable_of(sender, mseq.learned_of(sender))
-        reported = acknowledged.get(sender, 0)
+        acknowledged_upto = acknowledged.get(sender, 0)
         refused, lost = mseq.refused.get(sender), window.lost.get(sender)
         exceptions: tuple[NotStable, ...] = ()
         if refused or lost:
-            exceptions = exceptions_of(refused or {}, lost or (), reported=reported, upto=upto)
-        if upto > reported or exceptions or sender in mseq.departed:
+            exceptions = exceptions_of(
+                refused or {}, lost or (), acknowledged_upto=acknowledged_upto, upto=upto
+            )
+        if upto > acknowledged_upto or exceptions or sender in mseq.departed:
             notices.append((sender, Stable(upto, exceptions, credit)))
     return notices
 

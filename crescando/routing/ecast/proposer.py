@@ -51,7 +51,7 @@ class _Draft(msgspec.Struct):
 
     messages: int
     n_bytes: int
-    taken: list[Submission] = []
+    submissions: list[Submission] = []
     data_bytes: int = 0
     config_bytes: int = 0
     is_full: bool = False
@@ -80,18 +80,18 @@ class Proposer(Generic[C]):
         self._ready_messages = 0
         self._ready_bytes = 0
         self._owes_turn = False  # Whether the backlogged senders were crowded out of the last batch.
-        self._taken: dict[ProcessId, int] = {}
+        self._last_accepted: dict[ProcessId, int] = {}
         self._open: deque[tuple[int, int]] = deque()
         """The data bytes and configuration bytes of each open proposal, oldest first."""
         self._open_data = self._open_config = 0
         for batch in broadcast.open_values():
             self._count_open(*_sizes(batch))
             for submission in batch.submissions:
-                self._taken[submission.sender] = submission.last
+                self._last_accepted[submission.sender] = submission.last
 
-    def taken(self, sender: ProcessId) -> int:
+    def last_accepted(self, sender: ProcessId) -> int:
         """Return the number of a sender's last queued or proposed message, or 0."""
-        return self._taken.get(sender, 0)
+        return self._last_accepted.get(sender, 0)
 
     @property
     def blocked(self) -> frozenset[ProcessId]:
@@ -140,7 +140,7 @@ class Proposer(Generic[C]):
                 return False
         elif queue.config_bytes > 2 * CONFIG_CREDIT_BYTES:
             return False
-        self._taken[sender] = submission.last
+        self._last_accepted[sender] = submission.last
         queue.waiting.append(submission)
         self._count(sender, queue, submission, 1)
         if len(queue.waiting) == 1:
@@ -149,7 +149,7 @@ class Proposer(Generic[C]):
 
     def forget(self, sender: ProcessId) -> None:
         """Drop a sender's queued messages, which are void or will be sent again."""
-        self._taken.pop(sender, None)
+        self._last_accepted.pop(sender, None)
         queue = self._queues.pop(sender, None)
         if queue is None:
             return
@@ -188,9 +188,9 @@ class Proposer(Generic[C]):
         proposed = False
         while self._should_propose() and self.broadcast.can_propose():
             draft = self._draft(window)
-            if not draft.taken:
+            if not draft.submissions:
                 break
-            instance = self.broadcast.propose(InstanceBatch(tuple(draft.taken)))
+            instance = self.broadcast.propose(InstanceBatch(tuple(draft.submissions)))
             if self.first_proposed is None:
                 self.first_proposed = instance
             self._count_open(draft.data_bytes, draft.config_bytes)
@@ -233,9 +233,9 @@ class Proposer(Generic[C]):
                 self._fill(self._backlogged, draft, turns=1)
             self._fill(self._new_senders, draft)
             if self._backlogged:
-                before = len(draft.taken)
+                before = len(draft.submissions)
                 self._fill(self._backlogged, draft)
-                self._owes_turn = had_backlog and not self._owes_turn and len(draft.taken) == before
+                self._owes_turn = had_backlog and not self._owes_turn and len(draft.submissions) == before
             else:
                 self._owes_turn = False
         return draft
@@ -275,7 +275,7 @@ class Proposer(Generic[C]):
                     self._count(sender, queue, rest, 1)
                 self._enqueue(sender, queue.waiting[0], self._backlogged)
             n_bytes, config_bytes = part.n_bytes, part.config_bytes
-            draft.taken.append(part)
+            draft.submissions.append(part)
             draft.messages -= n
             draft.n_bytes -= n_bytes
             draft.data_bytes += n_bytes - config_bytes
@@ -290,7 +290,7 @@ class Proposer(Generic[C]):
             messages = min(messages, max(1, self.limits.batch_messages // TURNS_PER_BATCH))
             n_bytes = min(n_bytes, self.limits.batch_bytes // TURNS_PER_BATCH)
         n = min(messages, head.n_fitting(n_bytes))
-        if n == 0 and draft.messages and (not draft.taken or head.n_fitting(draft.n_bytes)):
+        if n == 0 and draft.messages and (not draft.submissions or head.n_fitting(draft.n_bytes)):
             # A single message may exceed a turn, or a batch that is otherwise empty.
             return 1
         return n

@@ -320,7 +320,7 @@ class Router(Generic[C]):
 
     def _taken(self, sender: ProcessId) -> int:
         """Return a sender's last number that is queued, proposed or learned."""
-        return max(self.proposer.taken(sender), self.mseq.learned_of(sender))
+        return max(self.proposer.last_accepted(sender), self.mseq.learned_of(sender))
 
     def _on_route(self, peer: ProcessId, submission: Submission) -> None:
         """Queue a submission's new messages. After a gap, ask for a resend; on invalid input, disconnect."""

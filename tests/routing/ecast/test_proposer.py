@@ -259,7 +259,7 @@ def test_a_forgotten_sender_leaves_nothing_behind() -> None:
 
     assert line.proposer.n_bytes == 0
     assert line.proposer.blocked == frozenset()
-    assert line.proposer.taken(CLIENT) == 0
+    assert line.proposer.last_accepted(CLIENT) == 0
     line.put(of(write(1, FAST)))
     assert numbers(line.batches(1), CLIENT) == [1]
 
@@ -315,7 +315,11 @@ def test_a_new_leadership_counts_what_it_proposes_again() -> None:
 
     proposer: Proposer[Rubberband] = Proposer(line.order, line.limits)
 
-    assert (proposer.taken(CLIENT), proposer.taken(U0), proposer.taken(OTHER)) == (2, 1, 0)
+    assert (proposer.last_accepted(CLIENT), proposer.last_accepted(U0), proposer.last_accepted(OTHER)) == (
+        2,
+        1,
+        0,
+    )
     data, config = proposer.open_bytes
     assert data == of(write(1), write(2)).n_bytes
     assert config == of(configure(1, Suspect(S2), sender=U0)).n_bytes

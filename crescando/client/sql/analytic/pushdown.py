@@ -14,8 +14,8 @@ from crescando.client.expressions.expression import (
     Call,
     ColumnName,
     Expr,
+    InList,
     Literal,
-    Membership,
     Placeholder,
     connect,
 )
@@ -130,9 +130,9 @@ class Pushdown:
                 return ColumnName(columns[expression.name])
             case Placeholder():
                 return Literal(self._values[expression.key])
-            case Membership():
+            case InList():
                 listed = list_values(expression.values, self._values)
-                return Membership(self._rewritten(expression.term, columns), listed)
+                return InList(self._rewritten(expression.term, columns), listed)
             case Call():
                 args = tuple(self._rewritten(arg, columns) for arg in expression.args)
                 return Call(expression.op, args, expression.target)

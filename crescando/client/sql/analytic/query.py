@@ -20,7 +20,7 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.parameters import bindings
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import checked_timeout
-from crescando.client.futures.workers import Workers
+from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Program, QueryCompiler
@@ -53,7 +53,7 @@ class _QueryThreads:
                 ReadCancelledError("the query was cancelled, because the program is ending")
             )
         else:
-            Workers(1, "crescando-query", is_daemon=True).submit(outcome, function)
+            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, function)
         return outcome
 
     def _stop(self) -> None:

@@ -15,7 +15,7 @@ from typing import cast
 from crescando.client.binder.bind import Binder
 from crescando.client.data.constant import Constant
 from crescando.client.expressions.exact import SCALE_MAX, compared
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership, Placeholder
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
 from crescando.client.expressions.translate import Node
@@ -219,8 +219,8 @@ class ScalarCompiler(StatementTranslator):
             if _adapts(value) and value.constant is not UNBOUND:
                 return Literal(cast(Constant, value.constant))
             return self._leaf(value.exact() if is_exact else value)
-        if isinstance(expression, Membership):
-            return Membership(self._adapted(expression.term), expression.values)
+        if isinstance(expression, InList):
+            return InList(self._adapted(expression.term), expression.values)
         if not isinstance(expression, Call):
             return expression
         op, args = expression.op, expression.args

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, call
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, call
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.scope import find
 from crescando.client.sql.plans import PlanContext
@@ -235,8 +235,8 @@ def with_columns(term: Expr, replace: Callable[[ColumnName], Expr]) -> Expr:
     """Return an expression with its column references replaced."""
     if isinstance(term, ColumnName):
         return replace(term)
-    if isinstance(term, Membership):
-        return Membership(with_columns(term.term, replace), term.values)
+    if isinstance(term, InList):
+        return InList(with_columns(term.term, replace), term.values)
     if isinstance(term, Call):
         return Call(term.op, tuple(with_columns(arg, replace) for arg in term.args), term.target)
     return term

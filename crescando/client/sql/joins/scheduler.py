@@ -22,7 +22,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, block, wait
-from crescando.client.futures.workers import Workers
+from crescando.client.futures.workers import WorkerPool
 from crescando.client.sql.joins.plan import FALLBACK_ERRORS, LayoutChooser, SharedJoin
 from crescando.client.sql.joins.rounds import DimensionCache, JoinRound, JoinStatement
 from crescando.client.sql.running import StatementHandle, StatementRun
@@ -114,7 +114,7 @@ class JoinScheduler:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.dispatcher, self.lock = dispatcher, threading.RLock()
         self._cache = DimensionCache()
-        self._workers = Workers(WORKERS, "crescando-sql-join", is_daemon=True)
+        self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
         self._collecting: dict[LayoutChooser, JoinRound] = {}
         self._handles: dict[JoinStatement, JoinHandle] = {}
         """The statements whose rounds have not published them."""

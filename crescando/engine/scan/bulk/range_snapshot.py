@@ -57,7 +57,7 @@ class _RowSpan(NamedTuple):
     scope: Scope | None
 
     @property
-    def extract(self) -> RowSelection:
+    def selection(self) -> RowSelection:
         """The live rows within the scope."""
         return select_rows(self.snapshot, self.scope, self.start, self.stop)
 
@@ -117,15 +117,15 @@ class RowsSnapshot:
 
     def _split_skewed(self, spans: list[_RowSpan], skewed: list[int]) -> Iterator[list[_RowSpan]]:
         """Halve a chunk recursively until its strings are within the size limit."""
-        extracts = [span.extract for span in spans]
-        n_rows = sum(each.n_rows for each in extracts)
-        if n_rows <= 1 or sum(self._string_bytes(i, extracts) for i in skewed) <= SKEW_FACTOR * CHUNK_BYTES:
+        selections = [span.selection for span in spans]
+        n_rows = sum(each.n_rows for each in selections)
+        if n_rows <= 1 or sum(self._string_bytes(i, selections) for i in skewed) <= SKEW_FACTOR * CHUNK_BYTES:
             yield spans
             return
         left: list[_RowSpan] = []
         right: list[_RowSpan] = []
         half, done = n_rows // 2, 0
-        for span, each in zip(spans, extracts, strict=True):
+        for span, each in zip(spans, selections, strict=True):
             if done + each.n_rows <= half:
                 left.append(span)
             elif done >= half:
@@ -138,24 +138,24 @@ class RowsSnapshot:
         yield from self._split_skewed(left, skewed)
         yield from self._split_skewed(right, skewed)
 
-    def _string_bytes(self, column_id: int, extracts: Sequence[RowSelection]) -> int:
-        values, valid = gather(column_id, PHYSICAL[dict(self._types)[column_id]], extracts)
+    def _string_bytes(self, column_id: int, selections: Sequence[RowSelection]) -> int:
+        values, valid = gather(column_id, PHYSICAL[dict(self._types)[column_id]], selections)
         dictionary = self._dictionaries[column_id]
         used, _ = distinct_codes(values if valid is None else values[valid], len(dictionary))
         return dictionary.bytes_of(used)
 
     def chunk(self, index: int) -> TransferChunk:
         """Build a chunk, with its strings recoded to a dictionary of its own."""
-        extracts = [span.extract for span in self.chunks[index]]
-        position = np.empty(sum(each.n_rows for each in extracts), np.uint64)
+        selections = [span.selection for span in self.chunks[index]]
+        position = np.empty(sum(each.n_rows for each in selections), np.uint64)
         start = 0
-        for each in extracts:
+        for each in selections:
             stop = start + each.n_rows
             each.gather(each.source.position, position[start:stop])
             start = stop
         columns = []
         for column_id, kind in self._types:
-            values, valid = gather(column_id, PHYSICAL[kind], extracts)
+            values, valid = gather(column_id, PHYSICAL[kind], selections)
             dictionary = self._dictionaries.get(column_id)
             if dictionary is None:
                 columns.append(Column(kind, values, valid))

@@ -58,7 +58,7 @@ class BasicReader(RetryingReader):
         self.config_cache = ConfigCache(me, config_type)
         self._offsets = ReplicaOffsets(me.incarnation + 1)
         self._ranks = ReplicaRanks()
-        self._doubted_at_reply: int | None = None
+        self._unknown_write_at_reply: int | None = None
         """`config_cache.n_replies` when a write last ended without a known position.
 
         Reads wait for a later reply, because the leader's position in it is an upper bound on the write's.
@@ -66,7 +66,7 @@ class BasicReader(RetryingReader):
 
     def on_write_position_unknown(self) -> None:
         """Note that a write's position is unknown, so that reads first ask the leader for a bound on it."""
-        self._doubted_at_reply = self.config_cache.n_replies
+        self._unknown_write_at_reply = self.config_cache.n_replies
 
     def record_latency(self, results: Results, now_s: float) -> None:
         """Update the timeout and the sender's rank."""
@@ -167,7 +167,7 @@ class BasicReader(RetryingReader):
                 continue
             if group.after_write.written is None or lowest <= group.after_write.written:
                 break
-            config, doubted_at = self.config_cache.config, self._doubted_at_reply
+            config, doubted_at = self.config_cache.config, self._unknown_write_at_reply
             if config is None or (doubted_at is not None and self.config_cache.n_replies <= doubted_at):
                 self.config_cache.refresh()
                 break
