@@ -393,6 +393,7 @@ RENAMED: dict[str, str] = {
     "client.sql.insert": "Insert=InsertPlan",
     "client.sql.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
     "client.sql.running": "Run=StatementRun",
+    "client.sql.tokens": "Cursor=TokenCursor",
     "client.sql.translate": "Scope=TableScope only=check_args",
     "client.sql.writes": "Change=UpdateOrDelete Write=WritePlan",
     "client.write_batch": (
