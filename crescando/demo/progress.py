@@ -65,5 +65,6 @@ class _Bars:
             self._rich.update(self._task, completed=done, note=note)
 
     def _finish(self) -> None:
+        """Fill the current bar only if its length is unknown; a bar with a total keeps its last count."""
         if self._task is not None and self._total is None:
             self._rich.update(self._task, total=1, completed=1)

@@ -63,8 +63,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, flush: Callable[[], No
 
 
 def block(promise: Waitable, timeout_s: float) -> bool:
-    """Block until a promise is done; return False on timeout."""
-    if not timeout_s:  # Each poll would otherwise leave a callback until the promise is done.
+    """Block until a promise is done; return False on timeout, which leaves a callback on the promise."""
+    if not timeout_s:  # A poll registers no callback, so repeated polls accumulate none.
         return promise.done()
     gate = Lock()
     gate.acquire()
@@ -82,7 +82,7 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
                 continue
             waits = current_waits()
             if end is None:
-                # The first wait, usually the only one, uses the exact timeout so that it shares a timer.
+                # The first wait, usually the only one, uses the exact timeout: equal timeouts share a timer.
                 end = time.monotonic() + timeout_s
                 left_s = timeout_s
             else:

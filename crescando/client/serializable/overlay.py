@@ -1,8 +1,9 @@
 """One table as a transaction sees it: the stored rows, overlaid with its own writes.
 
-A write fetches the rows that it may affect and is evaluated in the client. If those reads are still valid
-at the commit, the write has the same effect there and rejects no row. A later read runs in the client on
-the *local* rows and in the store on all others, so aggregates and limits are still pushed down.
+A write fetches the rows that it may affect and is evaluated in the client. If those reads are still valid at
+the commit, the write has the same effect there and rejects no row. A later read runs in the client on the
+*local* rows and in the store on all others, so aggregates and limits are still pushed down. Local rows are
+those that the transaction wrote and, in a table without a key, also those that its writes fetched.
 """
 
 from __future__ import annotations
@@ -74,9 +75,11 @@ class Overlay:
         raise NotImplementedError
 
     def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
+        """Return the predicate that remains to be tested, and the current rows to test it on."""
         return request.shape.where, (yield from self.fetch(request.shape.where, request.parameters))
 
     def _is_local(self, request: Request) -> bool:
+        """Return whether a read is evaluated wholly in the client, on the rows from `_candidates`."""
         return self.has_all_rows
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
@@ -252,7 +255,7 @@ class KeyedOverlay(Overlay):
         self._insert_rows: dict[int, list[tuple[Values, Values]]] = {}
         """The keys and rows of each queued insert, by the request's identity."""
         self._is_stale = False
-        """Whether two reads have found different versions of a row."""
+        """Whether two reads found different versions of a row; `compact_reads` then raises a conflict."""
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start looking up the keys that a statement names."""

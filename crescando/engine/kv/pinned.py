@@ -77,7 +77,7 @@ class KvPinnedRead:
         return 0 if self._subranges is None else sum(VALUE_BYTES * len(rows) for rows in self._subranges)
 
     def look(self) -> bool:
-        """Scan the whole range in one call and group the result rows by sub-range."""
+        """Scan the whole range and group the rows by sub-range; return True, meaning the scan is complete."""
         if self._subranges is None:
             found = self._table.read_with_positions(self._plan, self._operation)
             self._subranges = [[] for _ in range(self._n_subranges)]
@@ -90,7 +90,10 @@ class KvPinnedRead:
         return True
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Return the page that starts at row `offset` of sub-range `strip`; it ends within that sub-range."""
+        """Return the page that starts at row `offset` of sub-range `strip`, and where the next one starts.
+
+        Call `look` first. A page ends within its sub-range; after the last one, the next strip is `n_strips`.
+        """
         if self._fault is not None:
             return self._fault
         assert self._subranges is not None

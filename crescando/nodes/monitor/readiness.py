@@ -1,8 +1,9 @@
 """Whether a node has restored the redundancy that its restart removed, so that another may stop.
 
-A router is ready as a settled member or standby of a group that needs no repair. Other processes must have
-joined, with former incarnations expelled; after a failure, a storage process also waits while it is needed as
-a replacement or a range has one replica. The result backs ``/readyz`` and rolling restarts. The checks read
+A member router needs a leader, no pending membership change, and the group's target size or `ROUTERS_MIN`
+members. A standby router is ready if the group is full. Other processes must have joined, and former
+incarnations must have left the Config; after a failure, a storage process also waits while it is needed as a
+replacement or a range has one replica. The result backs ``/readyz`` and rolling restarts. The checks read
 only the node's own state and take no locks, so any thread may call them.
 """
 
@@ -36,7 +37,7 @@ def readiness_of(core: ProcessCore) -> str:
             if core.me not in core.broadcast.membership.members:
                 return "" if is_standby_router(core) else "joining the router group"
             return NO_LEADER if core.broadcast.leader is None else ""
-        # It may also be a proxy that forwards to a replica.
+        # The cast also covers wrappers that forward attributes to a Paxos `Replica`.
         return router_readiness(cast("Replica[Any]", core.broadcast))
     assert isinstance(core, Storage | Supervisor)
     if lead_of(core) is None:
@@ -54,7 +55,7 @@ def router_readiness(replica: Replica[Any]) -> str:
         if member.node == me.node and member != me:
             return f"waiting to replace {member} in the router group"
     if me not in members:
-        # Only followers send a standby the group's size, and a group of one has none.
+        # A standby learns the target size from a follower; a group of one has no follower to wait for.
         is_known = replica.is_informed or len(members) == 1
         return "" if is_known and len(members) >= group.size else "joining the router group"
     if replica.leader is None:

@@ -192,7 +192,10 @@ class RepairScheduler(Generic[C]):
             self._pending_number = None
 
     def on_stable(self, upto: int, refused: Collection[int], now_s: float) -> None:
-        """Note the decided messages. A refusal means another supervisor was faster or the ring changed."""
+        """Note that messages up to `upto` are stable or `refused`.
+
+        A refusal means that another supervisor was faster or the ring changed.
+        """
         if self._pending_number is None:
             return
         if self._pending_number in refused:

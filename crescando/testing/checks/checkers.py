@@ -41,7 +41,10 @@ def check_agreement(trace: Trace) -> Violations:
 
 
 def check_order(trace: Trace, log: ReferenceLog) -> Violations:
-    """Check *valid*, *gap-free* and *submit-ordered*: the log holds submitted messages in causal order."""
+    """Check that the log holds only submitted messages (*valid*), in each sender's order (*gap-free*).
+
+    Each must also follow every message that its sender had delivered before submitting it (*submit-ordered*).
+    """
     violations: Violations = []
     submitted: dict[tuple[ProcessId, int], tuple[Message, int]] = {}
     for record in trace.submitted:
@@ -70,7 +73,10 @@ def check_order(trace: Trace, log: ReferenceLog) -> Violations:
 
 
 def check_delivery(trace: Trace, log: ReferenceLog, *, correct: set[ProcessId]) -> Violations:
-    """Check *minimal*, *complete* and *delivery-ordered* against the expected destsets and scopes."""
+    """Check that processes deliver in log order (*delivery-ordered*), with the expected scopes.
+
+    Only a message's destinations may deliver it (*minimal*), and all correct ones must (*complete*).
+    """
     violations: Violations = []
     by_position: dict[int, LogEntry] = {entry.position: entry for entry in log.entries}
     for process, delivered in trace.delivered.items():
@@ -125,7 +131,7 @@ def check_scopes(log: ReferenceLog) -> Violations:
 
 
 def check_liveness(trace: Trace, log: ReferenceLog, *, correct: set[ProcessId]) -> Violations:
-    """Check *terminated* and *quiescent*: a correct sender's messages are logged and get an outcome."""
+    """Check that a correct sender's messages are logged (*terminated*) and get an outcome (*quiescent*)."""
     violations: Violations = []
     logged = {(entry.message.sender, entry.message.number) for entry in log.entries}
     for record in trace.submitted:
@@ -233,12 +239,13 @@ def check_acknowledgements(
 ) -> Violations:
     """Check the status that clients reported for each operation against the log.
 
-    - *Stable*: it is in the log, and every destination of a write delivered it or is suspected.
-    - *Applied no*: it was refused or is not in the log.
-    - *Applied yes*, with an unknown count: it is in the log and was routed.
-    - *Lost*: for some part of its scopes, no unsuspected holder delivered it.
+    - Reported stable: it is in the log, and every destination of a write delivered it or is suspected.
+    - A write failed with ``applied="no"``: it was refused or is not in the log.
+    - Failed with ``applied="yes"``: it is in the log and was routed.
+    - A write failed with `LostError`: for some part of its scopes, no unsuspected holder delivered it.
 
-    `held` returns the ranges that a process owns or is receiving at a position.
+    `numbers` maps (client, the client's token for an operation) to its message number. `held` returns the
+    ranges that a process owns or is receiving at a position.
     """
     violations: Violations = []
     by_number = {(a.message.sender, a.message.number): a for a in log.entries}

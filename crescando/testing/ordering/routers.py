@@ -1,7 +1,8 @@
 """Start the routers of the ordering simulation and change their membership.
 
-Crashes and changes must leave a majority of live, caught-up routers in every membership that is or may come
-into effect. That includes undecided changes, since one vote can still lead to a decision.
+Crashes and changes must leave a majority of routers that are alive and know they are members, in every
+membership that is or may come into effect. That includes undecided changes, because a new leader can adopt a
+value that only one router accepted.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ ROUTERS_MIN = 2
 
 
 class RoutedWorld(World):
-    """A world with a router group and the members that it serves. Subclasses set the attributes."""
+    """A world with a router group and its `members`, the processes it serves. Subclasses set the fields."""
 
     spec: OrderSpec
     factories: Factories
@@ -158,7 +159,10 @@ class SimulatedRouters:
         return self.request_change(leader, Change(self.newest().number, add=router, resizes=True))
 
     def remove(self, leader: ProcessId, router: ProcessId, *, resizes: bool) -> bool:
-        """Request the removal of a member, unless the smaller group would lack a live majority."""
+        """Request the removal of a member, unless the group would be too small or lack a live majority.
+
+        With `resizes` the target size shrinks too; otherwise the removal leaves a vacancy for a joiner.
+        """
         newest = self.newest()
         after = tuple(member for member in newest.members if member != router)
         if len(after) < ROUTERS_MIN or router not in newest.members or not self._has_majority(after, set()):
@@ -166,7 +170,7 @@ class SimulatedRouters:
         return self.request_change(leader, Change(newest.number, remove=router, resizes=resizes))
 
     def is_complete(self) -> bool:
-        """Return whether no change is in flight and no live joiner is waiting for a vacancy that exists."""
+        """Return whether a leader exists, no change is in flight, and no live joiner can fill a vacancy."""
         leader = self.world.leader()
         if leader is None or self.is_changing():
             return False

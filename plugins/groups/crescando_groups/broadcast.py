@@ -1,13 +1,15 @@
 """The consensus plug-in ``groups``: a uniform total-order protocol presented as `AtomicBroadcast`.
 
-An *attempt* is one leader's term. The protocol's ordered stream carries two kinds of small entry:
+*Uniform* means that what any router delivers, even one that then crashes, all surviving routers deliver. An
+*attempt* is one leader's term. The protocol's ordered stream carries two kinds of small entry:
 
 - A `Claim` makes its sender the leader, unless another claim for that attempt precedes it.
 - A `Mark` decides the leader's proposals up to an instance and is a read barrier. It is discarded if a later
   claim precedes it. Marks are cumulative, so the stream need not be FIFO per sender.
 
-Values may be large, so routers send them directly to each other. A leader marks a value only when the
-protocol cannot make progress without one of the routers that hold it.
+Values may be large, so routers send them directly to each other. A leader marks a value only once it is
+*stable*: every set of routers that can make progress includes one that holds it (quorum intersection). A
+deposed leader's unmarked values are never decided.
 """
 
 from __future__ import annotations
@@ -156,11 +158,11 @@ class GroupBroadcast:
         return self.is_leader and self._me in self._candidates()
 
     def begin_round(self, now_s: float) -> None:
-        """Start a read round, which the delivery of the next mark answers."""
+        """Start a read round: a check, for reads, that this router still leads. Its next mark confirms it."""
         self.round += 1
 
     def observe(self, ballot: Ballot, now_s: float) -> None:
-        """Step down if a claim was delivered elsewhere before it is delivered here."""
+        """Stop leading if `ballot` is newer: another router has seen a claim not yet delivered here."""
         self._observed = max(self._observed, ballot)
 
     def attest(self, instance: int, digest: bytes) -> None:
@@ -272,7 +274,8 @@ class GroupBroadcast:
         """Return whether every set of routers with which the protocol survives includes a holder."""
         topology = self._topology
         others = set(topology.members) - holders
-        # Some protocols survive the loss of a whole group, but not the loss of only its majority.
+        # Some protocols are blocked by a group reduced to a minority, but continue once all of that group has
+        # failed. So also test the non-holders without such minorities.
         intact = {each for each in others if topology.has_majority(topology.group_of[each], others)}
         return not (
             self._protocol_class.survives(topology, others) or self._protocol_class.survives(topology, intact)
@@ -334,7 +337,8 @@ class GroupBroadcast:
 
 
 def _protocol(protocols: Sequence[type[GroupMulticast]], name: str) -> type[GroupMulticast]:
-    # With fencing, safety would depend on an operator whom the store cannot consult.
+    # A protocol that needs fencing waits for an operator to declare a crashed member down, which the store
+    # cannot ask for.
     usable = {
         kind.name: kind
         for kind in protocols

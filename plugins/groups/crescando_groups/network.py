@@ -1,7 +1,7 @@
-"""One member over crescando's mutual TLS transport.
+"""Run one member (process) of a group-messaging cluster over crescando's mutual TLS transport.
 
-Each connection begins with a `Greeting` in both directions. The core sees a connection only after the
-greeting is accepted, so an incompatible or restarted peer cannot affect the protocol's state.
+Each connection begins with a `Greeting` in both directions. The `Driver`, which runs the protocol, sees a
+connection only after the greeting is accepted, so an incompatible or restarted peer cannot affect it.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Greeting(msgspec.Struct, array_like=True):
     Attributes
     ----------
     terms : dict
-        What all members must agree on, by name.
+        What all members must agree on: wire version, topology, protocol, options and settings.
     incarnation, your_incarnation : int
         The sender's incarnation, and the receiver's that the sender has seen (0 if none).
     """
@@ -57,7 +57,7 @@ def _decoder_for(sender: ProcessId, receiver: ProcessId, denial: str) -> Callabl
 
 
 class _TlsWire(Endpoint):
-    """Keeps a connection to every peer. The transport paces repeated attempts."""
+    """Dials every peer with a known port and keeps one connection to each. The transport paces retries."""
 
     def __init__(self, driver: Driver, terms: dict[str, str], context: NetworkContext) -> None:
         self._driver, self._me, self._peers = (

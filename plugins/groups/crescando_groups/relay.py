@@ -108,7 +108,7 @@ class Relay(Generic[P]):
             self._retained[group].popleft()
 
     def _trusted(self, group: str) -> list[str]:
-        """Return a group's trusted members, of which the first is its leader."""
+        """Return the members of a group that are not suspected of having crashed; the first is its leader."""
         return [each for each in self._context.topology.groups[group] if self._context.is_trusted(each)]
 
     def _step(self) -> None:
@@ -124,10 +124,14 @@ class Relay(Generic[P]):
                 self._transmit(group, is_leader)
 
     def _transmit(self, group: str, is_leader: bool) -> None:
-        """Send from leader to leader, or to all members if the destination lacks a trusted majority."""
+        """Send the destination's leader the retained packets that this leader has not yet sent to it.
+
+        Progress is counted per recipient, so a new leader on either side causes a retransmission.
+        """
         topology, retained, trusted = self._context.topology, self._retained[group], self._trusted(group)
         if not topology.has_majority(group, trusted):
-            # The group may never acknowledge, so the links take over; their backlog is bounded.
+            # Without a majority the group may never acknowledge. Hand the packets to the reliable links to
+            # all its members, whose backlog is bounded, instead of retaining them.
             while retained:
                 self._data.send(topology.groups[group], retained.popleft())
         elif is_leader and self._n_transmitted[target := trusted[0]] < retained[-1][0]:
@@ -136,7 +140,7 @@ class Relay(Generic[P]):
             self._n_transmitted[target] = retained[-1][0]
 
     def _report(self) -> None:
-        """Acknowledge the packets that a majority of this group holds."""
+        """Acknowledge, to all members of each sending group, the packets that a majority here has echoed."""
         groups = self._context.topology.groups
         own = groups[self._context.group]
         for group, members in groups.items():

@@ -63,7 +63,10 @@ class UnixTransport(StreamTransport):
         await self.context.loop.create_unix_connection(protocol, sock=self._directory.connect(address[1]))
 
     def check_peer(self, connected: socket.socket) -> str:
-        """Check the user, and without certificates the process, that the kernel reports for the peer."""
+        """Return why the peer is refused, or "".
+
+        Its user must be permitted. Without certificates, it must also be this same operating-system process.
+        """
         pid, uid, _ = _UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
         if uid not in self._users:
             return f"transport plug-in 'unix' does not accept user {uid}; add it to the option 'users'"
