@@ -20,7 +20,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def __init__(self, clock: VirtualTime) -> None:
         super().__init__()
-        self.loop = self.agenda = self
+        self.loop = self.scheduler = self
         self.lock = threading.Lock()
         self.is_stopped = False
         self.tasks: list[asyncio.Task[None]] = []
