@@ -17,7 +17,7 @@ from crescando.types import ProcessId
 
 
 class Output(msgspec.Struct, kw_only=True, eq=False):
-    """The actions that a driver must carry out after a turn, in the order of the fields.
+    """The actions that a driver carries out after a turn, in field order, but with the timer set last.
 
     Attributes
     ----------

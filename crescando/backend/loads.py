@@ -1,4 +1,7 @@
-"""Begin, renew, close and abort atomic loads. Their chunks and commits are data operations instead."""
+"""Begin, renew, close and abort atomic loads by logging configuration messages, for `client.bulk.load`.
+
+The rows and the commit are submitted as data operations, not here.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,21 @@ from crescando.types import LoadId
 
 
 class LoadRequests(CatalogRequests):
-    """The backend's methods that control atomic loads."""
+    """The backend's methods that control atomic loads.
+
+    Renewing, closing or aborting a load that is not open fails with `RefusedError`; the caller translates it.
+    """
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
-        """Begin a load; the result is its id, and whether its job has already committed the epoch."""
+        """Begin a load; the result is its id, and whether its job has already committed the epoch.
+
+        The id is this client and the number of its `BeginLoad` message. Once that is stable, the
+        configuration is polled until it shows the load; if it never does, the future fails with
+        `LoadGoneError`.
+        """
         done: Future[tuple[LoadId, bool]] = Future()
-        loads: list[LoadId] = []  # One per attempt: a session that reconnects may send the message again.
+        # A reconnecting session resends the message under a new id; the last counts.
+        loads: list[LoadId] = []
 
         def is_begun(config: StoreConfig, *, is_last: bool) -> bool:
             load = loads[-1]
@@ -58,6 +70,6 @@ class LoadRequests(CatalogRequests):
         return self.order(AbortLoad(load))
 
     def borders(self) -> tuple[int, ...]:
-        """Return where the ring's key ranges begin, according to the cached configuration, if any."""
+        """Return the cached key range boundaries, at which a writer splits its rows; empty if unknown."""
         config = self.core.config_cache.config
         return () if config is None else cast("StoreConfig", config).borders()

@@ -64,7 +64,7 @@ class Cluster(Administration):
     spec : ClusterSpec
         The cluster settings.
     seed : int or None
-        Seed for election jitter, the only use of randomness. None selects a random seed.
+        Seed for election jitter. None selects a random seed.
     """
 
     def __init__(
@@ -97,13 +97,14 @@ class Cluster(Administration):
             stored = None
             if path is not None:
                 disk = self._directory_lock.enter_context(locked(path))
+                # The random value identifies the store if the directory is new.
                 self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
             self._assembly = Assembly(spec) if stored is None else stored.assembly
             self._loop = LoopThread("crescando")
             undo.callback(self._loop.stop, timeout_s)
             self._inner_transport = components.make_embedded_transport(self._loop)
-            self._transport = JointTransport(self._inner_transport)
-            self._scanner = ScanThreads(1)
+            self._transport = JointTransport(self._inner_transport)  # `serve` adds a network transport.
+            self._scanner = ScanThreads(1)  # Runs the scan cycles, with the help of `_team`.
             undo.callback(self._scanner.close, timeout_s)
             self._processes = Processes(self._loop, self._transport, self._scanner)
             undo.callback(self._loop.call, self._stop)
@@ -111,6 +112,7 @@ class Cluster(Administration):
             self._dashboard = Dashboard(self._health)
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
             self._processes.on_disk_error = self._on_disk_error
+            # Starts all storage processes and supervisors, including the initial ones.
             self._standbys = Standbys(
                 self._processes, self._assembly, self._loop, self._routers, make_engine, stored
             )

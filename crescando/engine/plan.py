@@ -5,7 +5,7 @@ paths in each cycle.
 
 An *access path* is a set of conjuncts that a predicate index can serve. Rows that fail a `ColumnPath` may be
 skipped: it compares a column with constants and so cannot raise an error, and it must be TRUE for the whole
-predicate to be TRUE or ERROR.
+predicate to match the row or raise an error on it.
 """
 
 from __future__ import annotations
@@ -127,7 +127,8 @@ class ShapePlan:
     residual : tuple of Term
         The conjuncts that `comparisons` do not cover.
     output : bytes
-        Equal for reads that can share a `scan.read.collector`; empty with output parameters or a limit.
+        A key that is equal for reads whose results can be built together (`scan.read.collector`); empty
+        with output parameters or a limit.
     tested, assigned, used : frozenset of int
         Ids of the columns in the predicate, of those written, and of all that occur.
     is_insert : bool
@@ -135,8 +136,8 @@ class ShapePlan:
     fixes_key : bool
         Whether equalities cover the primary key.
     is_simple : bool
-        Whether the cost per row is small and fixed: plain comparisons, and only columns, parameters,
-        their sums and differences, or counts elsewhere.
+        Whether the cost per row is small and fixed: there is no `residual`, grouping or limit, the only
+        aggregate is a count, and no output or assignment computes more than one sum or difference.
     reduces_rows : bool
         Whether the statement is a read that aggregates or limits its rows, and so needs no list of them.
     """

@@ -28,7 +28,7 @@ class KernelLocator:
 
     @classmethod
     def from_function(cls, function: Callable[..., Any], source: str) -> KernelLocator | None:
-        """Return a locator if `function` is a kernel."""
+        """Return a locator if `function` is defined in the directory of the kernels."""
         path = Path(source).resolve()
         return cls(function, path) if path.parent == SOURCES else None
 
@@ -39,7 +39,7 @@ class KernelLocator:
         return str(self.directory)
 
     def get_source_stamp(self) -> str:
-        """Return the value that invalidates the compiled code when it changes."""
+        """Return a digest of the kernel's module and the kernel modules it imports; a change recompiles."""
         return _digest(Path(self._py_file).stem)
 
     def get_disambiguator(self) -> str:
@@ -54,5 +54,5 @@ def install(directory: Path) -> None:
     if KernelLocator not in implementation._locator_classes:
         implementation._locator_classes = [KernelLocator, *implementation._locator_classes]
         settings: Any = config
-        if chosen := settings.CACHE_LOCATOR_CLASSES:  # This setting replaces the list above.
+        if chosen := settings.CACHE_LOCATOR_CLASSES:  # If set, numba ignores `_locator_classes`.
             settings.CACHE_LOCATOR_CLASSES = f"{__name__}.{KernelLocator.__name__},{chosen}"

@@ -18,13 +18,13 @@ from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DataType
 
 DEPTH_MAX = 150
-"""A deeper tree raises `PredicateError`. Engines accept 200 levels, leaving room for those of binding."""
+"""A deeper tree raises `PredicateError`. Engines accept 200 levels, because the binder adds some."""
 
 SIZE_MAX = NODES_MAX
 """Maximum nodes in a tree. Shared subtrees could otherwise make it exponentially large."""
 
 INTERVAL = "interval_"
-"""Prefix of the calls that build intervals; alone, the sum of its arguments."""
+"""Prefix of interval calls such as ``interval_day``. A call named just ``interval_`` adds intervals."""
 
 Operand = Any
 """An `Expr`, or a Python or NumPy scalar that becomes a literal."""
@@ -146,7 +146,7 @@ class Expr:
     def __neg__(self) -> Expr:
         # A negative number is one constant: -2**63 fits int64 and 2**63 does not.
         if isinstance(self, Literal) and type(self.value) is Decimal:
-            return Literal(self.value.copy_negate())  # Unary minus would round to the context's precision.
+            return Literal(self.value.copy_negate())  # Unary minus would round to the decimal precision.
         if isinstance(self, Literal) and type(self.value) in (int, float, Numeral):
             return Literal(-self.value)  # type: ignore[operator]
         return call("neg", self)

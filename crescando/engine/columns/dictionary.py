@@ -80,7 +80,7 @@ def hash_strings(heap: U8, starts: I64, lengths: I64) -> U64:
 
 
 def _code_bits(table: U32) -> int:
-    """Return the number of bits that a slot reserves for the code, which is below the slot count."""
+    """Return how many bits of a hash table slot hold the code. Codes are below the slot count."""
     return len(table).bit_length()
 
 
@@ -133,7 +133,7 @@ class Dictionary:
         self._strings: StringArray | None = None
         self._translations: dict[tuple[int, bool], tuple[Dictionary, int, int, I64]] = {}
         self._views: tuple[Callable[[], Dictionary | None], ...] = ()
-        """Weak references to the views that may share the hash table."""
+        """Weak references to the snapshots' `DictionaryView` objects, which may share the hash table."""
         if len(first):
             self.intern_array(first)
         else:
@@ -223,7 +223,10 @@ class Dictionary:
         return self._intern(strings.heap, starts, lengths, hash_strings(strings.heap, starts, lengths))
 
     def init_single(self, strings: StringArray) -> NDArray[Any]:
-        """Replace a new dictionary's empty string by the only element of `strings`, and return its code."""
+        """Replace the empty string by the only element of `strings`, and return its code.
+
+        The dictionary must be new and unused, because this changes the meaning of code 0.
+        """
         self._check_kind(strings)
         start, stop = strings.offsets.tolist()
         self.longest = length = stop - start

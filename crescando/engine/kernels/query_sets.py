@@ -1,7 +1,8 @@
 """NumPy versions of the kernels that list, group and aggregate the rows of many operations at once.
 
-Each operation has a bitmap of its matching rows. A *cell* is the slot of one group. `run_automata` matches
-many LIKE patterns at once for `expressions.patterns`.
+Each operation has a bitmap of its matching rows. A *cell* is the slot of one group. Rows are grouped one key
+column at a time; a row's *parent* is its group number from the preceding columns. `run_automata` matches many
+LIKE patterns at once for `expressions.patterns`.
 """
 
 from __future__ import annotations
@@ -49,8 +50,9 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
 def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
     """Sum or minimize the numbers of each bitmap's rows by ``row % 64``; shape (bitmaps, 64).
 
-    There is a number for every bit. Those of 32 bits must be below `NARROW_SUM_MAX` in magnitude to be
-    summed. An empty minimum is the greatest number of their type.
+    Each bit of a bitmap word thus masks one vector lane; the caller combines the lanes. There is a number for
+    every bit. Those of 32 bits must be below `NARROW_SUM_MAX` in magnitude to be summed, or the compiled
+    version's partial sums could overflow. An empty minimum is the greatest number of their type.
     """
     found, matrix = np.empty((len(bitmaps), 64), np.int64), numbers.reshape(-1, 64)
     for index, bitmap in enumerate(bitmaps):
@@ -111,10 +113,13 @@ def factorize_hashed(
 def factorize_direct(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
-    """Like `factorize_hashed`, with each number, or -1, stored at ``parent * span + key - low``."""
+    """Like `factorize_hashed`, with each number, or -1, stored at ``parent * span + key - low``.
+
+    It never stops early, so it returns only the count of new pairs.
+    """
     cells = parents * span + (keys - low)
     absent = (table[cells] < 0).nonzero()[0][::-1]
-    table[cells[absent]] = absent  # The last assignment wins, which is the first occurrence.
+    table[cells[absent]] = absent  # `absent` is reversed, so the first occurrence is written last.
     leaders = absent[table[cells[absent]] == absent][::-1]
     table[cells[leaders]] = n_used + np.arange(len(leaders))
     firsts[: len(leaders)], numbers[:] = leaders, table[cells]

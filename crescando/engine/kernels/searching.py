@@ -57,7 +57,7 @@ def search_order(
     arguments = (heap, offsets, order, needles, starts, lengths, as_prefix)
     low = _bisect(low, tied, False, *arguments)
     ends = _bisect(low, tied, True, *arguments)
-    # The words alone determine the upper bound for a prefix of at most eight bytes.
+    # The integer comparison alone determines the upper bound for a prefix of at most eight bytes.
     open_ended = as_prefix & (lengths <= 8)
     return low, np.where(open_ended, high, ends)
 

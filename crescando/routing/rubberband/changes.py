@@ -211,7 +211,8 @@ class Settled(NamedTuple):
 def settled(ring: Ring, changes: RingChanges, membership: AppMembership) -> Settled:
     """Expel the processes voted out, drop the changes that cannot complete, and apply the completed ones.
 
-    This repeats, because a completed change can alter which processes are exempt as last replicas.
+    The last live replica of a range is never expelled; if voted out, it stays a member but counts as
+    unresponsive. The steps repeat, because a completed change can alter which processes are last replicas.
     """
     is_new_layout = False
     while True:

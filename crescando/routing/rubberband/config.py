@@ -85,7 +85,7 @@ class _EncodedConfig(msgspec.Struct, frozen=True, array_like=True, tag="rubberba
     ids: tuple[int, ...]
     processes: tuple[ProcessId, ...]
     replication: int
-    promised: int
+    promised: int  # The configured replication; see `Ring`, also for `zones`.
     catalog: Catalog
     layout: MessageId | None
     changes: RingChanges
@@ -151,7 +151,7 @@ class Rubberband:
 
     @classmethod
     def found(cls, founding: Founding, ring_ids: Sequence[int] | None = None) -> Self:
-        """Return the first configuration of a store; see `genesis`."""
+        """Found a store: return its first Config. This is `genesis` with its arguments in a `Founding`."""
         return cls.genesis(
             storages=founding.storages,
             replication=founding.replication,
@@ -311,7 +311,7 @@ class Rubberband:
         return wanted(self.ring, self.changes, process)
 
     def load_orders(self, message: Message, after: Self) -> tuple[LoadOrder, ...]:
-        """Return a delivered message's effect on loads, given the Config after it."""
+        """Return what storage processes must do to their loads for a message, given the Config after it."""
         if self.loads == after.loads and not self.loads.jobs:
             return ()
         return self.loads.orders(decode_message(message.payload), after.loads)
@@ -357,7 +357,7 @@ class Rubberband:
     def suspects(self, message: Message) -> frozenset[ProcessId]:
         """Return the processes that a message removes from the membership.
 
-        These are the sender of a `Leave`, and any process against which there is then a majority of votes.
+        They have left, or have been expelled or voted out. A last live replica stays `pending` instead.
         """
         _, suspected = self._transition(message)
         return suspected

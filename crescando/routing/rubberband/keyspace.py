@@ -24,7 +24,7 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
     """Return the ring after a transformation.
 
     Raises `SpecError` if a process is unexpectedly on or off the ring, the position is taken or out of range,
-    or too few processes would remain.
+    or too few processes would remain in a zone (a part of the ring that replicates only within itself).
     """
     placed = dict(zip(ring.processes, ring.ids, strict=True))
     match transformation:

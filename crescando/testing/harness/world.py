@@ -1,10 +1,10 @@
 """The base of all simulated worlds: virtual time, the network, nodes and generic faults.
 
-Invariants:
+A subclass's `inject` skips the faults that the system could not survive, such as a crash that would leave no
+majority of routers. Skipped faults are not counted.
 
-- A fault is counted only when it takes effect.
-- A fault that would leave no majority of routers is skipped.
-- A temporary fault undoes its own effects when it ends, and no other fault's.
+Overlapping faults do not nest: if two cut or slow the same link, or change the same clock's rate, the first
+to end restores it.
 """
 
 from __future__ import annotations
@@ -141,7 +141,10 @@ class World:
     # Network faults.
 
     def cut(self, pairs: Pairs, fault: Fault, *, resets: bool) -> None:
-        """Block each (sender, receiver) link. With `resets`, its connection is reset when the fault ends."""
+        """Hold back the messages on each (sender, receiver) link for the duration of the fault.
+
+        They are then delivered or, with `resets`, lost in a reset of their connection.
+        """
         self.network.faults.cut |= pairs
         self.count(fault.kind)
         self.later(fault.length_s, lambda: self.network.heal(resets=resets, cut=pairs))
@@ -241,7 +244,7 @@ class World:
         watch()
 
     def heal(self) -> None:
-        """End all temporary faults."""
+        """Restore all cut and slowed links and all clock rates, and resume paused processes."""
         self.network.heal(resets=False)
         for node in self.nodes.values():
             node.set_clock_rate(1.0)

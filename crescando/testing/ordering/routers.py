@@ -151,7 +151,7 @@ class SimulatedRouters:
         return self.world.router(leader).broadcast.request_change(change) == ""
 
     def add(self, leader: ProcessId, router: ProcessId) -> bool:
-        """Request the addition of a member, unless the larger group would lack a live majority."""
+        """Request the addition of a member, unless the group would be too large or lack a live majority."""
         members = self.newest().members
         live = len([known for known in self.members() if known.me in members])
         if len(members) >= ROUTERS_MAX or 2 * live <= len(members) + 1:
@@ -161,7 +161,8 @@ class SimulatedRouters:
     def remove(self, leader: ProcessId, router: ProcessId, *, resizes: bool) -> bool:
         """Request the removal of a member, unless the group would be too small or lack a live majority.
 
-        With `resizes` the target size shrinks too; otherwise the removal leaves a vacancy for a joiner.
+        The group admits joiners while it is below its target size. With `resizes` that size shrinks too;
+        otherwise the removal leaves a vacancy.
         """
         newest = self.newest()
         after = tuple(member for member in newest.members if member != router)

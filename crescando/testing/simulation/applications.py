@@ -133,6 +133,7 @@ class WriterApplication:
 
 
 WRITES = ("insert", "upsert", "upsert", "set", "add", "add", "move", "delete")
+"""Kinds of write, weighted by repetition. ``set`` and ``add`` change ``v``; ``move`` changes ``g``."""
 
 
 async def _wait_for_tables(session: Session) -> None:
@@ -168,7 +169,10 @@ async def _execute(source: Any, statement: ModelStatement, isolation: Any = "seq
 
 
 class Mirror:
-    """A copy of some rows that a feed maintains. It survives its process and resumes in the next one."""
+    """A copy of some rows, maintained from a change feed (`Table.subscribe`).
+
+    It survives a crash of its process, and resumes from the last batch's token in the next one.
+    """
 
     def __init__(self, world: SessionCluster, history: Observations, rng: random.Random) -> None:
         self._world, self._history, self._rng = world, history, rng
@@ -180,7 +184,7 @@ class Mirror:
         self._token: Any = None
 
     def view(self, point: tuple[int, int]) -> TableView:
-        """Return the current rows, to be compared with the table at `point`."""
+        """Return the current rows, to be compared with the table at `point`: (restarts, log position)."""
         name = f"mirror: {self._table} where {self._where} (keep={self._keep})"
         return TableView(name, point, self._table, FILTERS[self._where], sorted(self._rows.values()))
 

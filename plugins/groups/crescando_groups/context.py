@@ -25,9 +25,10 @@ encode = msgspec.msgpack.Encoder().encode
 
 
 class Channel(Generic[P]):
-    """Carries packets between the instances of one component, in FIFO order per pair of members.
+    """Carries packets of one type between members, in FIFO order per pair of members.
 
-    A packet on a reliable channel arrives exactly once unless either end crashes. On other channels, it is
+    Channels are numbered in order of registration, which must be the same on all members. A packet on a
+    reliable channel arrives exactly once unless either end crashes or is excluded. On other channels, it is
     lost if the connection is closed.
     """
 
@@ -99,5 +100,8 @@ class Context:
         return member == self.me or self.links[member].is_trusted
 
     def is_down(self, member: str) -> bool:
-        """Return whether a member is excluded forever."""
+        """Return whether a member is excluded forever.
+
+        That follows its restart, `Member.declare_down`, or too large a backlog while it is suspected.
+        """
         return member != self.me and self.links[member].is_down

@@ -38,6 +38,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
         return sum(len(each.value) + 64 for each in self.entries)
 
 
+# Values are batches and snapshots are ints; batches are sent unconverted.
 _DECLARATIONS = MultiPaxos.messages(Payloads(Batch, int, Batch, lambda x: x, lambda x: x))
 _PACKET: Any = reduce(or_, (each.message for each in _DECLARATIONS), Batch)
 
@@ -48,7 +49,7 @@ PAXOS_MESSAGES: dict[str, Any] = {each.kind.__struct_config__.tag: each.kind for
 class Log(Generic[V]):
     """Orders the values that its members submit, while a majority of them is alive.
 
-    Every value of a correct member is decided exactly once, in the order of submission. A member that
+    Every value of a member that does not crash is decided exactly once, in submission order. A member that
     lags beyond the retained log stops, because there is no state transfer.
 
     Parameters
@@ -78,8 +79,8 @@ class Log(Generic[V]):
             heartbeat_s=context.settings.heartbeat_s,
             election_s=context.settings.suspicion_s,
             minimum=len(members),  # The membership is fixed.
-            window=64,
-            lag=1 << 16,
+            window=64,  # Open instances.
+            lag=1 << 16,  # Instances retained for lagging members.
             lag_bytes=context.settings.backlog_bytes,
         )
         membership = Membership(0, tuple(self._ids.values()))
@@ -141,7 +142,8 @@ class Log(Generic[V]):
         for peer, packet in out.send:
             self._send(peer.node, packet)
         for peer in out.snapshot_for:
-            # There is no state to transfer, so the peer stops on this snapshot unless it has caught up.
+            # There is no state transfer: the snapshot is a placeholder, and a peer that has to install it
+            # stops.
             paxos.provide_snapshot(peer, paxos.trimmed, 0)
         if out.stop or out.install:
             context.stopped = out.stop or "it fell too far behind its group's log"
@@ -150,7 +152,7 @@ class Log(Generic[V]):
             if values := [self._decode(each.value) for each in self._new(batch)]:
                 self._on_decided(values)
         if out.learned and paxos.is_leader and not paxos.n_open and not self._queue:
-            paxos.begin_round(context.now_s)  # Followers would otherwise learn with the next heartbeat.
+            paxos.begin_round(context.now_s)  # Announce the decision now, not with the next heartbeat.
         if out.learned or self._target != (paxos.leader, paxos.ballot):
             self._is_dirty = True
             context.again()

@@ -53,6 +53,7 @@ class Greeting(msgspec.Struct, array_like=True):
 
 
 def _decoder_for(sender: ProcessId, receiver: ProcessId, denial: str) -> Callable[[Any], bytes] | None:
+    """Allow connections only between members. `denial` concerns clients and does not apply."""
     return bytes if sender.role == receiver.role == MEMBER and not sender.incarnation else None
 
 
@@ -150,7 +151,7 @@ class _TlsWire(Endpoint):
         error = self._transport.error_of(peer)
         if error is not None and peer.node not in self._accepted:
             self._driver.on_fault(peer.node, error.reason, error.is_permanent)
-        # After a permanent refusal, the transport fails further attempts at once.
+        # A dial failed. If retrying cannot help, the transport fails further dials at once, so pause here.
         self._driver.loop.call_later(1.0 if error and error.is_permanent else 0.0, self._dial, peer)
 
     def transmit(self, frames: list[tuple[str, bytes]]) -> None:

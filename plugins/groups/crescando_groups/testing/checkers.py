@@ -15,7 +15,11 @@ from crescando_groups.testing.simulation import Simulation
 
 
 class History:
-    """The sends and deliveries of a run; `correct` are the members to which liveness applies."""
+    """The sends and deliveries of a run; `correct` are the members to which liveness applies.
+
+    `events` holds (time, member, is_send, message or membership view) in order. `involved` holds the members
+    that sent or received a reliable protocol packet at any time in the run.
+    """
 
     def __init__(self, simulation: Simulation[Any], correct: Collection[str]) -> None:
         self.topology, self.events, self.involved = (
@@ -63,7 +67,7 @@ def validity(history: History) -> Iterator[str]:
 
 
 def uniform(history: History) -> Iterator[str]:
-    """Correct addressees deliver every message that any member delivered."""
+    """Uniform agreement: correct addressees deliver every message that any member delivered."""
     for message in {each.id: each for messages in history.delivered.values() for each in messages}.values():
         if missing := history.missing(message):
             yield f"{missing} did not deliver {message.id}, although another member did"
