@@ -81,6 +81,7 @@ def register(commands: Any) -> None:
 
 
 def _certificates() -> Any:
+    """Import `certificates` on demand, so that building the parser does not load ``cryptography``."""
     from crescando import certificates
 
     return certificates
@@ -164,6 +165,7 @@ _STEPS = {
 
 
 def _rotate(args: argparse.Namespace) -> int:
+    """Renew the certificates that are due; with ``--authority``, run the next step of replacing the CA."""
     certificates = _certificates()
     authority = certificates.Authority(args.dir)
     if args.authority:

@@ -1,4 +1,4 @@
-"""The dashboard's HTTP server. A thread samples the cluster, so that requests neither load nor await it.
+"""The dashboard's HTTP server. A thread samples the cluster, so that requests never contact it.
 
 If sampling fails or is slow, the last sample is served and marked as stale.
 """
@@ -104,7 +104,8 @@ class Dashboard:
         )
 
     def _is_allowed(self, header: str) -> bool:
-        # DNS rebinding needs a foreign name, so any address is safe. A tunnel may change the port.
+        # Check the Host header against DNS rebinding. That needs a host name that an attacker controls, so
+        # any IP address is safe. The port is ignored, because a tunnel may change it.
         try:
             name = urlsplit(f"//{header}").hostname
             if name not in ("localhost", self._host):

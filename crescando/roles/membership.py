@@ -4,7 +4,7 @@ Invariants:
 
 - An initial member starts with the first Config. Any other process sends `Join` as its first message and
   receives nothing until that is delivered, together with the resulting Config (RB13 §6.1).
-- A process leaves by sending `Leave`, which the Config refuses while it holds a ring position or takes part
+- A process leaves by sending `Leave`, which is refused while the process holds a ring position or takes part
   in a ring change. Only a refusal is reported to the requester; success shows in the Config.
 """
 

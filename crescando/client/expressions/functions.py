@@ -41,7 +41,7 @@ def date_diff(date: Operand, other: Operand) -> Expr:
 
 
 def concat(*strings: Operand) -> Expr:
-    """Concatenate strings."""
+    """Concatenate strings like SQL's ``||``: the result is NULL if any argument is."""
     if not strings:
         raise PredicateError("concat() takes at least one string")
     return reduce(lambda left, right: call("concat", left, right), map(lit, strings))

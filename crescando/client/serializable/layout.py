@@ -1,4 +1,8 @@
-"""Represent a table's rows as tuples of physical values, and build the requests that `Overlay` needs."""
+"""Build the requests with which a serializable transaction fetches and writes the rows of one table.
+
+The caller is `Overlay`, which buffers the transaction's writes in the client. Rows are tuples of *physical*
+values, as the engine stores them: for example, a date is a number of days.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ Predicate = tuple[Term | None, Values]
 """A WHERE clause and its parameters."""
 
 FEW = 16
-"""Up to this many lookups, writes or excluded predicates of a table are sent individually."""
+"""Above this many key lookups or writes on a table, `Overlay` combines them into bulk requests."""
 
 _KEY_CACHE_MAX = 256
 
@@ -110,10 +114,10 @@ class TableLayout:
         return [constants[column] for column in self._key] if is_full_key else [], _conjunction(rest)
 
     def key_predicate(self, keys: Collection[Values], seed: int) -> Predicate:
-        """Return a predicate for exactly these distinct keys.
+        """Return a predicate that selects these distinct keys.
 
         One IN list per column matches every combination of their values. There is no IN for rows, so the
-        unwanted combinations are excluded by a hash of the key, with a random seed as in a read's check.
+        unwanted combinations are excluded by a hash of the key; a random `seed` makes collisions improbable.
         """
         columns = list(zip(*keys, strict=True))
         lists = tuple(tuple(dict.fromkeys(each)) for each in columns)
@@ -135,7 +139,7 @@ class TableLayout:
         return Request(shape, parameters, key_ranges(self.schema, where, parameters), schema=self.schema)
 
     def noop_write(self) -> Request:
-        """Return a write that changes nothing."""
+        """Return a write that changes nothing, for the commit of a read-only transaction."""
         never = self.shape(Kind.DELETE, Parameter(0, DataType.BOOL))
         return Request(never, (False,), (KeyRange(0, 0),), schema=self.schema)
 
@@ -156,7 +160,8 @@ class TableLayout:
     def delete(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that deletes the matching rows."""
         schema = self.schema
-        # As for any write, a partitioner plug-in is not trusted to prune.
+        # If only clients can compute ring positions, as with a partitioner plug-in, a write goes to all
+        # ranges.
         ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, parameters)
         return Request(self.shape(Kind.DELETE, where), parameters, ranges, schema=schema)
 
@@ -169,7 +174,8 @@ def hashable(values: Iterable[Any]) -> Values:
 def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:
     """Return a request's predicate, restricted to the rows that match none of `others`.
 
-    FALSE outranks an error in AND, so an excluded row cannot make the read fail.
+    `Overlay` uses this to skip stored rows that it holds locally. ``FALSE AND <error>`` is FALSE, so an
+    excluded row cannot make the read fail.
     """
     terms, parameters = [request.shape.where], request.parameters
     for where, more in others:

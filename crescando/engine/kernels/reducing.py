@@ -1,6 +1,7 @@
-"""NumPy versions of the kernels that aggregate and copy columns in their stored encoding.
+"""Kernels that aggregate, decode and copy columns in their stored encoding.
 
-A *cell* is the slot of one group. A *limb* is a 32-bit digit of an exact sum; see `expressions.aggregate`.
+The scan calls each through `kernels.selected`, which may substitute its version in `reducing_compiled`.
+A *cell* is a row's 16-bit group number. A *limb* is a 32-bit digit of an exact sum (`expressions.aggregate`).
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I6
 
 
 def float_digits(numbers: NDArray[np.float64]) -> tuple[I64, list[NDArray[np.float64]]]:
-    """Split finite floats, in units of 2**-1127, into a lowest limb and three signed 32-bit digits."""
+    """Return the index of the lowest limb that each finite float occupies, and three signed limbs from there.
+
+    A float is an integer multiple of 2**-1127: `frexp` gives a 53-bit mantissa and an exponent above -1074.
+    """
     fractions, exponents = np.frexp(np.abs(numbers))
     mantissa = (fractions * float(1 << 53)).astype(np.int64)
     shift = exponents.astype(np.int64) + 1_074
@@ -60,7 +64,7 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
 def copy_widened(
     into: NDArray[Any], positions: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
-    """Set ``into[positions] = base + scale * numbers[rows]``; rows of 2-D `numbers` have three bytes."""
+    """Set ``into[positions] = base + scale * numbers[rows]``; a 2-D `numbers` holds 24-bit integers."""
     values = np.empty(len(rows), into.dtype)
     (packing.widen if numbers.ndim == 1 else packing.widen_bytes)(numbers[rows], base, scale, values)
     into[positions] = values
@@ -77,7 +81,7 @@ def unpack_triples(packed: U8) -> I32:
     """Return the signed three-byte integers in a flat array, which is not empty."""
     numbers = np.empty(len(packed) // 3, np.int32)
     numbers[0] = int.from_bytes(packed[:3].tobytes(), "little", signed=True)
-    # Each later number is read together with the byte before it, which is shifted out.
+    # Read all but the first as overlapping 32-bit words, and shift out the preceding number's byte.
     np.right_shift(np.ndarray(len(numbers) - 1, "<i4", packed, 2, (3,)), 8, out=numbers[1:])
     return numbers
 

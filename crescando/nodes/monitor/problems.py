@@ -1,8 +1,9 @@
 """Cluster-wide problems, diagnosed from the replies of the nodes.
 
 Replicas are counted from the replies rather than from the configuration alone, which lags behind a
-failure and cannot change without a router majority. Loss is reported only on evidence: a node that does
-not respond may still hold its rows.
+failure and cannot change without a router majority. A node that does not respond may still hold its rows, so
+data is reported lost only if every replica is known to have ended, the routers have a majority and the
+cluster is not durable. Otherwise, data without a running replica is reported unavailable.
 """
 
 from __future__ import annotations
@@ -82,7 +83,8 @@ class Diagnosis:
         reply = self._replies.get(process.node)
         if reply is None or process in self._running:
             return False
-        # Before its process starts, a founding node already lists the routers; a restarted one does not.
+        # `hosts` lists a node's processes. If it is empty, a founding node (an initial member) that is still
+        # starting already lists the routers, whereas a restarted node does not.
         return bool(reply.hosts) or not reply.routers
 
     def _missing_data(self, *, has_majority: bool) -> Iterator[Problem]:
@@ -120,7 +122,8 @@ class Diagnosis:
 
     def _routers(self) -> Iterator[Problem]:
         if reported := {x.consensus_problem for x in self._replies.values() if x.consensus_problem}:
-            # The plug-in's quorums need not be majorities of all routers.
+            # A consensus plug-in's own report replaces the count below, as its quorums need not be
+            # majorities.
             yield from (Problem("consensus", *each) for each in sorted(reported))
             return
         # Prefer a router's view of the group, and among routers the one with the highest log position.
@@ -151,6 +154,7 @@ class Diagnosis:
         )
 
     def _is_empty(self, node: str) -> bool:
+        """Return whether a node responds but runs no process, and so holds no rows in memory."""
         return node in self._replies and not any(host.is_running for host in self._replies[node].hosts)
 
     def _replication(self) -> Iterator[Problem]:

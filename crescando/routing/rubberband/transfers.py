@@ -1,9 +1,8 @@
 """List the range transfers in progress that one storage process sends or receives.
 
 Sender and receiver both derive this from the Config, so they agree on the log position at which a transfer
-starts. That is the start of its change, unless the sender is still receiving data in an earlier change; then
-it is the message that completes the last such transfer. At that position, the sender takes a snapshot and the
-receiver starts buffering writes.
+starts: the first at which the sender has all the data to send, that is, `awaited` does not overlap `missing`.
+At that position, the sender takes a snapshot and the receiver starts buffering writes.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ class RangeTransfer(NamedTuple):
     Attributes
     ----------
     number : int
-        Its index among the transfers of `change`.
+        Its index among the transfers of the ring change `change`.
     scope : Scope
         The ranges that the receiver is to own.
     missing : Scope
-        The part of `scope` that the receiver neither owns nor gets from an earlier change. Read it when the
-        change begins, because it can differ later.
+        The data to send: the part of `scope` that the receiver neither owns nor gets from an earlier change.
+        It can vary as earlier changes end, so both ends keep the value from when the transfer first appears.
     awaited : Scope
-        The ranges that the sender has yet to receive in earlier changes; they may overlap.
+        The ranges that the sender has yet to receive in earlier changes; they may overlap each other.
     is_ready : bool
         Whether the transfer is complete.
     """

@@ -38,7 +38,10 @@ class CompiledField(NamedTuple):
         return CompiledField(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
 
     def seen_as(self, sql: str) -> CompiledField:
-        """Return an output as the enclosing query sees it. Only NULL stays constant in an outer join."""
+        """Return an output as the enclosing query sees it.
+
+        Constants other than NULL become ordinary columns, since an outer join could replace them with NULL.
+        """
         return self._replace(sql=sql, constant=None if self.constant is None else UNBOUND)
 
     def use(self) -> CompiledField:

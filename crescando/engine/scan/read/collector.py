@@ -1,7 +1,8 @@
-"""Collect the results of reads with the same output: all rows, the first rows, or aggregates.
+"""Collect the results of reads with the same output clauses: all rows, the first rows, or aggregates.
 
-The scan adds matches on stored rows, and `write.replay` adds matches on the versions of changed rows.
-`Collector.results` then builds the result pages for each sender.
+The reads' predicates may differ. The scan adds matches on stored rows, and `write.replay` adds matches on the
+versions of changed rows. Matches arrive as (row, read) *pairs*, as one bitmap per read, or as a whole block
+of rows. `Collector.results` then builds the result pages for each *sender*, the client that sent a read.
 
 Invariants:
 
@@ -65,10 +66,10 @@ PAIRS_MIN = 1_024
 """With fewer pairs, `Totals` and LIMIT pruning cost more than they save."""
 
 SHARED_MATCHES_MIN = (1.0, 1 / 96)
-"""(a, b): outputs are computed once for a whole block if its rows average a + b * reads matches."""
+"""(a, b): outputs are computed per row, not per pair, from an average of a + b * reads matches per row."""
 
 DENSE_SHARE_MIN = 1 / 8
-"""A read that matches this share of a block may aggregate it in place."""
+"""With few reads, one that matches this share of a block is tried on the stored encoding (`whole_blocks`)."""
 
 _FEW_READS = 4
 
@@ -79,7 +80,7 @@ _NONE: frozenset[int] = frozenset()
 
 
 class Collector:
-    """Accumulates the results of a group of reads, which are identified by their local index.
+    """Accumulates the results of the reads in `group`; a read's *local index* is its index there.
 
     `key_ids` are the primary or hidden key columns, by which a failed row is reported.
     """
@@ -116,7 +117,9 @@ class Collector:
 
     @property
     def usage(self) -> tuple[int, int]:
-        """The number of rows, groups and partial states collected so far, and the values per entry."""
+        """For memory accounting: the rows, groups and partial states collected so far, and the values in
+        each.
+        """
         sinks = (self._rows, self._grouping, self._totals)
         return sum(each.n_entries for each in sinks if each is not None), len(self._terms)
 
@@ -141,7 +144,7 @@ class Collector:
             self._add(source, rows[subset], operations[subset], None if errors is None else errors[subset])
 
     def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
-        """Add the visible rows of a block, all of which match each of some grouped or limited reads."""
+        """Add a block whose rows in `visible` (all if None) match all these aggregate or LIMIT reads."""
         sink = self._grouping or self._top
         assert sink is not None
         if whole_blocks.add_block(sink, self._group.plan.shape, block, operations, visible):
@@ -153,7 +156,7 @@ class Collector:
             self.add_bitmaps(block, Bitmaps(subset, words.repeat(len(subset), axis=0), counts))
 
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
-        """Add the matches of some grouped or limited reads."""
+        """Add the matches of aggregate or LIMIT reads, given as one bitmap per read."""
         sink, n_reads = self._grouping or self._top, len(found.counts)
         assert sink is not None
         if isinstance(sink, Grouping) and sink.counts is not None:
@@ -161,7 +164,7 @@ class Collector:
             return
         dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
         shape = self._group.plan.shape
-        # Without groups, aggregates and thresholds stay in registers, which costs much less.
+        # Without GROUP BY or DISTINCT, `_add_shared` costs much less, so it pays off with fewer matches.
         has_cells = bool(shape.group_by) or any(
             each.function == "count_distinct" for each in shape.aggregates
         )
@@ -180,7 +183,9 @@ class Collector:
         self._drop_oversized()
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
-        """Compute the outputs once for every row, and consume matches together; return those that remain."""
+        """Compute the outputs once per row and aggregate or prune the bitmaps; return the matches left to
+        add.
+        """
         frame = Frame(block, self._group.constants, None, 0, self._evaluator)
         shape = self._group.plan.shape
         n_keys, values = len(shape.group_by), list[Value | None]()

@@ -1,11 +1,12 @@
-"""The input of the replay: which operations match which row images (see `write_set`).
+"""Record which operations of a batch match the *dirty* rows: those that one of its writes may change.
 
-`DirtyMatches` saves the scan's matches on dirty rows, so that the replay need not evaluate those predicates
-again. It keeps pairs up to a memory limit; for a group that exceeds it, only the counts remain, and the
-replay matches it again.
+After the scan, `replay` applies the batch in log order to one working copy, or *image*, of each such row. An
+*event* is a match of an operation with an image; its *time* orders it in the batch. A *group* is the
+operations of one shape; an operation has a *local index* in its group and a *batch index* in the batch.
 
-`RowEvents` holds matches sorted by image and then by time (see `replay`), so that one binary search finds an
-image's next event.
+`DirtyMatches` saves the scan's matches, so that the replay need not evaluate those predicates again. For a
+group that exceeds the memory limit, only the counts remain, and the replay matches it again. `RowEvents`
+sorts events by image and then by time, so that one binary search finds an image's next event.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def join_events(parts: Sequence[EventPart], span: int) -> RowEvents:
     code = image * span + time
     events = RowEvents(image, time, group, item, error, code)
     if not np.count_nonzero(code[1:] < code[:-1]):
-        return events  # Already sorted, as the rows of one operation are.
+        return events  # Already sorted, as is usual for a single operation.
     return events.pick(code.argsort(kind="stable"))
 
 
@@ -89,7 +90,7 @@ def merge(left: RowEvents, right: RowEvents) -> RowEvents:
 
 
 def chain(left: RowEvents, right: RowEvents) -> RowEvents:
-    """Concatenate two lists of events without sorting."""
+    """Concatenate two lists of events. The result is unsorted, so it can be indexed but not searched."""
     return RowEvents(
         np.concatenate((left.image, right.image)),
         np.concatenate((left.time, right.time)),
@@ -108,11 +109,11 @@ def by_group(groups: I64) -> Iterator[tuple[int, I64 | slice]]:
 
 
 PAIRS_KEPT = 1 << 20
-"""The most pairs that one scan task keeps, about 20 MB. The replay finds the rest again, window by window."""
+"""The most (row, operation) pairs that one scan task keeps, about 20 MB."""
 
 
 class DirtyMatches:
-    """One scan task's matches on dirty rows, at their stored values.
+    """One scan task's matches on dirty rows, as they were before the batch.
 
     Per block, call `add_write`, then `set_rows`, then `add_read`. The `uncertain` groups test columns that
     the batch may update, so their matches are only counted.
@@ -171,7 +172,10 @@ class DirtyMatches:
             self._chunks.setdefault(index, []).extend(moved)
 
     def counts(self) -> I64:
-        """Return the number of matches by batch index. Call once, after the scan."""
+        """Return the number of matches by batch index, from which the replay decides how to split the batch.
+
+        Call once, after the scan: a second call would count the kept matches twice.
+        """
         for index, chunks in self._chunks.items():
             self._count(index, np.concatenate([operations for _, operations, _ in chunks]))
         return self._counts
@@ -185,7 +189,10 @@ class DirtyMatches:
         return index not in self._incomplete
 
     def parts(self, index: int, width: int) -> list[EventPart]:
-        """Return a group's matches as events; `width` is the number of time steps per operation."""
+        """Return a group's matches as events, at time ``batch index * width``.
+
+        `width` leaves a separate time for each row of an insert that repeats a key.
+        """
         order = self._groups[index].order
         return [
             (images, order[operations] * width, index, operations, errors)

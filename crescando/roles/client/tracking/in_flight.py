@@ -1,7 +1,8 @@
 """Collect the partial results of one operation in flight.
 
-`InFlightTable` creates a record only for an operation that needs individual handling. An operation is
-complete when the scopes of its results cover its key ranges. A result that covers nothing new is a duplicate.
+`InFlightTable` creates a record only on demand, for example if one result does not complete the operation. It
+is complete when the scopes of its results cover its key ranges; a result that covers nothing new is a
+duplicate. If results are overdue, `outcomes` sends an *inquiry*, which asks the replicas for them again.
 """
 
 from __future__ import annotations
@@ -40,15 +41,18 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
     token : int
         The caller's identifier; a resubmitted read keeps it.
     number : int
-        The number of its message; negative for a snapshot or basic read.
+        The number of its message; negative for a snapshot or basic read, which is not ordered in the log.
     missing : sequence of KeyRange
         The ranges that no result covers yet; disjoint and ascending.
+    position : int
+        The log position of the result accepted last.
     stable_s : float
-        When it became stable, or the time from which the next inquiry is scheduled.
+        The start of the delay before the next inquiry; initially the time at which it became stable.
     inquiry : int
         The number of the last inquiry about it.
     waited_s, alone_s : float
-        Time spent on unsuccessful inquiries to which some replicas replied, and to which none did.
+        Time spent on unsuccessful inquiries to which some replicas replied, and to which none did. Each has
+        its own timeout, because no reply at all suggests that the client itself is partitioned.
     positions : sequence of (Scope, Position)
         For a snapshot or basic read, the log position at which each scope was read.
     """
@@ -127,7 +131,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
         """
         lowest, positions = Position(self.position), tuple(self.positions)
         if positions and len({position for _, position in positions}) > 1:
-            # Every part reflects at least the writes up to the lowest position.
+            # Report the lowest position, since every part reflects the writes up to it.
             lowest = min(position for _, position in positions)
         else:
             positions = ()
