@@ -380,7 +380,7 @@ def test_a_slow_write_reaches_the_disk_of_a_store_that_is_never_closed(tmp_path)
         request = LoopBackend._request
 
         def later(backend, asked):
-            backend.call_later(1.0, lambda: (request(backend, asked), backend._pump.need_turn()))
+            backend.call_later(1.0, lambda: (request(backend, asked), backend._pump.schedule_turn()))
 
         LoopBackend._request = later
         table.insert({"id": 1})

@@ -23,7 +23,7 @@ def store() -> Iterator[crescando.Store]:
     patch = pytest.MonkeyPatch()
     # As small as makes an answer of these rows hundreds of pieces.
     for module in (cutting, answers):
-        patch.setattr(module, "PART_BYTES", 2_000)
+        patch.setattr(module, "PAGE_BYTES", 2_000)
     with crescando.open(routers=1, storages=3, replication=2) as store:
         yield store
     patch.undo()

@@ -147,7 +147,7 @@ def test_embedded_messages_travel_over_the_chosen_transport():
 
     with crescando.open(spec=SPEC, transport=Loopback, consensus=Sequencer, timeout_s=120) as store:
         check_flights(store, rows=200)
-    assert encoded >= {"Append", "Stored", "Route", "Deliver", "Results"}
+    assert encoded >= {"Append", "Stored", "RouteRequest", "Deliver", "Results"}
 
 
 def test_the_codec_accepts_only_declared_messages_from_declared_senders():

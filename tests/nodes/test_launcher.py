@@ -207,7 +207,8 @@ def test_an_interrupt_while_it_is_waited_for_leaves_nothing(
 
 
 def test_a_node_that_hangs_does_not_outlive_its_launcher() -> None:
-    code = "import time, crescando.nodes.__main__ as m; m.END_S = 0.1; m._parent(); time.sleep(600)"
+    code = "import time, crescando.nodes.__main__ as m\n"
+    code += "m.STOP_TIMEOUT_S = 0.1; m._watch_parent(); time.sleep(600)"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as node:
         assert node.stdin is not None
         node.stdin.close()

@@ -71,16 +71,16 @@ PATH = AccessPath("k = ?", "point", 1.0)
 CHANGE = MessageId(CLIENT, 3)
 PIN = pinned.PinId(CLIENT, 4)
 EVENTS = tuple(
-    happenings.VirtualTimer(1 << 30, what)
+    happenings.Event(1 << 30, what)
     for what in (
         happenings.Joined(S0),
-        happenings.ActionBudget(S0),
+        happenings.Left(S0),
         happenings.Failed(S0),
         happenings.Unavailable(S0, SCOPE),
         happenings.Available(S0),
         happenings.Began(CHANGE, Expand(S0, 7), (Copy(S1, S0, SCOPE),)),
         happenings.Readied(CHANGE, 0),
-        happenings.HasShutdownHook(CHANGE),
+        happenings.Ended(CHANGE),
         happenings.Dropped(CHANGE, "é"),
         happenings.TableChanged("t", "altered"),
     )

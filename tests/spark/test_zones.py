@@ -66,9 +66,9 @@ WALL = datetime.datetime(2024, 4, 1, 12, 0)
 def zones(spark: SparkSession, session: str, machine: str, process: str) -> Iterator[None]:
     """Put the session, the JVM and the Python processes into zones."""
     java: Any = spark._jvm
-    before = java.check_java.util.TimeZone.getDefault(), os.environ.get("TZ")
+    before = java.java.util.TimeZone.getDefault(), os.environ.get("TZ")
     spark.conf.set("spark.sql.session.timeZone", session)
-    java.check_java.util.TimeZone.setDefault(java.check_java.util.TimeZone.getTimeZone(machine))
+    java.java.util.TimeZone.setDefault(java.java.util.TimeZone.getTimeZone(machine))
     os.environ["TZ"] = process
     spark.sparkContext.environment["TZ"] = process
     time.tzset()
@@ -76,7 +76,7 @@ def zones(spark: SparkSession, session: str, machine: str, process: str) -> Iter
         yield
     finally:
         spark.conf.set("spark.sql.session.timeZone", "UTC")
-        java.check_java.util.TimeZone.setDefault(before[0])
+        java.java.util.TimeZone.setDefault(before[0])
         del spark.sparkContext.environment["TZ"]
         if before[1] is None:
             del os.environ["TZ"]

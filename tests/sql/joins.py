@@ -174,7 +174,7 @@ def compare(seeds, storages=3):
                     _change(store, random.Random(seed))
                 run.reset_mock()
                 found = outcome(lambda sql=sql: store.sql_nowait(sql).result(), is_ordered)
-            is_shared = not run.with_tokens
+            is_shared = not run.called
             counts["shared" if is_shared else "duckdb"] += 1
             counts["with_rows"] += len(found) == 3 and bool(found[2])
             expected = outcome(lambda sql=sql: store.sql(in_duckdb(sql)), is_ordered)

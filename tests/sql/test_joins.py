@@ -86,7 +86,7 @@ def test_a_write_inside_or_before_a_batch_is_noticed(store, cluster, duckdb, mon
     monkeypatch.setattr(backend, "submit_batch", split)
 
     assert (store.sql(SUM, ("b",)).rows() == expected) is (bug is None)
-    assert not duckdb.with_tokens
+    assert not duckdb.called
 
 
 def test_concurrent_writers_never_show_in_part(store, cluster):
@@ -120,7 +120,7 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
     small, *large = submit.call_args.args[0]
     assert (small.schema.name, len(large), len({id(each.shape) for each in large})) == ("d", 64, 1)
     assert not parse.called
-    assert not duckdb.with_tokens
+    assert not duckdb.called
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,7 @@ def test_a_top_k_reads_on_until_enough_rows_have_partners(store, duckdb, monkeyp
     monkeypatch.setattr(layout, "FEW_KEYS", 0)
     query = "SELECT n, tag FROM f JOIN d USING (k) WHERE n < 3 * w ORDER BY n DESC LIMIT 2"
 
-    assert (store.sql(query).rows(), duckdb.with_tokens) == ([(6, "b"), (5, "b")], False)
+    assert (store.sql(query).rows(), duckdb.called) == ([(6, "b"), (5, "b")], False)
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_negated_subqueries_follow_the_rules_for_null(store, duckdb, test, count
     assert [store.sql(query, (w,)).rows() for w in (0, 9)] == [[(101,)], [(max(25, count),)]]
 
     store.sql("INSERT INTO d VALUES (3, NULL, 'c', 4)")
-    assert (store.sql(query, (9,)).rows(), duckdb.with_tokens) == ([(count,)], False)
+    assert (store.sql(query, (9,)).rows(), duckdb.called) == ([(count,)], False)
 
 
 def test_equal_strings_of_a_large_dictionary_form_one_group(store):
@@ -186,7 +186,7 @@ def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):
         monkeypatch.setattr(module, "DIMENSION_ROWS_MAX", 10)
     query = "SELECT count(*) FROM d JOIN f USING (k)"
     assert path(query) == ["Shared join at one log position (native, shared scan)", "  Aggregate f"]
-    assert (store.sql(query).rows(), duckdb.with_tokens) == ([(75,)], False)
+    assert (store.sql(query).rows(), duckdb.called) == ([(75,)], False)
 
     store.table("d").insert([(n, 3, "c", 0) for n in range(3, 13)]).result()
     assert (store.sql(query).rows(), duckdb.call_count) == ([(325,)], 1)
@@ -197,7 +197,7 @@ def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):
 def test_too_many_rows_are_left_to_duckdb(store, duckdb, monkeypatch):
     monkeypatch.setattr(rounds, "FACT_ROWS_MAX", 20)
 
-    assert (len(store.sql("SELECT n, tag FROM f JOIN d USING (k)")), duckdb.with_tokens) == (75, True)
+    assert (len(store.sql("SELECT n, tag FROM f JOIN d USING (k)")), duckdb.called) == (75, True)
 
 
 def test_schema_changes_of_other_sessions_are_seen(store, cluster):

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from crescando.testing.ordering.groups import Groups, GroupsScenario
+from crescando.testing.ordering.groups import GroupsConfig, GroupsScenario
 from crescando.testing.checks.judge import ConfigJudge
 from crescando.types import MessageKind
 
@@ -44,11 +44,11 @@ class Counting(GroupsScenario):
 
 
 @dataclass(frozen=True, slots=True)
-class Sloppy(Groups):
+class Sloppy(GroupsConfig):
     "Sends a write to the first of a group alone, and says that it goes to all."
 
     def destset(self, message):
-        whole = Groups.destset(self, message)
+        whole = GroupsConfig.destset(self, message)
         if message.kind is MessageKind.WRITE:
             return dict(list(whole.items())[:1])
         return whole

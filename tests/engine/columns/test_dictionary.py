@@ -248,7 +248,7 @@ def test_both_sets_of_kernels_number_texts_alike(n_texts: int, n_codes: int) -> 
     codes = np.random.default_rng(3).integers(0, n_texts, n_codes).astype(np.int32)
     for made in (plain, compiled):
         renumbered = codes.copy()
-        used = made.renumber(renumbered, n_texts)
+        used = made.compact_codes(renumbered, n_texts)
         assert used.tolist() == sorted(set(codes.tolist()))
         assert used[renumbered].tolist() == codes.tolist()
 

@@ -89,7 +89,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (comparisons, "SWEEPS_PER_PROBE", (1, 48)),
     (comparisons, "INDEX_TESTS_MIN", (0,)),
     (comparisons, "INDEX_SHARE_MAX", (0, 1)),
-    (comparing, "_CROSS_ROWS_MAX", (0, 2048)),
+    (comparing, "_BROADCAST_ROWS_MAX", (0, 2048)),
     (batch, "LARGE_GROUP", (1, 3, 512)),
     (batch, "COMPOSITE_GROUP", (1, 128)),
     (whole_blocks, "ROWS_MIN", (1, 1 << 15)),

@@ -642,7 +642,7 @@ def test_an_expelled_process_stops() -> None:
 
 def test_a_client_that_takes_nothing_holds_up_nobody_but_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PART_BYTES", 24)
+        monkeypatch.setattr(module, "PAGE_BYTES", 24)
     desk = Desk()
     desk.deliver(ALICE, 1, *(insert(k) for k in range(1, 8)))
     desk.run()
@@ -667,7 +667,7 @@ def test_a_client_that_takes_nothing_holds_up_nobody_but_itself(monkeypatch: pyt
 
 def test_what_waits_for_a_client_ends_with_its_session(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PART_BYTES", 24)
+        monkeypatch.setattr(module, "PAGE_BYTES", 24)
     desk = Desk()
     desk.deliver(ALICE, 1, *(insert(k) for k in range(1, 9)), read_all())
     desk.run()

@@ -7,13 +7,13 @@ import random
 import numpy as np
 import pytest
 from crescando.engine.written import Count, Written, join_written
-from crescando.roles.copy_messages import Outcomes
-from crescando.roles.ledger import Ledger
+from crescando.roles.ledger import OutcomeCache
 from crescando.roles.messages import Inquire
 from crescando.roles.reporting import Reporter
 
 from crescando.engine.base import Failed
 from crescando.engine.statement import Column
+from crescando.protocol.migration import RetainedOutcomes
 from crescando.roles import ledger, reporting
 from crescando.roles.limits import StorageLimits
 from crescando.schema import DataType
@@ -33,7 +33,7 @@ def written(numbers: range | list[int], *arcs: int) -> Written:
     )
 
 
-def known(book: Ledger, *numbers: int) -> dict[int, dict[KeyRange, int]]:
+def known(book: OutcomeCache, *numbers: int) -> dict[int, dict[KeyRange, int]]:
     found: dict[int, dict[KeyRange, int]] = {}
     for report in reports(book.answer(Inquire(1, numbers)).written):
         for count in report.counts:
@@ -46,7 +46,7 @@ def known(book: Ledger, *numbers: int) -> dict[int, dict[KeyRange, int]]:
 @pytest.mark.parametrize("seed", range(scaled(7, 30)))
 def test_whatever_comes_when_is_known_until_the_client_has_it(seed: int) -> None:
     rng = random.Random(seed)
-    book = Ledger()
+    book = OutcomeCache()
     wanted: dict[int, dict[KeyRange, int]] = {}
     n = answered = 0
 
@@ -77,7 +77,7 @@ def test_whatever_comes_when_is_known_until_the_client_has_it(seed: int) -> None
 
 
 def test_the_oldest_give_way_wherever_they_came_from() -> None:
-    book = Ledger()
+    book = OutcomeCache()
     book.keep_written(written(range(5, 9), 0), 6)
     book.keep_late(written([1, 2], 2), 6)
     assert len(book) == 6
@@ -107,7 +107,7 @@ def test_outcomes_travel_as_far_as_they_concern_the_range_and_lie_before_it_was_
 
     # All of an arc of which a part moves, since it was counted as a whole.
     sent = sender.outcomes((KeyRange(150, 250),), 65)
-    assert all(isinstance(each, Outcomes) and each.client == CLIENT for each in sent)
+    assert all(isinstance(each, RetainedOutcomes) and each.client == CLIENT for each in sent)
     assert max(sum(map(len, each.written)) for each in sent) == 2
     for each in sent:
         receiver.keep_transferred(each, 0.0)
@@ -124,10 +124,10 @@ def test_outcomes_travel_as_far_as_they_concern_the_range_and_lie_before_it_was_
 def test_a_transaction_travels_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ledger, "SLICE", 1)
     steps = [Written.of(n, 10 * n, [Count(ARCS[0], step, 0)], step) for n in (1, 2) for step in (0, 1, 2)]
-    book = Ledger()
+    book = OutcomeCache()
     book.keep_written(join_written(steps), 100)
 
-    pieces, _ = book.told((ARCS[0],), 1000)
+    pieces, _ = book.export((ARCS[0],), 1000)
 
     assert [piece.number.tolist() for piece in pieces] == [[1, 1, 1], [2, 2, 2]]
 
@@ -149,7 +149,7 @@ def test_outcomes_that_returned_much_travel_apart(monkeypatch: pytest.MonkeyPatc
 
 def test_outcomes_of_a_client_that_was_cut_off_are_kept_for_a_while() -> None:
     receiver = reporter(CLIENT)
-    receiver.keep_transferred(Outcomes(GONE, (written([3], 1),), ()), 5.0)
+    receiver.keep_transferred(RetainedOutcomes(GONE, (written([3], 1),), ()), 5.0)
 
     assert known(receiver.outcome_cache(GONE), 3)
     receiver.caches.flush(5.0 + StorageLimits().gone_s)

@@ -272,7 +272,7 @@ def test_an_end_that_runs_reads_wrongly_is_found(kind: type[Application]) -> Non
 def test_a_router_that_runs_reads_as_they_come_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     inject = reads_module.ReadRouter.route_ready
 
-    def inject_at_once(self: Any, mseq: Any, outboxes: Any, *, proven: int, now_s: float) -> None:
+    def inject_at_once(self: Any, mseq: Any, outboxes: Any, *, confirmed_round: int, now_s: float) -> None:
         inject(self, mseq, outboxes, confirmed_round=self.needed_round, now_s=now_s)
 
     monkeypatch.setattr(reads_module.ReadRouter, "route_ready", inject_at_once)

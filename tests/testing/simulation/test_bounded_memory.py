@@ -329,7 +329,7 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
 @pytest.mark.parametrize(
     ("owner", "name", "leak", "scenario", "found"),
     [
-        (SendQueue, "_allowed", lambda self, head: len(head), lambda: paused_destination(3.0), "on way"),
+        (SendQueue, "_n_allowed", lambda self, head: len(head), lambda: paused_destination(3.0), "on way"),
         pytest.param(
             Client,
             "_may_submit",

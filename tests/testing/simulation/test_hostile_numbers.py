@@ -261,5 +261,5 @@ def test_a_process_that_a_number_can_stop_is_found(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(Storage, "on_message", careless)
 
-    with pytest.raises(AssertionError, match=r"Taken\[1\] = "):
+    with pytest.raises(AssertionError, match=r"PageCredit\[1\] = "):
         bombard(begun())

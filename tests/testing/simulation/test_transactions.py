@@ -59,7 +59,7 @@ def phantom(monkeypatch):
     def record(self, read, digest, position):
         original(self, read, digest, position)
         if not digest and not read.keys:
-            self.done.pop()
+            self.completed.pop()
 
     monkeypatch.setattr(ReadSet, "_record", record)
 

@@ -251,4 +251,4 @@ def test_a_plain_column_is_preferred_where_it_leaves_few_rows(
 
     told(bench, [bench.operation(shape, -1e9, n, 1.0) for n in range(200)])
 
-    assert chosen[-1].__name__ == "Access"
+    assert chosen[-1].__name__ == "ColumnPath"

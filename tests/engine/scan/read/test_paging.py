@@ -63,7 +63,7 @@ def run(bench: Bench, *operations: Any) -> list[Any]:
 
 def test_long_answers_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PART_BYTES", 4_000)
+        monkeypatch.setattr(module, "PAGE_BYTES", 4_000)
     bench = loaded()
     where = applied("<", bench.col("k"), par(0, DataType.INT64))
     shape = bench.read_shape(where)
@@ -84,7 +84,7 @@ def test_long_answers_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -
 
 def test_many_groups_come_in_several_results(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (cutting, answers):
-        monkeypatch.setattr(module, "PART_BYTES", 4_000)
+        monkeypatch.setattr(module, "PAGE_BYTES", 4_000)
     bench = loaded()
     aggregates = (Aggregate("max", bench.col("s"), "m"), Aggregate("sum", bench.col("n"), "t"))
     shape = Shape(Kind.READ, 1, 1, None, aggregates=aggregates, group_by=(bench.col("s"),))

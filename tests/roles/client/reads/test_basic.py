@@ -275,7 +275,7 @@ def test_a_refusal_carries_the_layout_by_which_the_whole_read_is_asked_again() -
     changed = desk.config.apply(voted)
     assert changed != desk.config
 
-    again = asked(refuse(desk, one, message, position=77, layout=changed.encode()))
+    again = asked(refuse(desk, one, message, position=77, config=changed.encode()))
 
     assert {m.config_position for m in again.values()} == {77}
     assert dead not in again
@@ -295,7 +295,7 @@ def test_a_malformed_layout_is_not_taken_and_the_leader_is_asked() -> None:
     desk = Desk()
     (process, message), *_ = asked(ask(desk, 100)).items()
 
-    output = refuse(desk, process, message, position=77, layout=b"nonsense")
+    output = refuse(desk, process, message, position=77, config=b"nonsense")
 
     assert sent(output, ConfigRequest, to=ROUTER)
     assert {m.config_position for m in asked(output).values()} == {5}

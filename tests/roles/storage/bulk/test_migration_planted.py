@@ -34,7 +34,7 @@ def deletes_at_the_beginning(patch: Patch) -> None:
         if isinstance(step, TakeSnapshot):
             engine.set_ranges(cut(subtract(self._held, step.scope), ()))
 
-    patch(TransferWorker, "carry_out", early)
+    patch(TransferWorker, "apply", early)
 
 
 def never_deletes(patch: Patch) -> None:
@@ -81,7 +81,7 @@ def forgets_what_came_while_it_caught_up(patch: Patch) -> None:
         if not any(area.has_all_chunks and area.engine is not None for area in self._shadows.values()):
             note(self, entries, n_bytes)
 
-    patch(TransferWorker, "note", forgetful)
+    patch(TransferWorker, "record", forgetful)
 
 
 def opens_its_log_late(patch: Patch) -> None:
@@ -92,7 +92,7 @@ def opens_its_log_late(patch: Patch) -> None:
         if all(area.log or area.n_imported for area in self._shadows.values()) or self._turn % 2:
             note(self, entries, n_bytes)
 
-    patch(TransferWorker, "note", late)
+    patch(TransferWorker, "record", late)
 
 
 def replays_twice(patch: Patch) -> None:
@@ -160,7 +160,7 @@ def skips_a_piece_after_a_lost_session(patch: Patch) -> None:
         end_session(self)
         self._next = sent
 
-    patch(OutgoingTransfer, "end_session", careless)
+    patch(OutgoingTransfer, "on_disconnected", careless)
 
 
 def copies_from_one_that_receives(patch: Patch) -> None:
@@ -177,7 +177,7 @@ def copies_from_one_that_receives(patch: Patch) -> None:
         def transfers(self, process: Any) -> Any:
             return tuple(each._replace(awaited=()) for each in self._inner.transfers(process))
 
-    patch(RangeTransfers, "follow", lambda self, layout, at, now_s: follow(self, Hasty(layout), at, now_s))
+    patch(RangeTransfers, "on_config", lambda self, layout, at, now_s: follow(self, Hasty(layout), at, now_s))
 
 
 def cuts_areas_by_their_first_borders(patch: Patch) -> None:
@@ -188,7 +188,7 @@ def cuts_areas_by_their_first_borders(patch: Patch) -> None:
         if not isinstance(logged.work, SetRanges):
             note(self, logged)
 
-    patch(TransferWorker, "_note", blind)
+    patch(TransferWorker, "_record", blind)
 
 
 PLANTS = {

@@ -200,7 +200,7 @@ def test_a_range_that_this_process_did_not_own_is_not_read() -> None:
 
 
 def replace_arcs(holding: Any) -> Any:
-    return msgspec.structs.replace(holding, arcs=(KeyRange(0, 5),))
+    return msgspec.structs.replace(holding, ranges=(KeyRange(0, 5),))
 
 
 def test_more_pins_than_may_be_kept_are_refused_and_say_why() -> None:
