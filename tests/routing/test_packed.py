@@ -215,12 +215,12 @@ def refused(value: Any) -> bool:
         {"n": 0},
         {"n": -1},
         {"n": 1 << 60},
-        {"form": 0},
-        {"form": 128},
-        {"form": -1},
-        {"form": 2 | 4},
-        {"form": 2 | 8},
-        {"form": 2 | 32},
+        {"flags": 0},
+        {"flags": 128},
+        {"flags": -1},
+        {"flags": 2 | 4},
+        {"flags": 2 | 8},
+        {"flags": 2 | 32},
         {"table": 1 << 63},
         {"columns": b""},
         {"columns": bytes(7)},
@@ -242,8 +242,8 @@ def test_a_submission_that_does_not_add_up_is_refused(change: dict[str, Any]) ->
         {"n": 0},
         {"n": -1},
         {"n": 1 << 60},
-        {"form": 32},
-        {"form": 64 | 128},
+        {"flags": 32},
+        {"flags": 64 | 128},
         {"columns": bytes(9)},
     ],
 )
@@ -275,7 +275,7 @@ def test_any_change_gives_something_well_formed_or_nothing(seed: int) -> None:
             columns += rng.randbytes(rng.choice([1, 8, 16, 24]))
         case _:
             pass
-    changes = {"form": rng.randrange(256), "n": max(0, good.n + rng.randint(-2, 2))}
+    changes = {"flags": rng.randrange(256), "n": max(0, good.n + rng.randint(-2, 2))}
     change = {name: value for name, value in changes.items() if rng.random() < 0.5}
 
     refused(msgspec.structs.replace(good, columns=bytes(columns), **change))

@@ -179,7 +179,7 @@ def confirm_while_holding(_: pytest.MonkeyPatch) -> Factories:
             super()._forward()
             for peer, outbox in list(self.window.outboxes.items()):
                 if outbox.is_open and outbox.n_sent:
-                    self._settle(self.window.confirm(peer, outbox.previous))
+                    self._confirm(peer, outbox.previous)
 
     return Factories(router=Presuming)
 
