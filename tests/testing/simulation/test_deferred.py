@@ -6,7 +6,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.statement.shape import Kind
 from crescando.testing.simulation.elastic import run_elastic_seed
-from crescando.testing.simulation.run import run_seed
+from crescando.testing.simulation.run import EVENTS_MAX, run_seed
 from tests.scale import scaled
 from tests.testing.worlds.durable import run_durable_seed
 from tests.testing.worlds.loading import run_loading_seed
@@ -30,6 +30,9 @@ def test_every_seed_is_correct(run, monkeypatch):
         replaying.append(any(each.shape.kind is not Kind.READ for each in self.entries))
 
     monkeypatch.setattr(Generation, "start", counted)
+    # Deferring adds events, and the heartbeats of a run that waits for a lease alone come close to the limit.
+    for module in ("run", "elastic"):
+        monkeypatch.setattr(f"crescando.testing.simulation.{module}.EVENTS_MAX", 2 * EVENTS_MAX)
     for seed in scaled([3], range(40)):
         verdict = run(seed, engine=deferring)
         assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
