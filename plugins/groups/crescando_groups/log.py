@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from crescando.consensus import ConsensusContext, Membership, MultiPaxos, PaxosTiming, Payloads
+from crescando.process import earliest
 from crescando.types import ProcessId
 from crescando_groups.context import Channel, Context, encode
 
@@ -90,6 +91,7 @@ class Log(Generic[V]):
         self._undecided: deque[Entry] = deque()
         self._n_submitted = self._n_forwarded = 0
         self._target: object = None  # The leader and ballot to which entries were forwarded.
+        self._forward_at_s = 0.0  # When they are forwarded again, unless one is decided first.
         self._queue: deque[Entry] = deque()  # Entries that this leader has yet to propose.
         self._decided = dict.fromkeys(members, 0)
         self._is_dirty = True
@@ -105,6 +107,8 @@ class Log(Generic[V]):
 
     def submit(self, value: V) -> None:
         """Submit a value for ordering, retrying across leader changes."""
+        if not self._undecided:
+            self._postpone_forwarding()
         self._n_submitted += 1
         self._undecided.append(Entry(self._context.me, self._n_submitted, encode(value)))
         self._is_dirty = True
@@ -156,13 +160,15 @@ class Log(Generic[V]):
         if out.learned or self._target != (paxos.leader, paxos.ballot):
             self._is_dirty = True
             context.again()
-        self._wake_at_s = out.wake_at_s
-        return out.wake_at_s
+        self._wake_at_s = earliest(out.wake_at_s, self._forward_at_s if self._undecided else None)
+        return self._wake_at_s
 
     def _forward(self) -> None:
         target = self._paxos.leader, self._paxos.ballot
-        if target != self._target:
+        # The channel is unreliable, and a member drops entries while it is not the leader.
+        if target != self._target or self._context.now_s >= self._forward_at_s:
             self._target, self._n_forwarded = target, 0
+            self._postpone_forwarding()
         if not self._paxos.is_leader:
             self._queue.clear()
         if target[0] is not None and self._undecided and self._n_forwarded < self._n_submitted:
@@ -170,6 +176,9 @@ class Log(Generic[V]):
             self._n_forwarded = self._n_submitted
             while unsent:
                 self._channel.send((target[0].node,), _batch(unsent))
+
+    def _postpone_forwarding(self) -> None:
+        self._forward_at_s = self._context.now_s + self._context.settings.suspicion_s
 
     def _new(self, batch: Batch | None) -> list[Entry]:
         """Skip duplicates, and entries after a gap, which their origin submits again."""
@@ -180,6 +189,7 @@ class Log(Generic[V]):
                 entries.append(entry)
                 if entry.origin == self._context.me:
                     self._undecided.popleft()
+                    self._postpone_forwarding()
         return entries
 
 

@@ -117,6 +117,10 @@ def test_conformance_with_one_router_in_each_group(protocol):
             law(each, seed)
 
 
+def test_lost_entries_are_forwarded_again():
+    faults(SUBJECTS["reordering"], 30)
+
+
 def test_a_single_router_conforms():
     assert check_broadcast(subject("round-broadcast", members=1, crashes=0), seeds=1) == 6
 
