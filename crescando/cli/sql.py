@@ -45,6 +45,11 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         command.add_argument(
             "-f", "--file", action="append", default=[], help="a script file to run first (repeatable)"
         )
+        command.add_argument(
+            "--atomic-statements",
+            action="store_true",
+            help="a statement that fails on one row changes no other row (recommended)",
+        )
         add_target(command, required=False)
         modes = command.add_mutually_exclusive_group()
         for mode, form in (("json", "a JSON array of objects, on one line"), ("csv", "CSV with a header")):
@@ -124,7 +129,9 @@ def _sql(args: argparse.Namespace) -> int:
         if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
             os.environ[VARIABLE] = "numpy"
             stack.callback(os.environ.pop, VARIABLE)
-        store = stack.enter_context(open_target(args, create=creates))
+        store = stack.enter_context(
+            open_target(args, create=creates, atomic_statements=args.atomic_statements)
+        )
         interpreter = Interpreter(store, args.mode, args.raw, args.max_rows)
         status = 0
         for location, command in commands:
@@ -157,6 +164,6 @@ def _shell(args: argparse.Namespace) -> int:
     else:
         banner = f"Connected to {args.db}."
     _prepare_output(args)
-    with open_target(args, create=True) as store:
+    with open_target(args, create=True, atomic_statements=args.atomic_statements) as store:
         interact(Interpreter(store, args.mode, args.raw, args.max_rows, timer=True), banner, args.file)
     return 0

@@ -54,7 +54,9 @@ def is_missing(target: str) -> bool:
 
 
 @contextmanager
-def open_target(args: argparse.Namespace, *, create: bool) -> Iterator[crescando.Store[Any]]:
+def open_target(
+    args: argparse.Namespace, *, create: bool, atomic_statements: bool = False
+) -> Iterator[crescando.Store[Any]]:
     """Open the store named by ``--db``. A store created here is removed if it ends without tables.
 
     Raises
@@ -63,15 +65,16 @@ def open_target(args: argparse.Namespace, *, create: bool) -> Iterator[crescando
         If the store does not exist and `create` is false.
     """
     target, timeout_s = args.db, checked_timeout(args.timeout, TIMEOUT_S)
+    options: dict[str, Any] = {"timeout_s": timeout_s, "atomic_statements": atomic_statements}
     opened: Any
     if "://" in target:
         opened = crescando.connect(
-            target, tls=args.tls, client=args.client, transport=args.transport, timeout_s=timeout_s
+            target, tls=args.tls, client=args.client, transport=args.transport, **options
         )
     elif not is_missing(target):
-        opened = crescando.open(target, timeout_s=timeout_s)
+        opened = crescando.open(target, **options)
     elif create:
-        opened = _new_store(target, timeout_s)
+        opened = _new_store(target, options)
     else:
         raise SpecError(
             f"there is no store at {target!r}; check --db, "
@@ -82,13 +85,13 @@ def open_target(args: argparse.Namespace, *, create: bool) -> Iterator[crescando
 
 
 @contextmanager
-def _new_store(target: str, timeout_s: float) -> Iterator[crescando.Store[Any]]:
-    """Create a store, and delete it again if it ends without tables and nobody else has opened it."""
+def _new_store(target: str, options: dict[str, Any]) -> Iterator[crescando.Store[Any]]:
+    """Create a store, and delete it again if it ends without tables and no other process has opened it."""
     from crescando.durability.directory import LOCK, MARKER, locked
 
     root = Path(target).expanduser().resolve()
     created = [path for path in (root, *root.parents) if not path.exists()]
-    with crescando.open(target, timeout_s=timeout_s) as store:
+    with crescando.open(target, **options) as store:
         marker = (root / MARKER).read_bytes()
         try:
             yield store

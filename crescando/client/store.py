@@ -63,6 +63,13 @@ CLOSE_TIMEOUT_S = 10.0
 """Default time for which `close` waits for operations in flight."""
 
 
+def checked_atomic(atomic_statements: object) -> bool:
+    """Return the argument, or raise `SpecError` if it is not a bool: the string "false" would be true."""
+    if not isinstance(atomic_statements, bool):
+        raise SpecError(f"atomic_statements must be True or False, not {atomic_statements!r}")
+    return atomic_statements
+
+
 class Session:
     """An ordered stream of operations, opened with `Store.session`.
 
@@ -78,8 +85,16 @@ class Session:
         The session's name.
     """
 
-    def __init__(self, backend: Backend, name: str = "default", timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        name: str = "default",
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+        *,
+        atomic_statements: bool = False,
+    ) -> None:
         self._dispatcher = Dispatcher(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
+        self._dispatcher.atomic_statements = atomic_statements
         backend.timeout_s = self._dispatcher.timeout_s
         self.name = name
         self._executor: Executor | None = None
@@ -144,6 +159,15 @@ class Session:
     def in_transaction(self) -> bool:
         """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
         return self._executor is not None and self._executor.in_transaction
+
+    @property
+    def atomic_statements(self) -> bool:
+        """Whether a SQL statement that fails changes nothing, even outside a transaction."""
+        return self._dispatcher.atomic_statements
+
+    def _sql_as(self, text: str, params: Params, timeout_s: float | None, *, is_atomic: bool) -> Any:
+        """Like `sql`, for a DB-API connection that shares the session but has its own `atomic_statements`."""
+        return (self._executor or self._new_executor()).run(text, params, timeout_s, is_atomic)
 
     def _new_executor(self) -> Executor:
         from crescando.client.sql.executor import Executor
@@ -735,10 +759,11 @@ class Store(Session, Generic[C]):
         description: str,
         serve: Callable[[str, Path | str], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
+        atomic_statements: bool = False,
     ) -> None:
         # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
         # `serve` is None unless the store is embedded.
-        super().__init__(backend, "default", timeout_s)
+        super().__init__(backend, "default", timeout_s, atomic_statements=atomic_statements)
         self._connect = connect
         self._cluster = cluster
         self._shutdown = shutdown
@@ -753,7 +778,9 @@ class Store(Session, Generic[C]):
         self._dispatcher.check_process()
         return self._cluster
 
-    def session(self, name: str, *, timeout_s: float | None = None) -> Session:
+    def session(
+        self, name: str, *, timeout_s: float | None = None, atomic_statements: bool | None = None
+    ) -> Session:
         """Return the open session called `name`, opening it if necessary.
 
         Parameters
@@ -762,19 +789,31 @@ class Store(Session, Generic[C]):
             The session's name.
         timeout_s : float, optional
             The default timeout of a new session. Defaults to the store's.
+        atomic_statements : bool, optional
+            Whether a SQL statement that fails changes nothing. Defaults to the store's setting.
 
         Raises
         ------
         ClosedError
             If the store is closed.
+        SpecError
+            If the session is already open with another value of `atomic_statements`.
         """
+        is_atomic = self.atomic_statements if atomic_statements is None else checked_atomic(atomic_statements)
         with self._sessions_lock:
             self._dispatcher.check_usable()
             found = self._sessions.get(name)
             if found is None or found.is_closed:
                 seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-                found = self._sessions[name] = Session(self._connect(name), name, seconds)
+                found = self._sessions[name] = Session(
+                    self._connect(name), name, seconds, atomic_statements=is_atomic
+                )
                 found._on_close = partial(self._forget, name, found)
+            elif atomic_statements is not None and found.atomic_statements != is_atomic:
+                raise SpecError(
+                    f"session {name!r} is already open with atomic_statements={found.atomic_statements}; "
+                    "close it or use another name"
+                )
             return found
 
     def _forget(self, name: str, session: Session) -> None:

@@ -23,7 +23,7 @@ from crescando.administration.status import ClusterStatus, ProcessStatus
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.client.store import Store
+from crescando.client.store import Store, checked_atomic
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
@@ -440,6 +440,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     spec: ClusterSpec | None = None,
     seed: int | None = None,
     timeout_s: float = 30.0,
+    atomic_statements: bool = False,
 ) -> Store[Cluster]:
     """Open an embedded store, which runs a whole cluster in this process.
 
@@ -466,6 +467,8 @@ def open(  # Shadows the built-in, like `gzip.open`.
         Seed for election jitter.
     timeout_s : float
         Default timeout of the store's calls, in seconds.
+    atomic_statements : bool
+        Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
 
     Returns
     -------
@@ -484,6 +487,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     overrides: dict[str, Any] = {name: value for name, value in choices if value is not None}
     # Checked before anything starts, because a later error would leave the cluster running.
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+    checked_atomic(atomic_statements)
     if spec is not None and not isinstance(spec, ClusterSpec):
         raise SpecError(f"spec must be a ClusterSpec, not {type(spec).__name__}")
     if spec is None:
@@ -512,6 +516,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
         description=describe(spec, cluster.path),
         serve=cluster.serve,
         timeout_s=timeout_s,
+        atomic_statements=atomic_statements,
     )
     close_at_exit(store)
     return store

@@ -25,7 +25,7 @@ from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
-from crescando.client.store import Store
+from crescando.client.store import Store, checked_atomic
 from crescando.cluster.closing import close_at_exit
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.errors import (
@@ -496,6 +496,7 @@ def connect(
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
+    atomic_statements: bool = False,
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster.
 
@@ -515,6 +516,8 @@ def connect(
         Timeout for discovering the cluster, in seconds.
     timeout_s : float
         Default timeout of the store's calls, in seconds.
+    atomic_statements : bool
+        Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
 
     Returns
     -------
@@ -536,6 +539,7 @@ def connect(
         If no router is found within ``connect_s``.
     """
     entries = parse_url(url)
+    checked_atomic(atomic_statements)
     cluster = RemoteCluster(
         entries,
         client_credentials(tls, client),
@@ -550,6 +554,7 @@ def connect(
         shutdown=cluster.shutdown,
         description=f"a client of the cluster {cluster.name!r}",
         timeout_s=timeout_s,
+        atomic_statements=atomic_statements,
     )
     close_at_exit(store)
     return store
@@ -563,10 +568,18 @@ async def connect_async(
     transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
+    atomic_statements: bool = False,
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""
     opening = partial(
-        connect, url, tls=tls, client=client, transport=transport, connect_s=connect_s, timeout_s=timeout_s
+        connect,
+        url,
+        tls=tls,
+        client=client,
+        transport=transport,
+        connect_s=connect_s,
+        timeout_s=timeout_s,
+        atomic_statements=atomic_statements,
     )
     return await in_thread(opening)
 

@@ -14,7 +14,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.executor import UnbatchableError
 from crescando.client.sql.tokens import Scanner
-from crescando.client.store import Session
+from crescando.client.store import Session, checked_atomic
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.schema import DataType
@@ -25,6 +25,7 @@ def connect(
     *,
     autocommit: bool = False,
     timeout_s: float | None = None,
+    atomic_statements: bool | None = None,
     **options: Any,
 ) -> Connection:
     """Open a connection.
@@ -39,19 +40,24 @@ def connect(
         Whether each statement commits by itself.
     timeout_s : float, optional
         Seconds to wait for each statement and commit. Defaults to the store's timeout.
+    atomic_statements : bool, optional
+        Whether a statement that fails changes nothing even with `autocommit`. It applies to this connection
+        only, and defaults to the setting of a store that is passed in, otherwise to False.
     **options
         Arguments of `crescando.open`, or of `crescando.connect` for a URL.
     """
     with translated():
         checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+        if atomic_statements is not None:
+            checked_atomic(atomic_statements)
         if not isinstance(database, Session):
             shared = stores.find(database, options)
-            return Connection(shared.acquire(options), shared, autocommit, timeout_s)
+            return Connection(shared.acquire(options), shared, autocommit, timeout_s, atomic_statements)
     if options:
         raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
     if database.is_closed:
         raise InterfaceError("the store is closed; open a new one")
-    return Connection(database, None, autocommit, timeout_s)
+    return Connection(database, None, autocommit, timeout_s, atomic_statements)
 
 
 class Connection:
@@ -79,10 +85,16 @@ class Connection:
     NotSupportedError = errors.NotSupportedError
 
     def __init__(
-        self, store: Session, shared: stores.SharedStore | None, autocommit: bool, timeout_s: float | None
+        self,
+        store: Session,
+        shared: stores.SharedStore | None,
+        autocommit: bool,
+        timeout_s: float | None,
+        atomic_statements: bool | None = None,
     ) -> None:
         self.store = store
         self.timeout_s = timeout_s
+        self._is_atomic = atomic_statements
         self._shared = shared
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
@@ -181,11 +193,17 @@ class Connection:
         if verb == "rollback":
             return self.rollback()
         if not verb:
-            return self._target().sql(sql, parameters, timeout_s=self.timeout_s)
+            return self._execute(sql, parameters)
         if self.in_transaction:
             raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
         self._transaction = self.store.begin(timeout_s=self.timeout_s)
         return None
+
+    def _execute(self, sql: str, parameters: Params) -> Any:
+        target = self._target()
+        if target is self.store and self._is_atomic is not None:
+            return self.store._sql_as(sql, parameters, self.timeout_s, is_atomic=self._is_atomic)
+        return target.sql(sql, parameters, timeout_s=self.timeout_s)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""

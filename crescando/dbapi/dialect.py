@@ -9,6 +9,7 @@ from typing import Any
 
 from sqlalchemy import URL, Engine, event, exc
 from sqlalchemy.engine import default
+from sqlalchemy.util import asbool
 
 from crescando import __version__, dbapi
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
@@ -97,7 +98,7 @@ class CrescandoDialect(default.DefaultDialect):
             raise exc.ArgumentError(
                 "a URL names a cluster or a directory, not both; use crescando://host:port or crescando:///path"
             )
-        options = {}
+        options: dict[str, object] = {}
         for name, values in query.items():
             try:
                 (options[name],) = map(_NUMERIC_OPTIONS.get(name, str), values)
@@ -105,6 +106,13 @@ class CrescandoDialect(default.DefaultDialect):
                 kind = "number" if name in _NUMERIC_OPTIONS else "value"
                 raise exc.ArgumentError(
                     f"the URL option {name} takes one {kind}, not {', '.join(values)}"
+                ) from None
+        if (flag := options.get("atomic_statements")) is not None:
+            try:
+                options["atomic_statements"] = asbool(flag)
+            except ValueError:
+                raise exc.ArgumentError(
+                    f"the URL option atomic_statements takes true or false, not {flag}"
                 ) from None
         if "autocommit" in options:
             raise exc.ArgumentError("autocommit is not a URL option; pass isolation_level='AUTOCOMMIT'")

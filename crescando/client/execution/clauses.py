@@ -28,7 +28,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column, Term
 from crescando.errors import ReadFailedError, TypeMismatchError
 from crescando.protocol.result_block import FEW_ROWS
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema
 
 
 def sort_and_slice(
@@ -115,6 +115,15 @@ class Clauses:
 
 def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Binder:
     return Binder(TableSchema("answer", tuple(columns), columns[0].name), values)
+
+
+def bind_outputs(
+    inputs: Sequence[tuple[str, DataType]], outputs: Sequence[Expr], values: Mapping[int | str, Any]
+) -> tuple[list[Term], tuple[Any, ...]]:
+    """Return the terms that a `RowEvaluator` would evaluate on these columns, and their parameters."""
+    binder = _binder([ColumnDef(name, kind, True, at) for at, (name, kind) in enumerate(inputs)], values)
+    terms = list(map(binder.projection, outputs))
+    return terms, tuple(slot.stored for slot in binder.slots)
 
 
 BOUND_MAX = 1024

@@ -125,6 +125,9 @@ class Dispatcher:
     `timeout_s` is the default timeout of the session's calls.
     """
 
+    atomic_statements = False
+    """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
+
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend
         self.timeout_s = timeout_s

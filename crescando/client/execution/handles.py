@@ -397,12 +397,15 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
             if operation._value is not None:
                 self._dispatcher.unread.held.pop(id(self), None)
                 result = summarise(self._schema, (operation._value,), self._returning)
-                return _checked(result, check) if result.rejected else result
-        return _checked(super().result(timeout_s), check)
+                return self._checked(result, check) if result.rejected else result
+        return self._checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
         """Like `result`, but awaitable."""
-        return _checked(await super().wait(timeout_s), check)
+        return self._checked(await super().wait(timeout_s), check)
+
+    def _checked(self, result: WriteResult, check: bool) -> WriteResult:
+        return _checked(result, check)
 
 
 class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):

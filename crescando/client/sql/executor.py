@@ -2,9 +2,9 @@
 
 A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
 and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
-later statements join it until it is empty, so that a session reads its own writes. Between BEGIN and its end,
-statements go to the transaction's dispatcher. A dispatcher belongs to a transaction if it is not its own
-`home`.
+later statements join it until it is empty, so that a session reads its own writes. A guarded write holds the
+queue too, since it may have to be sent again. Between BEGIN and its end, statements go to the transaction's
+dispatcher. A dispatcher belongs to a transaction if it is not its own `home`.
 """
 
 from __future__ import annotations
@@ -125,6 +125,20 @@ class _LiftedPlan(SqlPlan):
                 return self._plan.submit(dispatcher, self._literals)
         return self.as_written(dispatcher).submit(dispatcher, params)
 
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
+        if not params:
+            with suppress(StatementError):
+                return self._plan.submit_atomic(dispatcher, self._literals)
+        return self.as_written(dispatcher).submit_atomic(dispatcher, params)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        if not (run.is_atomic and self.is_write):
+            return super().run(run, params)
+        if not params:
+            with suppress(StatementError):
+                return self._plan.run(run, self._literals)
+        return self.as_written(run.dispatcher).run(run, params)
+
 
 class Executor:
     """Runs SQL statements through a dispatcher. It is thread-safe."""
@@ -145,8 +159,8 @@ class Executor:
         """Whether BEGIN has been executed, and neither COMMIT nor ROLLBACK since."""
         return self._transaction is not None
 
-    def run(self, text: str, params: Params, timeout_s: float | None) -> Any:
-        """Execute a statement; see `Session.sql`."""
+    def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
+        """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
         params = _copied(params)
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         if (control := self._control(text, params, seconds)) is not None:
@@ -154,6 +168,8 @@ class Executor:
             run.may_change = True
             return self._blocking(run, control)
         run = StatementRun(self._transaction or self._dispatcher, seconds)
+        if is_atomic is not None and run.dispatcher.home is run.dispatcher:
+            run.is_atomic = is_atomic
         return self._blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
@@ -242,8 +258,10 @@ class Executor:
             found = self._lookup(text, catalog)
             try:
                 plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
-                if plan.is_immediate:
+                if plan.is_immediate and not dispatcher.atomic_statements:
                     return plan.submit(dispatcher, params)
+                if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
+                    return handle
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:
                     return self._query(dispatcher, text, detached(params), plan)
@@ -346,8 +364,9 @@ class Executor:
     def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
         run.check()
-        if plan.is_immediate:
-            return run.track(plan.submit(run.dispatcher, params))
+        submit = plan.submit_atomic if run.is_atomic else plan.submit
+        if plan.is_immediate and (handle := submit(run.dispatcher, params)) is not None:
+            return run.track(handle)
         if plan.is_write or run.dispatcher.home is not run.dispatcher:
             return self._execute(run, params, plan)
         return run.track(self._query(run.dispatcher, text, params, plan))

@@ -65,6 +65,10 @@ class SqlPlan:
         """Send the statement without blocking and return its handle."""
         raise NotImplementedError
 
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Like `submit`, but send nothing and return None if the statement could fail half way."""
+        return self.submit(dispatcher, params)
+
     def run(self, run: StatementRun, params: Any) -> Any:
         """Execute the statement and return its result."""
         run.check(is_change=self.is_write)

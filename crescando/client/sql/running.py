@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.handles import ControlHandle, WriteHandle, _checked, _Handle
+from crescando.client.execution.handles import ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.waiting import Steps
 from crescando.errors import DeadlineError, ReadCancelledError
 
@@ -26,6 +26,7 @@ class StatementRun:
         "_is_cancelled",
         "_step",
         "dispatcher",
+        "is_atomic",
         "is_ddl",
         "may_change",
         "timeout_s",
@@ -35,6 +36,7 @@ class StatementRun:
         self.dispatcher, self.timeout_s = dispatcher, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
+        self.is_atomic = dispatcher.atomic_statements
         self._step: Any = None  # The handle or `Cancellation` of the current step.
 
     @property
@@ -125,7 +127,7 @@ class StatementHandle(_Handle[Any]):
         if not isinstance(last, _Handle):
             return last
         result = yield from last._steps()
-        return _checked(result, True) if isinstance(last, WriteHandle) else result
+        return last._checked(result, True) if isinstance(last, WriteHandle) else result
 
     def _name(self) -> str:
         return "the statement"

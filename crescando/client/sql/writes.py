@@ -21,10 +21,11 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import null_column
 from crescando.client.data.constant import AssumedUtc, parse_datetime
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.clauses import RowEvaluator
-from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.clauses import RowEvaluator, bind_outputs
+from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
-from crescando.client.execution.outcome import WriteResult
+from crescando.client.execution.outcome import WriteResult, summarise
+from crescando.client.execution.together import TableChangedError
 from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
@@ -35,6 +36,8 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
+from crescando.client.sql.atomic import can_guard, run_guarded, run_in_transaction
+from crescando.client.sql.infallible import is_all_or_nothing, is_total
 from crescando.client.sql.plans import (
     Binding,
     ParamValues,
@@ -45,14 +48,22 @@ from crescando.client.sql.plans import (
     indented,
 )
 from crescando.client.sql.quantified import LeftOperand, quantified
+from crescando.client.sql.rejections import Outputs, Rejections, writes_of
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.translate import COMPARISONS, TableScope, check_args, is_constant_query, name_of
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
-from crescando.errors import OperationError, ReadFailedError, StatementError, TypeMismatchError
+from crescando.errors import (
+    InvariantError,
+    OperationError,
+    ReadFailedError,
+    RowsRejectedError,
+    StatementError,
+    TypeMismatchError,
+)
 from crescando.protocol.requests import Request, WriteOutcome
-from crescando.schema import DataType
+from crescando.schema import DataType, TableSchema
 
 
 def coerced(value: Any, kind: DataType) -> Any:
@@ -322,7 +333,7 @@ class WritePlan(RequestPlan):
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the subqueries and then the write."""
         if not self.subqueries.count or isinstance(params, ParamValues):
-            return super().run(run, params)
+            return self._run_atomic(run, params) if run.is_atomic else super().run(run, params)
         values = self.resolved(run, params)
         return self.specialized(values).run(run, values)
 
@@ -337,6 +348,68 @@ class WritePlan(RequestPlan):
         return dispatcher.track(
             _ComputedHandle(self._home, self.schema, request.shape.returning, flights, compute)
         )
+
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> WriteHandle | None:
+        """See `SqlPlan.submit_atomic`."""
+        return self._send_unguarded(dispatcher, self.request(params), params)
+
+    def needs_guards(self, request: Request, params: Any) -> bool:
+        """Return whether the write could fail after it has changed a row."""
+        return not is_all_or_nothing(self._home, request) or self._fallible_outputs(params) is not None
+
+    def _send_unguarded(self, dispatcher: Dispatcher, request: Request, params: Any) -> WriteHandle | None:
+        if self.needs_guards(request, params):
+            return None
+        compute = self._computation(params) if self._computed else None
+        flight = dispatcher.send_one(request, _Unguarded(self), params)
+        if self.skips_duplicates or compute:
+            flight = _SkippingFlight(flight, self.skips_duplicates)
+        return _AtomicHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
+
+    def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:
+        plan = self
+        for _ in range(RESENDS_MAX):
+            try:
+                return plan._attempt_atomic(run, params)
+            except TableChangedError:
+                plan = plan.replanned(self._home.backend.catalog())
+        raise TableChangedError
+
+    def _attempt_atomic(self, run: StatementRun, params: Any) -> WriteResult:
+        run.check()
+        request = self.request(params)
+        if (handle := self._send_unguarded(run.dispatcher, request, params)) is not None:
+            run.track(handle)
+            return handle.result(run.left_s)
+        compute = self._computation(params) if self._computed else None
+        outputs, returning = self._fallible_outputs(params), request.shape.returning
+
+        def in_transaction(dispatcher: Dispatcher) -> WriteResult:
+            flight = dispatcher.send_one(request, self, params)
+            sent = dispatcher.track(WriteHandle(self._home, self.schema, returning, (flight,)))
+            return _with_computed(sent.result(run.left_s), compute)
+
+        is_insert = bool(request.steps or request.shape.columns)
+        if (outputs and is_insert) or not can_guard(self._home, request):
+            result: WriteResult = run_in_transaction(run, in_transaction)
+            return result
+        rejections = Rejections(self._home, writes_of(request), self.skips_duplicates, outputs)
+        outcome = run_guarded(run, request, rejections)
+        if self.skips_duplicates:
+            outcome = _without_duplicates(outcome)
+        result = summarise(self.schema, (outcome,), returning)
+        if result.rejected:
+            raise InvariantError(f"the guarded write at position {result.position} rejected rows")
+        return _computed_after_write(result, compute)
+
+    def _fallible_outputs(self, params: Any) -> Outputs | None:
+        """Return the RETURNING expressions that can fail, if any."""
+        if not self._computed:
+            return None
+        inputs = [(each.name, self.schema.column(each.column).type) for each in self.returning]
+        terms, parameters = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
+        fallible = [term for term in terms if not is_total(term)]
+        return Outputs(fallible, parameters) if fallible else None
 
     def _computation(self, params: Params) -> Callable[[Answer], Answer]:
         values, names = self.values(params), [each.name for each in self.returning]
@@ -391,15 +464,17 @@ class _SkippingFlight:
 
     def outcome_steps(self) -> Steps[WriteOutcome]:
         outcome: WriteOutcome = yield from self.flight.outcome_steps()
-        counts = tuple(
-            msgspec.structs.replace(each, rejected=0, rejection=None)
-            if self.skips_duplicates
-            and each.rejection
-            and each.rejection.cause == Cause.DUPLICATE_KEY.message
-            else each
-            for each in outcome.counts
-        )
-        return WriteOutcome(outcome.position, counts)
+        return _without_duplicates(outcome) if self.skips_duplicates else outcome
+
+
+def _without_duplicates(outcome: WriteOutcome) -> WriteOutcome:
+    counts = tuple(
+        msgspec.structs.replace(each, rejected=0, rejection=None)
+        if each.rejection and each.rejection.cause == Cause.DUPLICATE_KEY.message
+        else each
+        for each in outcome.counts
+    )
+    return WriteOutcome(outcome.position, counts)
 
 
 class _ComputedHandle(WriteHandle, gc=False, eq=False):
@@ -409,14 +484,50 @@ class _ComputedHandle(WriteHandle, gc=False, eq=False):
 
     def _result_steps(self) -> Steps[WriteResult]:
         result = yield from super()._result_steps()
-        if self._compute is None or result.returned is None:
-            return result
+        return _computed_after_write(result, self._compute)
+
+
+def _with_computed(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
+    if compute is None or result.returned is None:
+        return result
+    return msgspec.structs.replace(result, returned=compute(result.returned))
+
+
+def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answer] | None) -> WriteResult:
+    try:
+        return _with_computed(result, compute)
+    except ReadFailedError as cause:
+        error = OperationError(f"{cause}; the write took effect, so do not retry it")
+        error.applied = "partial" if result.rejected else "yes"
+        raise error from None
+
+
+class _AtomicHandle(_ComputedHandle, gc=False, eq=False):
+    """The handle of a write that can reject a row only if it writes no other."""
+
+    def _checked(self, result: WriteResult, check: bool) -> WriteResult:
         try:
-            return msgspec.structs.replace(result, returned=self._compute(result.returned))
-        except ReadFailedError as cause:
-            error = OperationError(f"{cause}; the write took effect, so do not retry it")
-            error.applied = "partial" if result.rejected else "yes"
-            raise error from None
+            return super()._checked(result, check)
+        except RowsRejectedError as error:
+            error.applied = "partial" if error.affected else "no"
+            raise
+
+
+@dataclass(slots=True)
+class _Unguarded:
+    """The `Rebindable` of an atomic write that was sent without guards."""
+
+    plan: WritePlan
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        return self.plan.schemas
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
+        request, _ = self.plan.rebind(inputs, catalog)
+        if self.plan.replanned(catalog).needs_guards(request, inputs):
+            raise TableChangedError
+        return request, None
 
 
 class UpdateOrDelete(WritePlan):

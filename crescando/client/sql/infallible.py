@@ -1,0 +1,142 @@
+"""Decides whether a write can fail half way. Those that cannot need no guard; see `atomic`.
+
+The analysis is conservative and cached per shape. Only expressions without columns are evaluated per request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.write_batch import rows_of
+from crescando.engine.expressions.casts import domain_errors
+from crescando.engine.scalar.terms import cast_for_column, compile_term
+from crescando.engine.statement.functions import TEMPORAL, Cause
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
+from crescando.engine.validate import columns_of
+from crescando.protocol.requests import BatchStep, Request
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+_TOTAL = frozenset(
+    {"=", "<>", "<", "<=", ">", ">=", "in", "and", "or", "not", "is_null", "is_true", "is_false"}
+    | {"is_unknown", "nullif", "length", "starts_with", "ends_with", "contains"}
+)
+"""Operators that fail on no value."""
+
+_CONVERTING = frozenset({"cast", "coalesce", "greatest", "least"})
+"""Operators that can fail only in converting an argument to their result type."""
+
+_INTEGERS = (DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64)
+
+
+def conjuncts(where: Term | None) -> list[Term]:
+    """Return the operands of a predicate's top-level AND."""
+    if isinstance(where, Apply) and where.op == "and":
+        return [term for each in where.args for term in conjuncts(each)]
+    return [] if where is None else [where]
+
+
+def is_total(term: Term, constants: list[tuple[Term, ColumnDef | None]] | None = None) -> bool:
+    """Return whether a term fails on no row, provided that the terms added to `constants` do not fail."""
+    if not isinstance(term, Apply):
+        return True
+    if term.op == "case" or term.op in _CONVERTING:
+        is_safe = all(_widens(each.type, term.type) for each in _branches(term))
+    else:
+        is_safe = term.op in _TOTAL or (term.op == "like" and len(term.args) == 2)
+    if is_safe:
+        return all(is_total(each, constants) for each in term.args)
+    if constants is None or columns_of(term):
+        return False
+    constants.append((term, None))
+    return True
+
+
+def _branches(term: Apply) -> Sequence[Term]:
+    return (*term.args[1::2], term.args[-1]) if term.op == "case" else term.args
+
+
+def _widens(source: DataType, target: DataType) -> bool:
+    if source.is_integer and target.is_integer:
+        return _INTEGERS.index(source) <= _INTEGERS.index(target)
+    return source is target or (source.is_number and target is DataType.FLOAT64)
+
+
+class _Analysis:
+    """What the shape of an update or delete implies about the rows that it can reject."""
+
+    def __init__(self, shape: Shape, schema: TableSchema) -> None:
+        self.shape = shape  # Keeps the id, which is the cache key, from being reused.
+        self._columns = {column.id: column for column in schema.columns}
+        self._constants: list[tuple[Term, ColumnDef | None]] = []
+        terms = conjuncts(shape.where)
+        fixed = {
+            self._columns[term.args[0].column].name
+            for term in terms
+            if isinstance(term, Apply) and term.op == "="
+            if isinstance(term.args[0], ColumnRef) and isinstance(term.args[1], Parameter)
+        }
+        self.is_by_key = bool(schema.primary_key) and fixed.issuperset(schema.primary_key)
+        self._is_safe = all(is_total(term, self._constants) for term in terms) and all(
+            self._fits(each.term, self._columns[each.column]) for each in shape.assignments
+        )
+
+    def _fits(self, term: Term, column: ColumnDef) -> bool:
+        if not columns_of(term):
+            self._constants.append((term, column))
+            return True
+        if not (_widens(term.type, column.type) and is_total(term, self._constants)):
+            return False
+        if isinstance(term, ColumnRef):
+            return column.nullable or not self._columns[term.column].nullable
+        if isinstance(term, Apply) and (term.op == "case" or term.op in _CONVERTING):
+            return all(self._fits(each, column) for each in _branches(term))
+        return column.nullable and column.type not in TEMPORAL
+
+    def may_reject(self, parameters: tuple[Any, ...]) -> bool:
+        if not self._is_safe:
+            return True
+        for term, column in self._constants:
+            value = compile_term(term, {}, parameters)(())
+            if type(value if column is None else cast_for_column(column, value, term.type)) is Cause:
+                return True
+        return False
+
+
+def _analysis(dispatcher: Dispatcher, shape: Shape, schema: TableSchema | None) -> _Analysis:
+    key = "rejections", id(shape)
+    found: _Analysis | None = dispatcher.statements.get(key)
+    if found is None:
+        assert schema is not None
+        found = _Analysis(shape, schema)
+        dispatcher.cache(key, found)
+    return found
+
+
+def may_reject(dispatcher: Dispatcher, write: Request) -> bool:
+    """Return whether an update or delete may reject a row."""
+    return _analysis(dispatcher, write.shape, write.schema).may_reject(write.parameters)
+
+
+def has_invalid_values(insert: Request | BatchStep) -> bool:
+    """Return whether an insert has a date or timestamp outside the calendar, which binding lets pass."""
+    columns: Sequence[Column] = insert.parameters
+    errors = (domain_errors(each.type, each.values) for each in columns if each.type in TEMPORAL)
+    return any(each is not None and each.any() for each in errors)
+
+
+def is_all_or_nothing(dispatcher: Dispatcher, request: Request) -> bool:
+    """Return whether the request of a SQL write changes at most one row, or can reject none."""
+    if type(request.parameters) is Row:
+        return True
+    if not request.steps and not request.shape.columns:
+        found = _analysis(dispatcher, request.shape, request.schema)
+        return found.is_by_key or not found.may_reject(request.parameters)
+    steps: list[Any] = [request, *request.steps]
+    inserts = [each for each in steps if each.shape.columns]
+    if any(map(has_invalid_values, inserts)):
+        return False
+    # Even an upsert can reject a row, if a sealed load has reserved its key.
+    assert request.schema is not None
+    return not request.schema.primary_key or sum(map(rows_of, inserts)) <= 1

@@ -1,0 +1,342 @@
+"""With ``atomic_statements``, a SQL statement that fails changes nothing."""
+
+import asyncio
+import datetime as dt
+import random
+import threading
+from collections import Counter
+from contextlib import contextmanager
+
+import numpy as np
+import pytest
+import sqlalchemy
+
+import crescando
+from crescando import dbapi
+from crescando.cli.main import main
+from crescando.client.sql import atomic, rejections
+from crescando.errors import (
+    ConflictError,
+    InvariantError,
+    OperationError,
+    ReadFailedError,
+    RowsRejectedError,
+    SpecError,
+    StatementError,
+)
+from crescando.roles.storage import certification
+from tests.scale import scaled
+
+COLUMNS = {
+    "b": ("BOOLEAN NOT NULL", ["TRUE", "FALSE"], ["NOT b", "i8 > 0", "100 / i32 > 1", "NULL", "s LIKE 'a%'"]),
+    "i8": ("TINYINT", ["0", "5", "127", "-128", "NULL"], ["i8 + 1", "i16", "-i8", "7", "length(s)"]),
+    "i16": ("SMALLINT NOT NULL", ["0", "100", "32767"], ["i8", "i16 * 2", "coalesce(i8, 1)", "i16 - 1"]),
+    "i32": ("INTEGER", ["0", "3", "2147483647", "NULL"], ["i16", "i64", "CAST(s AS INTEGER)", "9 / i32"]),
+    "i64": ("BIGINT", ["1", "9223372036854775807", "NULL"], ["i64 + 1", "CAST(f64 AS BIGINT)", "i32"]),
+    "f32": ("REAL", ["1.5", "NULL"], ["f64", "f32 * 2", "i64", "sqrt(i8)"]),
+    "f64": ("DOUBLE", ["2.5", "1e300", "-1.0", "NULL"], ["f32", "f64 / i32", "power(f64, 2)", "d"]),
+    "d": ("DECIMAL(5,2)", ["1.25", "999.99", "NULL"], ["d + 1", "i16", "d * 2", "round(f64, 2)"]),
+    "s": ("TEXT", ["'12'", "'abc'", "NULL"], ["substr(s, 1, i8)", "CAST(i8 AS TEXT)", "upper(s)"]),
+    "y": ("BLOB NOT NULL", ["x'00'", "x'ff01'"], ["nullif(y, x'00')", "y || x'01'", "y"]),
+    "day": ("DATE", ["'2020-01-01'", "'9999-12-31'", "NULL"], ["day + 1", "day - i16", "CAST(s AS DATE)"]),
+    "ts": (
+        "TIMESTAMP NOT NULL",
+        ["'2020-01-01 00:00:00'", "'9999-12-31 23:30:00'"],
+        ["ts + INTERVAL '1' HOUR", "day", "ts"],
+    ),
+    "ntz": ("DATETIME", ["'0001-01-01 00:00:00'", "NULL"], ["ntz - INTERVAL '1' DAY", "day", "NULL"]),
+}
+"""The type of each column, its literals, and the expressions assigned to it."""
+
+PREDICATES = ["TRUE", "id < 4", "id IN (1, 5, 9)", "id = 3 AND k = 'a'", "b", "id = 2", "10 / i8 > 0"]
+PREDICATES += ["i8 > 0 AND i64 + i8 > 0", "i8 = 0 OR 1 / i32 = 0", "CAST(s AS INTEGER) = 12 AND id > 5"]
+PREDICATES += ["id IN (SELECT id + 1 FROM {t} WHERE b)"]
+RETURNING = ["", "", "", " RETURNING id, old.i8, new.d", " RETURNING id, 5 / i16, new.i64 + 1, old.i8 * 2"]
+NAMES = f"id, k, {', '.join(COLUMNS)}"
+
+
+def values(rng, keys):
+    rows = ([str(n), repr(k), *(rng.choice(each[1]) for each in COLUMNS.values())] for n, k in keys)
+    return "VALUES " + ", ".join(f"({', '.join(row)})" for row in rows)
+
+
+def statement(rng):
+    names = rng.sample(list(COLUMNS), rng.choice((1, 1, 2)))
+    assignments = ", ".join(f"{name} = {rng.choice(COLUMNS[name][2])}" for name in names)
+    where, returning, kind = rng.choice(PREDICATES), rng.choice(RETURNING), rng.random()
+    if kind < 0.55:
+        return f"UPDATE {{t}} SET {assignments} WHERE {where}{returning}"
+    if kind < 0.65:
+        return f"DELETE FROM {{t}} WHERE ({where}) AND id > 4{returning}"
+    source = values(rng, [(rng.randrange(12), rng.choice("ab")) for _ in range(rng.randint(1, 4))])
+    if kind < 0.7:
+        source = f"SELECT id + 3, k, {', '.join(COLUMNS)} FROM {{t}} WHERE id < 3"
+    update = f" ON CONFLICT DO UPDATE SET {assignments}"
+    conflict = rng.choice(
+        ["", "", " ON CONFLICT DO NOTHING", update, update + " WHERE 10 / i8 > excluded.i8"]
+    )
+    verb = "INSERT" if conflict or rng.random() < 0.8 else "REPLACE"
+    return f"{verb} INTO {{t}} ({NAMES}) {source}{conflict}{returning}"
+
+
+def outcome(function):
+    try:
+        result = function()
+    except (StatementError, OperationError) as error:
+        return error
+    return result.affected, sorted(map(repr, result.rows()))
+
+
+@contextmanager
+def writing(store, sql):
+    """Run a statement again and again in another session; yield the list of its results."""
+    session, stop, results = store.session("writer", atomic_statements=False), threading.Event(), []
+
+    def write():
+        while not stop.wait(0.02):
+            results.append(session.sql(sql))
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        yield results
+    finally:
+        stop.set()
+        thread.join()
+
+
+def compare(store, seed, n_statements):
+    """Run random statements on table a; on b, the engine must repeat failures and a transaction successes."""
+    rng, plain, causes = random.Random(seed), store.session("plain", atomic_statements=False), Counter()
+    definitions = ", ".join(f"{name} {each[0]}" for name, each in COLUMNS.items())
+    first = values(rng, [(n, "a") for n in range(10)])
+    for table in "ab":
+        plain.sql(f"CREATE TABLE {table} (id INTEGER, k TEXT, {definitions}, w BIGINT, PRIMARY KEY (id, k))")
+        store.sql(f"INSERT INTO {table} ({NAMES}) {first}")
+
+    def rows(table):
+        return sorted(map(repr, store.sql(f"SELECT {NAMES} FROM {table}").rows()))
+
+    before = rows("a")
+    with writing(store, "UPDATE a SET w = coalesce(w, 0) + 1"):
+        for _ in range(n_statements):
+            sql = statement(rng)
+            on_a, on_b = sql.format(t="a"), sql.format(t="b")
+            run = rng.choice([store.sql, lambda text: store.sql_nowait(text).result()])
+            found = outcome(lambda: run(on_a))  # noqa: B023
+            if not isinstance(found, Exception):
+                assert found == outcome(lambda: plain.run_transaction(lambda tx: tx.sql(on_b))), sql  # noqa: B023
+                before = rows("a")
+                assert before == rows("b"), sql
+                continue
+            assert rows("a") == before, sql
+            expected = outcome(lambda: plain.sql(on_b))  # noqa: B023
+            assert isinstance(expected, Exception), (sql, found)
+            assert getattr(found, "applied", "no") == "no", (sql, found)
+            if isinstance(found, RowsRejectedError):
+                causes[found.cause] += 1
+                assert found.affected == 0, sql
+                # Without the option, skipped duplicates can be counted among the rows of a failed DO UPDATE.
+                if "DO UPDATE" not in sql and isinstance(expected, RowsRejectedError):
+                    assert found.args[1:] == expected.args[1:], sql
+            plain.sql("DELETE FROM b")
+            plain.sql(f"INSERT INTO b ({NAMES}) SELECT {NAMES} FROM a")
+    return causes
+
+
+@pytest.mark.parametrize(("storages", "replication"), scaled([(1, 1), (3, 2)], [(1, 1), (3, 1), (3, 2)]))
+@pytest.mark.parametrize("seed", scaled([1], range(2)))
+def test_guards_agree_with_the_engine(storages, replication, seed):
+    with crescando.open(storages=storages, replication=replication, atomic_statements=True) as store:
+        causes = compare(store, 10 * seed + storages + replication, scaled(30, 250))
+    assert len(causes) >= scaled(2, 6), causes
+
+
+def test_the_comparison_finds_a_guard_that_ignores_conversions(monkeypatch):
+    monkeypatch.setattr(rejections, "_as_type", lambda term, kind: term)
+    with (
+        crescando.open(atomic_statements=True) as store,
+        pytest.raises(InvariantError, match="rejected rows"),
+    ):
+        compare(store, 1, 400)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with crescando.open(storages=3, atomic_statements=True) as store:
+        yield store
+
+
+@pytest.fixture
+def store(cluster):
+    cluster.sql("DROP TABLE IF EXISTS t")
+    cluster.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n SMALLINT NOT NULL, m INTEGER, at TIMESTAMP)")
+    cluster.table("t").insert({"id": np.arange(20), "n": np.arange(20)}).result()
+    return cluster
+
+
+@pytest.fixture
+def commits(monkeypatch):
+    sent, send = [], atomic.send_guarded
+    monkeypatch.setattr(atomic, "send_guarded", lambda *args: sent.append(args[1]) or send(*args))
+    monkeypatch.setattr(atomic, "retrying", None)
+    return sent
+
+
+def total(store):
+    return store.sql("SELECT count(*), sum(n) FROM t").rows()[0]
+
+
+@pytest.mark.parametrize(
+    ("sql", "params", "n_commits"),
+    [
+        ("INSERT INTO t (id, n) VALUES (?, 1)", (50,), 0),
+        ("INSERT INTO t (id, n) VALUES (1, 1) ON CONFLICT DO UPDATE SET n = n + 1", (), 0),
+        ("UPDATE t SET n = n + 1 WHERE id = ?", (1,), 0),
+        ("UPDATE t SET n = ?, m = n WHERE id > 3 OR m IS NULL", (5,), 0),
+        ("UPDATE t SET n = coalesce(n, n), at = now() + INTERVAL '1' DAY RETURNING id, m IS NULL", (), 0),
+        ("DELETE FROM t WHERE at < now() - INTERVAL '1' DAY OR id IN (1, 2)", (), 0),
+        ("UPDATE t SET n = n + 1", (), 1),
+        ("DELETE FROM t WHERE 100 / (n + 1) = 1", (), 1),
+        ("INSERT INTO t (id, n) VALUES (50, 1), (51, 1)", (), 1),
+    ],
+)
+def test_only_statements_that_can_fail_half_way_send_a_commit(store, commits, sql, params, n_commits):
+    store.sql_nowait(sql, params).result()
+    assert len(commits) == n_commits
+
+
+def test_rejections_report_that_nothing_was_applied(store):
+    late = dt.datetime.max.replace(tzinfo=dt.timezone(dt.timedelta(hours=-5)))
+    for sql, params in [
+        ("INSERT INTO t (id, n) VALUES (3, 0)", ()),
+        ("INSERT INTO t (id, n) VALUES (30, 0), (31, 0), (30, 0)", ()),
+        ("UPDATE t SET n = m WHERE id = 1", ()),
+        ("UPDATE t SET n = CASE WHEN id = 4 THEN ? ELSE 0 END", (None,)),
+        ("UPDATE t SET n = CASE WHEN id = 4 THEN ? ELSE 0 END", (1 << 20,)),
+        ("UPDATE t SET n = 0 RETURNING 1 / old.n", ()),
+        ("INSERT INTO t (id, n) VALUES (30, 1), (31, 0) RETURNING 1 / n", ()),
+        ("INSERT INTO t (id, n) VALUES (30, 30000), (30, 30000) ON CONFLICT DO UPDATE SET n = n + n", ()),
+        ("REPLACE INTO t VALUES (30, 1, 1, NULL), (31, 1, 1, ?)", (late,)),
+    ]:
+        with pytest.raises((RowsRejectedError, ReadFailedError, StatementError)) as caught:
+            store.sql(sql, params)
+        assert getattr(caught.value, "applied", "no") == "no", sql
+        assert total(store) == (20, 190), sql
+
+
+def test_a_table_without_a_key(store, commits):
+    store.sql("CREATE TABLE bag (n INTEGER)")
+    store.sql("INSERT INTO bag VALUES (0), (1), (0), (2)")
+    assert not commits
+    with pytest.raises(RowsRejectedError, match=r"2 rows were rejected and 0 written.*division by zero"):
+        store.sql("UPDATE bag SET n = 8 / n")
+    assert store.sql("SELECT sum(n) FROM bag").rows() == [(3,)]
+
+
+def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
+    store.sql("CREATE TABLE source (id INTEGER)")
+    store.table("source").insert({"id": np.arange(19, 20_000)}).result()
+    with pytest.raises(RowsRejectedError) as caught:
+        store.sql("INSERT INTO t (id, n) SELECT id, 0 FROM source")
+    assert caught.value.args == (0, 1, (19,), "duplicate key")
+    assert store.sql("INSERT INTO t (id, n) SELECT id, 0 FROM source WHERE id > 19").affected == 19_980
+    commits.clear()
+    with writing(store, "UPDATE t SET n = n + 1 WHERE id = 7") as written:
+        while len(written) < 3:
+            assert store.sql("UPDATE t SET n = n + 1").affected == 20_000
+            assert len(commits) == 1
+            commits.clear()
+
+
+def test_do_update_of_many_rows(store, commits):
+    rows = ", ".join(f"({n}, 32767)" for n in range(400))
+    sql = f"INSERT INTO t (id, n) VALUES {rows} ON CONFLICT DO UPDATE SET n = n + excluded.n"
+    with pytest.raises(RowsRejectedError) as caught:
+        store.sql(sql)
+    assert caught.value.args[:3] == (0, 19, (1,))
+    assert store.sql(sql.replace("32767", "1")).affected == 400
+    assert total(store) == (400, 590)
+
+
+def test_a_feed_sees_only_statements_that_succeed(store):
+    with store.table("t").subscribe(keep="all") as feed:
+        assert feed.poll(10).is_snapshot
+        with pytest.raises(RowsRejectedError):
+            store.sql("UPDATE t SET n = n / n")
+        store.sql("UPDATE t SET n = n + 1 WHERE id < 2")
+        assert sorted(row[:2] for row in feed.poll(10).upserts.rows()) == [(0, 1), (1, 2)]
+
+
+def test_statements_keep_their_order(store):
+    async def run():
+        statements = ["INSERT INTO t (id, n) VALUES (1, 0), (40, 0)", "DELETE FROM t WHERE id = 1"]
+        statements += ["UPDATE t SET n = n * 2", "SELECT count(*), sum(n) FROM t"]
+        return await asyncio.gather(*map(store.sql_nowait, statements), return_exceptions=True)
+
+    failed, _, updated, answer = asyncio.run(run())
+    assert (failed.key, updated.affected, answer.rows()) == ((1,), 19, [(19, 378)])
+
+
+def test_a_write_is_sent_again_if_the_cause_has_disappeared(store, monkeypatch):
+    error = rejections.Rejections.error
+
+    def after_delete(self, run):
+        store.table("t").delete(where="id = 0").result()
+        return error(self, run)
+
+    monkeypatch.setattr(rejections.Rejections, "error", after_delete)
+    assert store.sql("UPDATE t SET n = n / n").affected == 19
+
+
+def test_a_write_survives_schema_changes(store, monkeypatch):
+    send, added = atomic.send_guarded, ["x", "y", "z"]
+
+    def after_change(*args):
+        if added:
+            store.session("other").sql(f"ALTER TABLE t ADD COLUMN {added.pop()} INTEGER")
+        return send(*args)
+
+    monkeypatch.setattr(atomic, "send_guarded", after_change)
+    assert store.sql("UPDATE t SET n = n + 1").affected == 20
+    assert (total(store), added) == ((20, 210), [])
+
+
+def test_a_lasting_refusal_ends_at_the_timeout(store, monkeypatch):
+    def sealed(steps, config):
+        return certification.Failed(steps[0].number, steps[0].position, (), "conflict", (), "a bulk load")
+
+    monkeypatch.setattr(certification, "_refusal", sealed)
+    with pytest.raises((ConflictError, crescando.errors.DeadlineError), match="had no effect"):
+        store.sql("REPLACE INTO t (id, n) VALUES (1, 0), (2, 0)", timeout_s=0.2)
+    assert total(store) == (20, 190)
+
+
+def test_sessions_inherit_the_option(store):
+    assert store.session("heir").atomic_statements
+    with pytest.raises(SpecError, match="already open with atomic_statements=True"):
+        store.session("heir", atomic_statements=False)
+    with pytest.raises(SpecError, match="True or False"):
+        crescando.open(atomic_statements="false")
+    with pytest.raises(RowsRejectedError) as caught:
+        store.session("plain", atomic_statements=False).sql("UPDATE t SET n = n / n")
+    assert (caught.value.applied, caught.value.affected) == ("partial", 19)
+
+
+def test_connections_that_share_a_store_have_their_own_setting():
+    url = "crescando:///:memory:atomic?atomic_statements=true"
+    engine = sqlalchemy.create_engine(url, isolation_level="AUTOCOMMIT")
+    with dbapi.connect(":memory:atomic", autocommit=True) as plain, engine.connect() as connection:
+        plain.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+        with pytest.raises(sqlalchemy.exc.IntegrityError):
+            connection.exec_driver_sql("INSERT INTO t VALUES (1), (1)")
+        with pytest.raises(dbapi.IntegrityError):
+            plain.execute("INSERT INTO t VALUES (2), (2)")
+        assert plain.execute("SELECT id FROM t").fetchall() == [(2,)]
+    engine.dispose()
+
+
+def test_the_command_line_flag(tmp_path, capsys):
+    script = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1), (2), (1)"
+    assert main(["sql", "--atomic-statements", "--db", str(tmp_path / "db"), script]) == 2
+    assert "1 row was rejected and 0 written" in capsys.readouterr().err
