@@ -9,13 +9,13 @@ from contextlib import suppress
 from functools import partial
 
 from crescando.backend.loads import LoadRequests
-from crescando.backend.out_of_band import OutOfBandRequests
+from crescando.backend.snapshots import SnapshotRequests
 from crescando.client.futures.promise import resolve
 from crescando.errors import ClosedError
 from crescando.routing.control import Leave
 
 
-class LoopBackend(LoadRequests, OutOfBandRequests):
+class LoopBackend(LoadRequests, SnapshotRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def close(self, timeout_s: float) -> None:

@@ -123,10 +123,10 @@ class ReconnectingBackend(LoopBackend):
     # Holding and sending.
 
     def _request(self, batch: TokenBatch) -> None:
-        # Basic reads need no leader.
-        if not self._held and (
-            self._is_connected
-            or (self._reaches_replicas and all(each.isolation == "basic" for each in batch.requests))
+        # Basic reads need no leader. Reads of a pin need none either, and may overtake held work.
+        if (self._is_connected and not self._held) or (
+            self._reaches_replicas
+            and all(each.pin or (each.isolation == "basic" and not self._held) for each in batch.requests)
         ):
             self._send(batch)
         else:

@@ -204,6 +204,10 @@ class Processes:
             """Accept a light cycle if no scan is running and the engine finds it brief or defers it all."""
             if not work.is_light or self._n_scanning or not is_brief:
                 return False
+            if not work.has_only_operations:
+                is_inline = is_brief(hosted.engine, work.operations) and work.pins.is_brief()
+                work.defers = not is_inline
+                return is_inline
             if is_brief(hosted.engine, work.steps[0]):
                 work.defers = False
                 return True
@@ -222,7 +226,7 @@ class Processes:
             scan: Callable[[], CycleResult]
             if runs_inline(work):
                 # Reading the CPU clock is a system call, too expensive for a single operation.
-                is_single = len(work.steps[0]) == 1  # type: ignore[arg-type]
+                is_single = len(work.operations) + len(work.pins.reads) <= 1
                 scan = partial(work.run, hosted.engine, perf_counter, None if is_single else worked_s)
                 self._finish(hosted, pump, (scan if meter is None else meter.timed_inline(scan))())
                 return

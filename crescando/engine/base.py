@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.expressions.aggregate import States, column_bytes
 from crescando.engine.statement.load_steps import LoadRecords
-from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.operations import DataEntry, Entry
 from crescando.engine.statement.shape import Column, Scalar, Shape
 from crescando.engine.write_results import Written
 from crescando.errors import PluginError
@@ -360,6 +360,17 @@ Cancelled = Callable[[], Collection[tuple[ProcessId, int]]]
 
 It returns the same object until the set changes.
 """
+
+
+class PinnedQueries(Protocol):
+    """The capability of `PinnedTables` to execute ordinary reads, which snapshots of transactions need."""
+
+    def execute(self, reads: Sequence[DataEntry], cancelled: Cancelled | None = None) -> list[Results]:
+        """Execute reads of any shape on the pinned rows and schemas, as `BasicEngine.execute` would have.
+
+        Their scopes lie within the key ranges that the engine owned when the pin was taken.
+        """
+        ...
 
 
 class CapabilityError(PluginError):

@@ -48,6 +48,7 @@ from crescando.protocol.messages import (
     PinRequest,
     Pong,
     ReadBasic,
+    ReadPinned,
     ReadReplica,
     Retire,
     RetireRefused,
@@ -64,6 +65,7 @@ from crescando.protocol.migration import (
     TransferPart,
     TransferUnknown,
 )
+from crescando.protocol.pins import PinId
 from crescando.routing.ecast import wire as ecast
 from crescando.routing.ecast.messages import (
     InstanceBatch,
@@ -82,6 +84,11 @@ class _ReadBasic(msgspec.Struct, frozen=True, array_like=True, tag="read-basic")
     reads: PackedDelivery
     seen: int
     config_position: int
+
+
+class _ReadPinned(msgspec.Struct, frozen=True, array_like=True, tag="read-pinned"):
+    pin: PinId
+    reads: PackedDelivery
 
 
 def _each(roles: list[tuple[str, str]], *kinds: type) -> list[Declaration]:
@@ -103,6 +110,14 @@ COMMON = (
         unpack=lambda m: ReadBasic(unpack_delivery(m.reads), m.seen, m.config_position),
     ),
     # Loads, pins and migration.
+    Declaration(
+        ReadPinned,
+        [(CLIENT, STORAGE)],
+        sender=lambda m: m.reads.sender,
+        form=_ReadPinned,
+        pack=lambda m: _ReadPinned(m.pin, pack_delivery(m.reads)),
+        unpack=lambda m: ReadPinned(m.pin, unpack_delivery(m.reads)),
+    ),
     *_each([(CLIENT, STORAGE)], ProgressRequest, PinRequest, StagingRequest),
     *_each([(STORAGE, CLIENT)], ChunkAck, ProgressReply, PinReply, StagingReply),
     *_each([(CLIENT, STORAGE), (STORAGE, STORAGE)], ChunkData, ChunkUnknown),

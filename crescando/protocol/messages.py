@@ -13,7 +13,7 @@ import msgspec
 
 from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
-from crescando.protocol.pins import PinCommand, PinResponse
+from crescando.protocol.pins import PinCommand, PinId, PinResponse
 from crescando.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
 from crescando.routing.events import Event
@@ -169,6 +169,20 @@ class PinReply(msgspec.Struct, frozen=True, array_like=True, tag="pin-answered")
 
     request: int
     answer: PinResponse
+
+
+PINNED_NUMBERS = 1 << 48
+"""The first number of a client's reads of pins, which distinguishes them from reads that need a lease."""
+
+
+class ReadPinned(msgspec.Struct, frozen=True, array_like=True, tag="read-pinned"):
+    """A client's ordinary reads of a pin for one storage process, each with the scope to answer.
+
+    The reply is `Results` with negated numbers, or one `PinReply` with the first number that refuses all.
+    """
+
+    pin: PinId
+    reads: Delivery
 
 
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):

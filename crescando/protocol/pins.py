@@ -2,7 +2,8 @@
 
 Invariants:
 
-- All values are immutable and serialisable. A ticket and a part suffice to read from any session.
+- All values except `PinReplicas` are immutable and serialisable.
+  A ticket and a part suffice to read from any session.
 - A part is one closed ring range. The parts of a table are disjoint and cover all of its rows.
 - A part is divided arithmetically into sub-ranges of equal width (*strips*), so all replicas agree on
   the rows in each.
@@ -19,7 +20,8 @@ import msgspec
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError, UnknownTableError
 from crescando.schema import TableSchema
-from crescando.types import KeyRange, Position, ProcessId, Scope
+from crescando.scopes import covers, merged
+from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
 
 T = TypeVar("T")
 
@@ -148,9 +150,11 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     ranges : Scope
         The key ranges that it owned at `position`.
     rows, sizes : tuple of tuple of int
-        Row counts and approximate bytes, by table and then by key range.
+        Row counts and approximate bytes, by table and then by key range; empty for a transaction's pin.
     absent : tuple of int
         The ids of the pinned tables that the routing Config stores elsewhere.
+    is_readable : bool
+        Whether the process accepts `ReadPinned`. Nodes of version 0.1.0 omit this field.
     """
 
     position: int
@@ -159,6 +163,59 @@ class PinHolding(msgspec.Struct, frozen=True, array_like=True):
     rows: tuple[tuple[int, ...], ...]
     sizes: tuple[tuple[int, ...], ...]
     absent: tuple[int, ...] = ()
+    is_readable: bool = False
+
+
+class PinReplicas:
+    """What a client knows of the holders of a pin. Once reads refer to it, only the loop's thread changes it.
+
+    Attributes
+    ----------
+    holdings : dict
+        The processes that have confirmed the pin and are not known to have lost it.
+    unconfirmed : set of ProcessId
+        The processes whose confirmation may still arrive.
+    reason : str
+        Why a range may have no holder.
+    renewed_s : float or None
+        When the lease was last renewed, by the loop's clock.
+    n_references : int
+        The snapshots that share the pin.
+    """
+
+    def __init__(self, pin: PinId, lease_s: float) -> None:
+        self.id, self.lease_s = pin, lease_s
+        self.position = -1
+        self.tables: tuple[TableSchema, ...] = ()
+        self.holdings: dict[ProcessId, PinHolding] = {}
+        self.unconfirmed: set[ProcessId] = set()
+        self.reason = "no storage process holds some of its rows"
+        self.renewed_s: float | None = None
+        self.n_references = 1
+
+    def add(self, process: ProcessId, holding: PinHolding) -> None:
+        """Record a confirmation."""
+        self.holdings[process], self.position, self.tables = holding, holding.position, holding.tables
+
+    def lose(self, process: ProcessId, reason: str) -> None:
+        """Record that a process no longer has the pin."""
+        self.holdings.pop(process, None)
+        self.reason = reason
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every range of every table has a holder."""
+        holdings = self.holdings.values()
+        tables = {table for each in holdings for table in each.absent}
+        if len(tables) < len(self.tables) or not tables:
+            tables.add(-1)  # Stands for the tables that all holders store.
+        return all(
+            covers(merged(x for each in holdings if table not in each.absent for x in each.ranges), _RING)
+            for table in tables
+        )
+
+
+_RING = (FULL_RING,)
 
 
 class HoldingRequest(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
@@ -229,6 +286,11 @@ class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
     kind: str
     text: str
     key: tuple[Scalar, ...] = ()
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the process's engine cannot serve pins; the wording is the same in all versions."""
+        return self.kind == "over" and "lacks the pins capability" in self.text
 
 
 PinResponse = PinHeld | PinnedRows | PinFault

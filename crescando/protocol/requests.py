@@ -17,6 +17,7 @@ from crescando.engine.base import Explained
 from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
+from crescando.protocol.pins import PinReplicas
 from crescando.protocol.result_block import GroupBlock, ResultBlock, ResultPage
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
@@ -296,6 +297,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """Whether `entry` is a configuration message, as it is for a `LoadEnd`."""
     schema: TableSchema | None = None
     """The schema to which it was bound. Not sent; the client checks it, since a new cluster reuses ids."""
+    pin: PinReplicas | None = None
+    """The pin that a read sees instead of the live tables; `isolation` is then ignored."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -241,10 +241,13 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
         Catalog ids; empty for all tables that exist at this position.
     lease_s : float
         The snapshot's lifetime, which each process counts from delivery.
+    is_transactional : bool
+        Whether it serves transactions. Such a pin is not measured for parts, and yields memory to others.
     """
 
     tables: tuple[int, ...]
     lease_s: float
+    is_transactional: bool = False
 
 
 class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):

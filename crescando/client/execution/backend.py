@@ -7,8 +7,9 @@ from concurrent.futures import Future
 from typing import Any, Protocol
 
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
-from crescando.protocol.pins import PinCommand, PinId, PinResponse
+from crescando.protocol.pins import PinCommand, PinId, PinReplicas, PinResponse
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
@@ -149,6 +150,14 @@ class Backend(Protocol):
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
         """Pin a snapshot of the tables with these catalog ids; done when the pin is stable."""
+        ...
+
+    def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
+        """Pin all tables for a transaction; the result is None if the store cannot serve reads of pins."""
+        ...
+
+    def release_snapshot(self, pin: PinReplicas) -> None:
+        """Release the result of one `take_snapshot`, without waiting; safe to call from a finalizer."""
         ...
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:

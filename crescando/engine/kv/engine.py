@@ -6,7 +6,6 @@ steps of bulk loads. A storage process uses this engine as the plug-in ``kv``, o
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Collection, Sequence
 from itertools import groupby
 from typing import Any
@@ -31,7 +30,7 @@ from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.pinned import KvPin
+from crescando.engine.kv.pinned import KvPin, KvVersion
 from crescando.engine.kv.range_snapshot import VALUE_BYTES, KvRangeSnapshot, import_chunk
 from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
 from crescando.engine.kv.table import KvTable, ReadError
@@ -41,6 +40,7 @@ from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, last_position, singles
 from crescando.engine.statement.owned_ranges import check_owned, checked_ranges
 from crescando.engine.statement.shape import Column, Kind, Operation, Shape
+from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_batches import WriteBatchFailures, atomic_units
 from crescando.engine.write_results import Count, Written, join_written
@@ -79,10 +79,11 @@ class KvEngine(OldEngineMethods):
         self._loads = KvLoads(self._tables)
         self._captured: frozenset[int] = frozenset()  # Tables whose changes are recorded.
         self._changes: list[Captured] = []
-        self._pins: tuple[weakref.ref[KvPin], ...] = ()
+        self._versions = TableVersions[KvVersion]()
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
+        self._versions.before_change()
         self._ranges = checked_ranges(ranges)
         for table in self._tables.values():
             table.set_ranges(self._ranges)
@@ -111,6 +112,7 @@ class KvEngine(OldEngineMethods):
         if chunk.load:
             self._loads.import_chunk(chunk)
             return
+        self._versions.before_change((chunk.table,))
         import_chunk(table, chunk)
         self._heap.flush()
 
@@ -121,12 +123,12 @@ class KvEngine(OldEngineMethods):
         schemas, others = ({i: t.schema for i, t in each._tables.items()} for each in (self, other))
         if schemas != others:
             raise InvariantError("the shadow engine has not caught up: its tables or schemas differ")
+        self._versions.adopt(other._versions)
         self._loads.merge(other._loads)
         self._ranges = checked_ranges(sorted((*self._ranges, *other._ranges)))
         for table_id, table in self._tables.items():
             table.adopt(other._tables[table_id], self._ranges)
         self._loads.set_ranges(self._ranges)
-        self._pins += other._pins
         other._tables, other._ranges, other._main = {}, (), None
 
     def image(self, scope: Scope) -> KvRangeSnapshot:
@@ -136,9 +138,18 @@ class KvEngine(OldEngineMethods):
 
     def pin(self, tables: Sequence[int]) -> KvPin:
         """Pin the current state of whole tables; see `Engine.pin`."""
-        pin = KvPin([self._tables[table] for table in tables if table in self._tables], self._plan)
-        self._pins = (*(each for each in self._pins if each() is not None), weakref.ref(pin))
-        return pin
+
+        def create(table: int) -> KvVersion:
+            return KvVersion(self._tables[table])
+
+        acquire = self._versions.acquire
+        return KvPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
+
+    def _reader_of(self, tables: dict[int, KvTable]) -> KvEngine:
+        """Return an engine that reads pinned tables, and shares this one's plans and counters."""
+        reader = KvEngine()
+        reader._tables, reader._plans, reader._counters = tables, self._plans, self._counters
+        return reader
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
@@ -153,12 +164,14 @@ class KvEngine(OldEngineMethods):
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
+        self._versions.before_change((table,))
         self._tables.pop(table, None)
         self._loads.table_changed(table)
         self._heap.flush()
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
+        self._versions.before_change((schema.id,))
         self._tables[schema.id].alter(schema)
         self._loads.table_changed(schema.id)
         self._heap.flush()
@@ -167,6 +180,8 @@ class KvEngine(OldEngineMethods):
         """Execute operations in log order; see `Engine.execute`."""
         if not entries:
             return []
+        if self._versions.current:
+            self._versions.before_executing(entries)
         builders: dict[ProcessId, _ResultBuilder] = {}
         n_operations = 0
         for is_load, group in groupby(entries, lambda entry: isinstance(entry, LoadStep)):
@@ -243,7 +258,7 @@ class KvEngine(OldEngineMethods):
     def statistics(self) -> dict[str, int]:
         """Return counters: rows, estimated bytes, cycles, operations, rows written and rows scanned."""
         tables = list(self._tables.values())
-        pinned = sum(pin.n_bytes for each in self._pins if (pin := each()) is not None)
+        pinned = sum(version.n_bytes for version in self._versions.pinned())
         if isinstance(self._heap, ExternalHeap):
             # The main engine reports the heap that it shares with its shadows.
             stored = self._heap.n_bytes if self._main is None else 0

@@ -6,40 +6,67 @@ the equal-width sub-ranges (*strips*) of `engine.pinned_reads`, and returns it a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
-from crescando.engine.base import ReadFault, Strips
+from crescando.engine.base import Cancelled, ReadFault, Results, Strips
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.range_snapshot import VALUE_BYTES
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read, subrange_of
 from crescando.engine.plan import ShapePlan
+from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.table_versions import TableVersion
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
 
-Planner = Callable[[Shape, TableSchema], ShapePlan | Exception]
+if TYPE_CHECKING:
+    from crescando.engine.kv.engine import KvEngine
 
 
-class KvPin:
-    """Snapshots of whole tables at one log position; implements `engine.base.PinnedTables`."""
+class KvVersion(TableVersion):
+    """A version of a table. `table` is the live one until that changes."""
 
-    def __init__(self, tables: Iterable[KvTable], planner: Planner) -> None:
-        self._tables = {table.schema.id: table.snapshot() for table in tables}
-        self._planner = planner
-        self.schemas: tuple[TableSchema, ...] = tuple(table.schema for table in self._tables.values())
+    def __init__(self, live: KvTable) -> None:
+        self.table = live
+        self._is_frozen = False
 
     @property
     def n_bytes(self) -> int:
-        """Approximate size of the pinned rows, including those shared with the live tables."""
-        return sum(VALUE_BYTES * len(table) for table in self._tables.values())
+        """Approximate size of the retained rows, including those shared with the live table."""
+        return VALUE_BYTES * len(self.table) if self._is_frozen else 0
+
+    def freeze(self) -> None:
+        if not self._is_frozen:
+            self.table, self._is_frozen = self.table.snapshot(), True
+
+    def close(self) -> None:
+        self.table = KvTable(self.table.schema, ())
+
+
+class KvPin:
+    """Whole tables at one log position; implements `engine.base.PinnedTables` and `PinnedQueries`."""
+
+    def __init__(self, engine: KvEngine, versions: dict[int, KvVersion]) -> None:
+        self._engine, self._versions = engine, versions
+        self.schemas: tuple[TableSchema, ...] = tuple(each.table.schema for each in versions.values())
+
+    @property
+    def n_bytes(self) -> int:
+        """Approximate size of the retained rows, including those shared with the live tables."""
+        return sum(each.n_bytes for each in self._versions.values())
+
+    def execute(self, reads: Sequence[DataEntry], cancelled: Cancelled | None = None) -> list[Results]:
+        """Execute reads; see `PinnedQueries`."""
+        tables = {table: version.table for table, version in self._versions.items()}
+        return self._engine._reader_of(tables).execute(reads, cancelled)
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of a table in a scope."""
-        pinned = self._tables[table]
+        pinned = self._versions[table].table
         n_rows = sum(1 for _ in pinned.rows_in(scope))
         return n_rows, n_rows * VALUE_BYTES * len(pinned.schema.columns)
 
@@ -47,17 +74,21 @@ class KvPin:
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> KvPinnedRead:
         """Start a read of a key range, split into `n_strips` sub-ranges."""
-        table = self._tables.get(shape.table)
-        if table is None:
+        version = self._versions.get(shape.table)
+        if version is None:
             raise StatementError(f"table {shape.table} is not pinned")
-        planned = self._planner(shape, table.schema)
+        version.freeze()  # The read outlasts this call.
+        table = version.table
+        planned = self._engine._plan(shape, table.schema)
         plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
         operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
         return KvPinnedRead(table, plan, operation, n_strips)
 
     def close(self) -> None:
         """Release the rows."""
-        self._tables = {}
+        versions, self._versions = self._versions, {}
+        for table, version in versions.items():
+            self._engine._versions.release(table, version)
 
 
 class KvPinnedRead:

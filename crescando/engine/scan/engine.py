@@ -24,7 +24,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.scan.bulk.pinned import ScanPin
+from crescando.engine.scan.bulk.pinned import ScanPin, ScanVersion
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
@@ -55,6 +55,7 @@ from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
+from crescando.engine.table_versions import TableVersions
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, StatementError
@@ -101,6 +102,7 @@ class ScanEngine(OldEngineMethods):
     ) -> None:
         self._block_rows = block_rows
         self._workers = workers
+        self._long_rows = long_rows
         self._ranges: tuple[KeyRange, ...] = ()
         self._tables: dict[int, ScanTable] = {}
         self._plans: dict[tuple[bytes, int], ShapePlan | Exception] = {}
@@ -111,7 +113,7 @@ class ScanEngine(OldEngineMethods):
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
         self._range_snapshots: tuple[weakref.ref[ScanRangeSnapshot], ...] = ()
-        self._pins: tuple[weakref.ref[ScanPin], ...] = ()
+        self._versions = TableVersions[ScanVersion]()
         self._to_compact: set[int] = set()
         self._captured: frozenset[int] = frozenset()
         self._changes: list[Captured] = []
@@ -122,7 +124,7 @@ class ScanEngine(OldEngineMethods):
 
     def set_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_ranges`."""
-        self._generations.close_all()
+        self._before_change()
         self._samples.clear()
         self._ranges = checked_ranges(ranges)
         for table in self._tables.values():
@@ -151,7 +153,7 @@ class ScanEngine(OldEngineMethods):
         table = self._tables.get(chunk.table)
         if table is None:
             raise InvariantError(f"received a chunk of table {chunk.table}, which does not exist")
-        self._generations.close_all()
+        self._before_change()
         load_chunk(table, chunk)
 
     def adopt(self, other: Engine) -> None:
@@ -162,13 +164,13 @@ class ScanEngine(OldEngineMethods):
             raise InvariantError("the shadow engine has not caught up: its tables differ")
         ranges = checked_ranges(sorted((*self._ranges, *other._ranges)))
         self._generations.close_all()
+        self._versions.adopt(other._versions)
         self._loads.merge(other._loads)
         for table_id, table in self._tables.items():
             table.adopt(other._tables[table_id])
         self._ranges = ranges
         self._loads.set_ranges(ranges)
         self._range_snapshots += other._range_snapshots
-        self._pins += other._pins
         other._tables, other._samples, other._ranges, other._main = {}, {}, (), None
 
     def image(self, scope: Scope) -> ScanRangeSnapshot:
@@ -183,10 +185,26 @@ class ScanEngine(OldEngineMethods):
 
     def pin(self, tables: Sequence[int]) -> ScanPin:
         """Pin the current state of whole tables; see `Engine.pin`."""
-        chosen = [self._tables[table] for table in tables if table in self._tables]
-        pin = ScanPin(chosen, self._ranges, self._plan, self._evaluator, self._workers)
-        self._pins = (*(each for each in self._pins if each() is not None), weakref.ref(pin))
-        return pin
+
+        def create(table: int) -> ScanVersion:
+            return ScanVersion(self._tables[table])
+
+        acquire = self._versions.acquire
+        return ScanPin(self, {x: acquire(x, create) for x in dict.fromkeys(tables) if x in self._tables})
+
+    def _reader_of(self, table: ScanTable | None) -> ScanEngine:
+        """Return an engine that reads a table's snapshot, and shares this one's caches and counters."""
+        reader = ScanEngine(self._block_rows, self._workers, self._long_rows)
+        reader._plans, reader._plans_by_id, reader._counters = self._plans, self._plans_by_id, self._counters
+        reader._evaluator, reader._key_executor = self._evaluator, self._key_executor
+        if table is not None:
+            reader._tables[table.schema.id], reader._ranges = table, table.ranges
+        return reader
+
+    def _before_change(self, tables: Iterable[int] | None = None) -> None:
+        """Prepare deferred reads and pins for a change that is not an ordinary write."""
+        self._generations.close_all()
+        self._versions.before_change(tables)
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
         """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
@@ -201,13 +219,13 @@ class ScanEngine(OldEngineMethods):
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
-        self._generations.close_all()
+        self._before_change((table,))
         self._tables.pop(table, None)
         self._samples.pop(table, None)
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
-        self._generations.close_all()
+        self._before_change((schema.id,))
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._main_table(schema.id))
 
@@ -249,6 +267,8 @@ class ScanEngine(OldEngineMethods):
     ) -> list[Results]:
         if not operations:
             return []
+        if self._versions.current:
+            self._versions.before_executing(operations)
         if self._to_compact:
             self._compact_table(self._to_compact.pop())
         results: list[Results] = []
@@ -507,7 +527,7 @@ class ScanEngine(OldEngineMethods):
         May be called from another thread during execution; the values are then approximate.
         """
         tables = list(self._tables.values())
-        pins = [each() for each in self._pins]
+        pins = self._versions.pinned()
         snapshots = [*pins, *(each() for each in self._range_snapshots), *self._generations.snapshots]
         return {
             "rows": sum(table.n_rows for table in tables),
@@ -519,7 +539,9 @@ class ScanEngine(OldEngineMethods):
             "compactions": sum(table.n_compactions for table in tables),
         }
 
-    def _retained_bytes(self, snapshots: Iterable[ScanRangeSnapshot | ScanPin | TableSnapshot | None]) -> int:
+    def _retained_bytes(
+        self, snapshots: Iterable[ScanRangeSnapshot | ScanVersion | TableSnapshot | None]
+    ) -> int:
         """Return the memory that these snapshots retain and the live tables do not use."""
         kept: dict[int, int] = {}
         for snapshot in snapshots:

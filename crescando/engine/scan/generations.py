@@ -118,7 +118,7 @@ class Generation:
 
     def must_pause(self) -> bool:
         """Whether the current `resume` should return."""
-        return not self._n_uncancelled or self._should_pause()
+        return not self.n_reads or self._should_pause()
 
     def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
         """Continue the scan; see `engine.base.DeferredScan.resume`."""
@@ -142,6 +142,10 @@ class Generation:
             self.cancelled = self.cancelled.union(found)
         self._n_uncancelled -= len(found)
 
+    def abort(self) -> None:
+        """End without answering the remaining reads; it may be called during `resume`."""
+        self._is_complete = True
+
     def release(self) -> None:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
         # Both refer back to this generation, which would retain the snapshot until garbage collection.
@@ -156,11 +160,14 @@ class Generations:
     ----------
     pending : list of Generation
         Oldest first.
+    on_removed : callable or None
+        Called after a generation has been removed.
     """
 
     def __init__(self, tables: Mapping[int, ScanTable], long_rows: int) -> None:
         self._tables, self._long_rows = tables, long_rows
         self.pending: list[Generation] = []
+        self.on_removed: Callable[[], None] | None = None
         self._open: dict[tuple[int, bool], Generation] = {}
         self._current: dict[int, list[CachedSnapshot]] = {}
         self._string_work: dict[int, tuple[ShapePlan, bool, list[int]]] = {}
@@ -322,6 +329,8 @@ class Generations:
         generation.cached.is_used = False
         if not generation.cached.is_current:
             generation.cached.snapshot.close()
+        if self.on_removed is not None:
+            self.on_removed()
 
 
 def _reserves_keys(table: ScanTable) -> bool:

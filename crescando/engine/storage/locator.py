@@ -52,7 +52,7 @@ class Locator:
 
     def __init__(self, key_ids: Sequence[int]) -> None:
         self.key_ids = key_ids
-        self._n_built = self._n_rows = self._run_shift = 0  # `_n_rows` also counts the tail.
+        self._n_built = self._n_rows = self._n_dead = self._run_shift = 0  # `_n_rows` also counts the tail.
         self._bucket_shift = 24
         self._starts = np.zeros(2, np.int32)  # Each bucket's offset in `_fingerprints` and `_runs`.
         self._fingerprints = b""
@@ -74,6 +74,10 @@ class Locator:
         """
         if (other._n_built, other._n_rows) > (self._n_built, self._n_rows):
             vars(self).update(vars(other))
+
+    def is_valid_for(self, segment: SegmentData) -> bool:
+        """Whether it indexes no more rows than a snapshot of its segment has, and omits none that is live."""
+        return self._n_rows <= segment.n_rows and self._n_dead <= segment.n_dead
 
     def _update(self, segment: SegmentData) -> None:
         """Index the rows appended since the last lookup, in the tail or by rebuilding the buckets."""
@@ -102,6 +106,7 @@ class Locator:
         self._starts = np.append(0, np.bincount(buckets, minlength=1 << bits).cumsum()).astype(np.int32)
         self._fingerprints = hashes.astype(np.uint8)[rows].tobytes()
         self._runs = (rows >> self._run_shift).astype(np.uint16)
+        self._n_dead = segment.n_dead
         self._tail, self._n_built = np.zeros(0, np.uint16), len(hashes)
 
     def find_one(self, segment: SegmentData, key: Sequence[int], hashed: int) -> int:

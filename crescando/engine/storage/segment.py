@@ -128,6 +128,11 @@ class SegmentSnapshot(SegmentData):
         self.n_dead = segment.n_dead
         self._ids = frozenset(id(array) for array, _ in self._arrays(0))
 
+    @property
+    def is_open(self) -> bool:
+        """Whether it still references arrays."""
+        return bool(self._ids)
+
     def shares(self, array: NDArray[Any]) -> bool:
         """Return whether the snapshot references this array."""
         # The ids cannot be reused while the snapshot keeps the arrays alive.
@@ -227,12 +232,11 @@ class Segment(SegmentData):
         return {id(array) for array, _ in self._arrays(0)}
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
-        if not self._snapshots:
-            return False
-        return any(
-            snapshot is not None and snapshot.shares(array)
-            for snapshot in (each() for each in self._snapshots)
-        )
+        # A replaced array never returns, so the newest open snapshot shares all that the older ones do.
+        for each in reversed(self._snapshots):
+            if (snapshot := each()) is not None and snapshot.is_open:
+                return snapshot.shares(array)
+        return False
 
     @property
     def n_bytes(self) -> int:

@@ -24,11 +24,17 @@ class TableSnapshot:
         self._views: dict[int, DictionaryView] = {}
         segments = (each for each in live.all_segments() if each.n_rows)
         self._locators = [
-            (original.locator(live.key_ids), copy.locator(live.key_ids))
+            (original.locator(live.key_ids), copy.locator(live.key_ids), copy)
             for original, copy in zip(segments, self.table.all_segments(), strict=True)
         ]
-        for original, copy in self._locators:
-            copy.adopt(original)
+        self.share_locators()
+
+    def share_locators(self) -> None:
+        """Exchange key locators with the live table; otherwise every snapshot would have to build its own."""
+        for original, copy, segment in self._locators:
+            original.adopt(copy)
+            if original.is_valid_for(segment):
+                copy.adopt(original)
 
     def freeze_dictionaries(self) -> None:
         """Freeze the dictionaries in their current state, including strings added since the snapshot."""
@@ -41,9 +47,7 @@ class TableSnapshot:
 
     def close(self) -> None:
         """Release the arrays, so that writes no longer copy them."""
-        # Hand back any locators built here; otherwise every snapshot would have to build them again.
-        for original, copy in self._locators:
-            original.adopt(copy)
+        self.share_locators()
         for view in self._views.values():
             view.close()
         for snapshot in self._snapshots:

@@ -181,8 +181,7 @@ class ScanTable(SegmentSet):
 
     def snapshot(self) -> tuple[ScanTable, list[SegmentSnapshot]]:
         """Return a read-only copy-on-write table of the visible rows, and the snapshots that back it."""
-        table = ScanTable(self.schema, self.ranges)
-        table.dictionaries = dict(self.dictionaries)
+        table = _FrozenTable(self)
         snapshots: list[SegmentSnapshot] = []
         for range_index, segments in enumerate(self.segments):
             for segment in segments:
@@ -373,6 +372,23 @@ class ScanTable(SegmentSet):
             )
             self.n_collections += 1
         self._gc_thresholds[column_id] = max(2 * len(kept), 3 * len(dictionary) // 2, GC_STRINGS_MIN)
+
+
+class _FrozenTable(ScanTable):
+    """The table of a snapshot. It shares arrays with the live table, so its rows must never move."""
+
+    def __init__(self, live: ScanTable) -> None:
+        # Not `super().__init__`, whose dictionaries and position rule would be built only to be replaced.
+        vars(self).update(vars(live))
+        self.types, self.dictionaries = dict(live.types), dict(live.dictionaries)
+        self.segments, self.staged = [[] for _ in live.ranges], {}
+        self._gc_thresholds, self._is_shadow = {}, False
+
+    def compact(self) -> None:
+        """Do nothing."""
+
+    def _due_for_gc(self) -> list[int]:
+        return []
 
 
 def _dictionary_for(column_id: int, kind: DataType, main: ScanTable | None) -> Dictionary:

@@ -14,7 +14,7 @@ Invariants:
   a write. A read that none holds is resubmitted whole, unless the session has written since
   (`ReadLostError`).
 - Operations that stay unstable while a storage process is not responding time out (`liveness`).
-- Without a router quorum, only basic reads are accepted, and unstable operations fail.
+- Without a router quorum, only basic reads and reads of pins are accepted, and unstable operations fail.
 """
 
 from __future__ import annotations
@@ -44,12 +44,14 @@ from crescando.protocol.commits import CONFLICT
 from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import ChunkAck, FetchChunk, StagingReply
 from crescando.protocol.messages import (
+    PINNED_NUMBERS,
     Attach,
     BasicRefused,
     InquiryReply,
     OutcomesAck,
     PageCredit,
     Ping,
+    PinReply,
     Pong,
     is_long,
 )
@@ -178,7 +180,7 @@ class Client:
         refusal = self._refusal
         for route, part in batch.split_by_route():
             # Storage processes keep serving basic reads for a while after the routers lose their quorum.
-            if refusal is not None and (self._closed or route != "basic"):
+            if refusal is not None and (self._closed or route not in ("basic", "pin")):
                 self._events += [Completion(token, error=refusal) for token in part.tokens]
             elif route == "sequential":
                 self._requests.append(part)
@@ -289,6 +291,8 @@ class Client:
                 self._on_results(message, now_s)
             case InquiryReply():
                 self._on_inquired(peer, message)
+            case PinReply() if message.request >= PINNED_NUMBERS:
+                self._direct.pinned.on_reply(peer, message, now_s)
             case _ if isinstance(message, DIRECT_REPLIES):
                 self._events += self._replicas.on_reply(message)
             case ReadRefused() | BasicRefused():

@@ -38,6 +38,7 @@ from crescando.protocol.messages import (
     PinRequest,
     Pong,
     ReadBasic,
+    ReadPinned,
     ReadReplica,
     Retire,
     SizeReply,
@@ -55,6 +56,8 @@ from crescando.roles.limits import StorageLimits
 from crescando.roles.membership import ConfigFollower, Retirement, submit_config
 from crescando.roles.storage.bulk.migration import RangeTransfers
 from crescando.roles.storage.bulk.migration_worker import TableChange, TransferWorker
+from crescando.roles.storage.bulk.pin_reads import PinReads
+from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import PinManager
 from crescando.roles.storage.bulk.staging import LoadStaging, work_of
 from crescando.roles.storage.certification import Certifier
@@ -70,7 +73,7 @@ from crescando.roles.storage.scheduler.budget import CycleBudget, CycleStats
 from crescando.roles.storage.scheduler.deferred import DeferredScans, SliceResult
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
-from crescando.routing.control import Follow, Votes, decode_control
+from crescando.routing.control import Follow, Pin, Votes, decode_control
 from crescando.routing.ecast.messages import Deliver, Lease, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -82,6 +85,11 @@ from crescando.types import FULL_RING, ProcessId, Scope
 LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 """The limits of a light cycle, which may run in the event loop; the time is far below a heartbeat interval.
 """
+
+
+def _is_plain(step: object) -> bool:
+    """Whether a step of a cycle is a list of operations, or takes the pin of a transaction."""
+    return type(step) is list or (type(step) is TakePin and step.is_transactional)
 
 
 class Storage:
@@ -174,6 +182,7 @@ class Storage:
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         """The reads that the running cycle may skip. The scan thread reads this attribute."""
         self.deferred = DeferredScans()
+        self._pin_reads = PinReads(self.limits, self.pins, self.reporter, self.deferred, self.arrivals.shapes)
         self._out = Output()
 
     @property
@@ -194,7 +203,9 @@ class Storage:
     @property
     def is_idle(self) -> bool:
         """Whether everything delivered is executed and no cycle is running."""
-        return not (self._is_busy or self.waiting or self.certifier.held or self.deferred)
+        return not (
+            self._is_busy or self.waiting or self.certifier.held or self.deferred or self._pin_reads.waiting
+        )
 
     @property
     def held(self) -> Scope:
@@ -204,7 +215,7 @@ class Storage:
     @property
     def n_queued(self) -> int:
         """The number of operations that wait for a cycle or a deferred scan."""
-        return len(self.waiting) + self.deferred.n_reads
+        return len(self.waiting) + len(self._pin_reads.waiting) + self.deferred.n_reads
 
     @property
     def n_bytes_queued(self) -> int:
@@ -268,6 +279,9 @@ class Storage:
                     self._out.reset.append(peer)
             case PinRequest():
                 self.pins.on_message(peer, message, now_s)
+            case ReadPinned():
+                if not self._pin_reads.take(peer, message, now_s):
+                    self._out.reset.append(peer)
             case Lease():
                 self._leased_reads.lease.on_lease(message)
             case Retire():
@@ -312,6 +326,7 @@ class Storage:
         self._out.send += result.sizes
         self.reporter.executed = max(self.executed, result.upto)
         self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
+        self._pin_reads.on_executed(result.pinned)
         if result.pinned_bytes is not None:
             self._on_measured(result.n_bytes)
         self.reporter.report(result.results)
@@ -362,6 +377,7 @@ class Storage:
                 self._out.send += self._retirement.on_stable(event)
         if not self._leased_reads.is_idle:
             self._take_basic(now_s)
+        self.pins.on_time(now_s)
         for client, numbers in self._to_cancel.items():
             self._cancel(client, numbers)
         self._to_cancel.clear()
@@ -414,9 +430,14 @@ class Storage:
     @property
     def _has_other_work(self) -> bool:
         """Whether anything but the queue needs a cycle."""
+        return self._has_slow_work or self.pins.has_work or self._pin_reads.waiting.n > 0
+
+    @property
+    def _has_slow_work(self) -> bool:
+        """Whether the next cycle has work that rules out a light one."""
         if self._replica_reads or self._explains or self._size_requests or self._must_measure:
             return True
-        return self.pins.has_work or (not self.transfers.is_idle and self.transfers.has_work)
+        return self.pins.has_slow_work or (not self.transfers.is_idle and self.transfers.has_work)
 
     def _start_cycle(self, now_s: float) -> None:
         if self.deferred.is_saturated:
@@ -449,6 +470,8 @@ class Storage:
 
     def _cancel(self, client: ProcessId, numbers: set[int]) -> None:
         """Cancel reads, whether queued, running or waiting to be sent. Writes cannot be cancelled."""
+        if self._pin_reads.waiting:
+            numbers -= self._pin_reads.waiting.drop(client, numbers)
         not_queued = self.arrivals.cancel(client, numbers)
         self.reporter.cancel(client, numbers)
         if self._is_busy or self.deferred:
@@ -496,6 +519,10 @@ class Storage:
         before = {table.id: table for table in self.tables}
         message, previous = self.follower.apply(part, index)
         at = self.follower.position
+        if isinstance(body, Pin) and self.config is previous:
+            # Read-only transactions send many, so they skip the journal and the other effects.
+            self.pins.on_config(message, self.config, at, self._now_s)
+            return
         orders = [] if previous is None else self._load_orders(message, previous)
         if self.persistence is not None:
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
@@ -556,6 +583,12 @@ class Storage:
         size_requests, self._size_requests = tuple(self._size_requests), []
         is_forced, self._must_measure = self._must_measure or len(self._transfer_worker) > 0, False
         measures = self.memory.begin_cycle(sum(admitted.written_bytes), self._now_s, is_forced=is_forced)
+        if self.pins and (any(admitted.written_bytes) or not all(map(_is_plain, admitted.steps))):
+            self.pins.on_change(self._now_s)
+        pin_work = self.pins.take_work(self.memory.watermark * self.memory.limit_bytes, measures=measures)
+        if self._pin_reads.waiting.n:
+            self._pin_reads.admit(pin_work)
+            is_light = is_light and len(pin_work.reads) <= LIGHT_OPERATIONS and pin_work.expected_s <= LIGHT_S
         return Execution(
             tuple(admitted.steps),
             upto,
@@ -565,7 +598,7 @@ class Storage:
             size_requests,
             tuple(admitted.written_bytes),
             self._transfer_work(),
-            self.pins.take_work(),
+            pin_work,
             self._journal,
             self.memory.reclaim_bytes,
             is_light and not measures,
@@ -576,21 +609,15 @@ class Storage:
     def _is_light(self, admitted: Admitted[Any]) -> bool:
         """Whether the cycle is a few cheap operations, with no disk access or other work."""
         budget, steps = admitted.budget, admitted.steps
-        if (
-            not 0 < budget.n <= LIGHT_OPERATIONS
-            or admitted.n_bytes > LIGHT_BYTES
-            or budget.expected_s > LIGHT_S
-        ):
+        if budget.n > LIGHT_OPERATIONS or admitted.n_bytes > LIGHT_BYTES or budget.expected_s > LIGHT_S:
             return False
-        if (
-            len(steps) > 1
-            or set(map(type, steps[0])) != {Operation}
-            or self._has_other_work
-            or self._transfer_worker
-        ):
+        if self._has_slow_work or self._transfer_worker:
             return False
+        for step in steps:
+            if not (set(map(type, step)) == {Operation} if type(step) is list else _is_plain(step)):
+                return False
         return self.persistence is None or not (
-            admitted.written_bytes[0] or self.persistence.status.is_writing
+            any(admitted.written_bytes) or self.persistence.status.is_writing
         )
 
     def _transfer_work(self) -> TransferWork:

@@ -106,12 +106,22 @@ class Execution:
     reclaim_bytes: int = UNLIMITED
     """The measured size above which the engine must free the memory of deleted data."""
     is_light: bool = False
-    """Whether it is one step of a few cheap operations, without disk access or other work."""
+    """Whether it has only a few cheap operations and pins of transactions, and no disk access."""
     validation: Validation | None = None
     """Set if the steps may contain commits."""
     now_s: float = 0.0
     defers: bool = True
     """Whether an engine that can defer long reads does so."""
+
+    @property
+    def has_only_operations(self) -> bool:
+        """Whether it is a single list of operations, without work on pins."""
+        return len(self.steps) == 1 and type(self.steps[0]) is list and self.pins.is_empty
+
+    @property
+    def operations(self) -> list[Entry]:
+        """The operations of all steps."""
+        return [entry for step in self.steps if type(step) is list for entry in step]
 
     def run(
         self,
@@ -142,11 +152,12 @@ class Execution:
         cpu_clock = cpu_clock or clock
         begin_s = 0.0 if clock is None else clock()
         begin_cpu_s = 0.0 if cpu_clock is None else cpu_clock()
-        if self.is_light and self.journal is None and self.pins.worker.is_idle:
+        if self.is_light and self.journal is None and self.has_only_operations:
             only = tuple(execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
             took_s = 0.0 if clock is None else clock() - begin_s
             cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_cpu_s
             return CycleResult(only, self.upto, took_s, cpu_s, transferred=_NO_TRANSFERS, pinned=_NO_PINS)
+        self.pins.release()
         results: list[Results] = []
         worker, has_operations = self.transfers.worker, False
         feeds, validation = worker.feeds, self.validation
@@ -183,7 +194,7 @@ class Execution:
             engine, clock, took_s if has_operations else None, measures=self.measures
         )
         allowed_s = BULK_SHARE * took_s if has_operations else None
-        pinned = self.pins.run(clock, allowed_s)
+        pinned = self.pins.run(engine, (clock, cpu_clock), allowed_s, self.cancelled, defers=self.defers)
         n_bytes, pinned_bytes = 0, None
         if self.measures:
             statistics = engine.statistics()

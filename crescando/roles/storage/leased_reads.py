@@ -29,7 +29,7 @@ import numpy as np
 
 from crescando.engine.base import Partials, Results, Rows
 from crescando.process import earliest
-from crescando.protocol.messages import BasicRefused, ReadBasic
+from crescando.protocol.messages import PINNED_NUMBERS, BasicRefused, ReadBasic
 from crescando.roles.limits import StorageLimits
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused
@@ -131,7 +131,7 @@ class LeasedReads:
 
     def take(self, client: ProcessId, request: ReadBasic) -> bool:
         """Accept basic reads; return False if they are malformed and the connection must be closed."""
-        if request.reads.sender != client or not _is_well_formed(request.reads):
+        if request.reads.sender != client or not is_well_formed(request.reads):
             return False
         self._arrived.append((client, request))
         return True
@@ -277,14 +277,14 @@ def _is_whole_ranges(owned: Sequence[KeyRange], scope: Scope) -> bool:
 
 
 def without_unlogged(results: Results, exempt: Container[int]) -> tuple[Results, list[int]]:
-    """Remove the results of reads that bypassed the log, except the `exempt` numbers.
+    """Remove the results of reads that bypassed the log, except those of pins and `exempt` numbers.
 
     Return the remaining results and the client's (positive) numbers of the removed reads.
     """
     removed: dict[int, None] = {}
 
     def stays(number: int) -> bool:
-        if number > 0 or number in exempt:
+        if number > 0 or number <= -PINNED_NUMBERS or number in exempt:
             return True
         removed[-number] = None
         return False
@@ -345,7 +345,7 @@ def _filter_partials(partials: Partials, stays: Any) -> list[Partials]:
     return found
 
 
-def _is_well_formed(reads: Delivery) -> bool:
+def is_well_formed(reads: Delivery) -> bool:
     """Return whether a client's `Delivery` has consistent columns and only reads with valid scopes."""
     n, payloads = len(reads.number), reads.payload_offsets
     lengths = {len(reads.kind), len(reads.table), len(reads.scope), len(reads.position), len(payloads) - 1}

@@ -1,4 +1,4 @@
-"""The retry machine that snapshot reads and basic reads share.
+"""The retry machine that snapshot reads, basic reads and reads of pins share.
 
 A read waits in a queue, is sent as an attempt, and returns to the queue if the attempt fails. A subclass is
 the routing strategy: it decides where and when an attempt is sent, and how long to back off after a failure.
@@ -23,6 +23,7 @@ import msgspec
 
 from crescando.engine.base import Partials, Rows
 from crescando.process import earliest
+from crescando.protocol.pins import PinReplicas
 from crescando.roles.client.reads.latency import AdaptiveTimeout
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import InFlightTable
@@ -68,6 +69,8 @@ class ReadGroup(msgspec.Struct, eq=False):
     """Snapshot reads: the failures that count for the backoff."""
     refused_at_reply: int | None = None
     """Basic reads: the number of Config replies received when the cached Config first refused the reads."""
+    pin: PinReplicas | None = None
+    """Reads of a pin: its holders."""
 
     def with_reads(self, reads: Iterable[TokenRequest]) -> ReadGroup:
         """Return a group of other reads with the same history."""

@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
@@ -35,7 +36,7 @@ from crescando.roles.client.reads.attempts import (
 )
 from crescando.roles.client.reads.config_cache import ConfigCache
 from crescando.roles.client.reads.latency import DISCONNECTED, ReplicaRanks
-from crescando.roles.client.tracking.payload import ReplicaOffsets, SubmissionBuilder
+from crescando.roles.client.tracking.payload import Encodings, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
@@ -48,25 +49,14 @@ _UNREACHABLE = Refusal("a key range has no reachable replica")
 _REFUSALS = {DISCONNECTED: _UNREACHABLE}
 
 
-class BasicReader(RetryingReader):
-    """One client's basic reads. A batch is sent as one message to each replica concerned."""
+class ReplicaReader(RetryingReader):
+    """Reads that the client sends directly to the replicas of its choice."""
 
-    def __init__(
-        self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, config_type: type[Config]
-    ) -> None:
+    def __init__(self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits) -> None:
         super().__init__(me, numbers, limits)
-        self.config_cache = ConfigCache(me, config_type)
         self._offsets = ReplicaOffsets(me.incarnation + 1)
         self._ranks = ReplicaRanks()
-        self._unknown_write_at_reply: int | None = None
-        """`config_cache.n_replies` when a write last ended without a known position.
-
-        Reads wait for a later reply, because the leader's position in it is an upper bound on the write's.
-        """
-
-    def on_write_position_unknown(self) -> None:
-        """Note that a write's position is unknown, so that reads first ask the leader for a bound on it."""
-        self._unknown_write_at_reply = self.config_cache.n_replies
+        self._encodings: Encodings = {}
 
     def record_latency(self, results: Results, now_s: float) -> None:
         """Update the timeout and the sender's rank."""
@@ -78,6 +68,44 @@ class BasicReader(RetryingReader):
                 self._ranks.record(results.process, latency_s, now_s)
                 self._timeout.record(latency_s)
 
+    def on_disconnected(self, process: ProcessId, now_s: float) -> None:
+        """Retry the reads that the process has not answered."""
+        for attempt in self._attempts.pop(process, ()):
+            self._retry(attempt, self._unanswered(attempt), now_s)
+
+    def _unanswered(self, attempt: ReadAttempt) -> list[int]:
+        """Return the reads for which the attempt's recipient still owes a result."""
+        numbers = []
+        for number, scope in zip(attempt.numbers, attempt.scopes, strict=True) if self._in_flight else ():
+            if self._in_flight.is_open(number):
+                record = self._in_flight.peek(number)
+                if record is None or subtract(record.missing, scope) != list(record.missing):
+                    numbers.append(number)
+        return numbers
+
+    @abstractmethod
+    def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
+        """Abandon the numbered reads of an attempt, and queue them again."""
+
+
+class BasicReader(ReplicaReader):
+    """One client's basic reads. A batch is sent as one message to each replica concerned."""
+
+    def __init__(
+        self, me: ProcessId, numbers: Iterator[int], limits: ClientLimits, config_type: type[Config]
+    ) -> None:
+        super().__init__(me, numbers, limits)
+        self.config_cache = ConfigCache(me, config_type)
+        self._unknown_write_at_reply: int | None = None
+        """`config_cache.n_replies` when a write last ended without a known position.
+
+        Reads wait for a later reply, because the leader's position in it is an upper bound on the write's.
+        """
+
+    def on_write_position_unknown(self) -> None:
+        """Note that a write's position is unknown, so that reads first ask the leader for a bound on it."""
+        self._unknown_write_at_reply = self.config_cache.n_replies
+
     def on_refused(self, process: ProcessId, refused: BasicRefused | ReadRefused, now_s: float) -> None:
         """Retry the refused reads, avoiding the process if it is overloaded."""
         if isinstance(refused, BasicRefused):
@@ -88,11 +116,6 @@ class BasicReader(RetryingReader):
         for attempt in self._attempts.get(process, ()):
             if numbers and attempt.numbers[0] <= max(numbers) and min(numbers) <= attempt.numbers[-1]:
                 self._retry(attempt, [number for number in attempt.numbers if number in numbers], now_s)
-
-    def on_disconnected(self, process: ProcessId, now_s: float) -> None:
-        """Retry the reads that the process has not answered."""
-        for attempt in self._attempts.pop(process, ()):
-            self._retry(attempt, self._unanswered(attempt), now_s)
 
     def flush(
         self,
@@ -126,16 +149,6 @@ class BasicReader(RetryingReader):
             self._ranks.avoid(process, now_s)
             self._timeout.back_off(attempt.due_s - attempt.sent_s)
             self._retry(attempt, numbers, now_s)
-
-    def _unanswered(self, attempt: ReadAttempt) -> list[int]:
-        """Return the reads for which the attempt's recipient still owes a result."""
-        numbers = []
-        for number, scope in zip(attempt.numbers, attempt.scopes, strict=True) if self._in_flight else ():
-            if self._in_flight.is_open(number):
-                record = self._in_flight.peek(number)
-                if record is None or subtract(record.missing, scope) != list(record.missing):
-                    numbers.append(number)
-        return numbers
 
     def _retry(self, attempt: ReadAttempt, numbers: Sequence[int], now_s: float) -> None:
         group = self._take_back(attempt, numbers)
@@ -189,7 +202,7 @@ class BasicReader(RetryingReader):
         if group.deadline_s is None:
             group.deadline_s = now_s + DEADLINE_S
         batch = TokenBatch(*zip(*islice(group.reads, self.limits.batch_operations), strict=True))
-        builder = SubmissionBuilder(deque([batch]), len(batch), self.limits.batch_bytes)
+        builder = SubmissionBuilder(deque([batch]), len(batch), self.limits.batch_bytes, self._encodings)
         for _ in builder.tokens:
             group.reads.popleft()
         first = self._take_numbers(len(builder))

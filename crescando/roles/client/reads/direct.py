@@ -1,4 +1,4 @@
-"""Dispatch a client's out-of-band requests: snapshot reads, basic reads and requests to one process.
+"""Dispatch a client's out-of-band requests: snapshot, basic and pinned reads, and requests to one process.
 
 The client core calls `DirectReads`, which passes each event to the reader concerned. All these requests share
 one number sequence. Their results carry the negated number, which distinguishes them from results of logged
@@ -12,9 +12,10 @@ from collections.abc import Callable, Collection, Container, Sequence
 
 from crescando.engine.base import Partials, Results, Rows
 from crescando.process import earliest
-from crescando.protocol.messages import BasicRefused
+from crescando.protocol.messages import PINNED_NUMBERS, BasicRefused
 from crescando.roles.client.reads.attempts import FlushResult, RetryingReader
 from crescando.roles.client.reads.basic import BasicReader
+from crescando.roles.client.reads.pinned import PinnedReader
 from crescando.roles.client.reads.replica import ProcessRequests
 from crescando.roles.client.reads.snapshot import SnapshotReader
 from crescando.roles.client.tracking.in_flight import InFlight
@@ -34,7 +35,7 @@ class DirectReads:
     numbers : iterator of int
         Numbers all out-of-band requests, from 1.
     is_active : bool
-        False if there are no snapshot or basic reads, so that the core can skip `flush`.
+        False if there are no unfinished reads, so that the core can skip `flush`.
     """
 
     def __init__(self, me: ProcessId, limits: ClientLimits, config_type: type[Config]) -> None:
@@ -43,14 +44,16 @@ class DirectReads:
         self.replicas = ProcessRequests(numbers)
         self.snapshots = SnapshotReader(me, numbers, limits)
         self.basics = BasicReader(me, numbers, limits, config_type)
+        self.pinned = PinnedReader(me, limits)
 
     def __len__(self) -> int:
-        """Return the number of unfinished snapshot and basic reads."""
-        return len(self.snapshots) + len(self.basics)
+        """Return the number of unfinished reads."""
+        return len(self.snapshots) + len(self.basics) + len(self.pinned)
 
     def request(self, requests: Sequence[TokenRequest], barrier: WriteBarrier) -> None:
         """Queue reads that all have the same isolation level."""
-        reads = self.basics if requests[0][1].isolation == "basic" else self.snapshots
+        first = requests[0][1]
+        reads = self.pinned if first.pin else self.basics if first.isolation == "basic" else self.snapshots
         reads.request(requests, barrier)
         self.is_active = True
 
@@ -66,6 +69,8 @@ class DirectReads:
 
     def find(self, number: int, position: int) -> InFlight | None:
         """Return the read in flight for a result. All parts of a snapshot read must have one position."""
+        if number <= -PINNED_NUMBERS:
+            return self.pinned.find(number)
         if record := self.snapshots.find(number):
             return record if record.position in (-1, position) else None
         return self.basics.find(number)
@@ -75,6 +80,8 @@ class DirectReads:
         self._level_of(number).finish(number)
 
     def _level_of(self, number: int) -> RetryingReader:
+        if number <= -PINNED_NUMBERS:
+            return self.pinned
         return self.snapshots if number in self.snapshots else self.basics
 
     def on_refused(
@@ -88,16 +95,16 @@ class DirectReads:
         """Retry the reads whose requests or results the connection may have carried."""
         self.snapshots.on_connection_lost()
         self.basics.on_disconnected(peer, now_s)
+        self.pinned.on_disconnected(peer, now_s)
 
     def cancel(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
         """Drop queued reads and return their tokens, with the reads in flight that the caller must fail."""
-        unsent, attempts = self.snapshots.cancel(tokens)
-        more_unsent, more_attempts = self.basics.cancel(tokens)
-        return unsent + more_unsent, attempts + more_attempts
+        found = [reader.cancel(tokens) for reader in (self.snapshots, self.basics, self.pinned)]
+        return [x for unsent, _ in found for x in unsent], [x for _, sent in found for x in sent]
 
     def take_all(self) -> list[int]:
         """Forget all reads and return their tokens."""
-        return self.snapshots.take_all() + self.basics.take_all()
+        return self.snapshots.take_all() + self.basics.take_all() + self.pinned.take_all()
 
     def flush(
         self,
@@ -129,12 +136,13 @@ class DirectReads:
             now_s, lead=lead, lowest=lowest, seen=seen, reachable=reachable, quorum_error=quorum_error
         )
         snapshots = self.snapshots.flush(now_s, lead=lead, seen=seen, offset=offset)
-        result.send += snapshots.send
-        result.failed += snapshots.failed
+        for more in (snapshots, self.pinned.flush(now_s, reachable)):
+            result.send += more.send
+            result.failed += more.failed
         self.is_active = len(self) > 0
         return result
 
     @property
     def wake_at_s(self) -> float | None:
         """The time of the next timeout or retry."""
-        return earliest(self.snapshots.wake_at_s, self.basics.wake_at_s)
+        return earliest(self.snapshots.wake_at_s, self.basics.wake_at_s, self.pinned.wake_at_s)

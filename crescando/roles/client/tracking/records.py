@@ -81,8 +81,8 @@ class WriteBarrier:
 TokenRequest = tuple[int, Request]
 """One operation of a batch: its token and its request."""
 
-Route = Isolation | Literal["load"]
-"""How a request reaches the storage processes: as its isolation level says, or as a step of a load."""
+Route = Isolation | Literal["load", "pin"]
+"""How a request reaches the storage processes: by its isolation level, as a load step or as a pin's read."""
 
 
 class TokenBatch(msgspec.Struct, frozen=True, gc=False, eq=False):
@@ -122,7 +122,9 @@ class TokenBatch(msgspec.Struct, frozen=True, gc=False, eq=False):
         requests = self.requests
         if type(requests) is RequestBatch:
             return [(requests.isolation, self)]
-        routes: list[Route] = [request.isolation if request.load is None else "load" for request in requests]
+        routes: list[Route] = [
+            "load" if x.load is not None else "pin" if x.pin else x.isolation for x in requests
+        ]
         if routes.count(routes[0]) == len(routes):
             return [(routes[0], self)]
         parts, stop = [], 0

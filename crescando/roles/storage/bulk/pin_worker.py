@@ -1,19 +1,32 @@
-"""The scan thread's side of pins: takes table snapshots and reads them page by page.
+"""The scan thread's side of pins: takes table snapshots, reads them and bounds their memory.
 
 Invariants:
 
 - A pin is taken between two operations, at its log position.
 - Reads advance in steps after a cycle's operations, within a time budget, so that the process keeps serving.
+- The pins of transactions are evicted, oldest first, before they cause another pin or a write to be refused.
 - Only the scan thread changes this state.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from math import inf
+from typing import Any, cast
 
-from crescando.engine.base import CapabilityError, Engine, PinnedRead, PinnedTables, Strips
+from crescando.engine.base import (
+    Cancelled,
+    CapabilityError,
+    DeferredScan,
+    Engine,
+    PinnedRead,
+    PinnedTables,
+    Results,
+    Strips,
+)
+from crescando.engine.statement.operations import DataEntry, Entry, last_position
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
 from crescando.protocol.pins import FetchPinned, PinFault, PinHolding, PinId, PinnedRows, PinResponse
@@ -42,6 +55,7 @@ class TakePin:
     owned: Scope
     at: int
     bytes_max: int
+    is_transactional: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +78,18 @@ class PinResult:
     is_behind : bool
         Whether work remains for another cycle.
     n_bytes : int
-        The memory of the reads in progress.
+        The memory of the fetches in progress.
+    results, deferred, cpu_s
+        The results of ordinary reads, the scans to which the long ones were deferred, and their CPU time.
     """
 
     taken: tuple[tuple[PinId, PinHolding | PinFault], ...] = ()
     replies: tuple[tuple[FetchJob, PinResponse], ...] = ()
     is_behind: bool = False
     n_bytes: int = 0
+    results: Sequence[Results] = ()
+    deferred: Sequence[DeferredScan] = ()
+    cpu_s: float = 0.0
 
 
 _EMPTY_RESULT = PinResult()
@@ -83,6 +102,10 @@ class PinWorker:
 
     def __init__(self) -> None:
         self._pins: dict[PinId, PinnedTables] = {}
+        self._by_position: dict[int, PinnedTables] = {}
+        self._positions: dict[PinId, int] = {}
+        self._evictable: dict[PinId, None] = {}
+        """The pins of transactions, oldest first."""
         self._reads: OrderedDict[_ReadKey, PinnedRead] = OrderedDict()
         self._jobs: deque[FetchJob] = deque()
         self._taken: list[tuple[PinId, PinHolding | PinFault]] = []
@@ -92,7 +115,8 @@ class PinWorker:
 
     def take(self, step: TakePin, engine: Engine) -> None:
         """Take a snapshot of the tables, and record their sizes or the refusal."""
-        pinned_bytes = engine.statistics()["pinned_bytes"] if self._pins else 0
+        # Measuring takes time in proportion to the open pins, so those of transactions leave it to `limit`.
+        pinned_bytes = self.limit(engine, step.bytes_max) if self._pins and not step.is_transactional else 0
         if pinned_bytes > step.bytes_max:
             reason = (
                 f"pinned snapshots already use {pinned_bytes:,} bytes, and the limit is {step.bytes_max:,} "
@@ -105,22 +129,56 @@ class PinWorker:
         except CapabilityError as refusal:
             self._taken.append((step.pin, PinFault("over", str(refusal))))
             return
-        sizes = [[pin.weigh(schema.id, (key_range,)) for key_range in step.owned] for schema in pin.schemas]
+        self._by_position[step.at], self._positions[step.pin] = pin, step.at
+        if step.is_transactional:
+            self._evictable[step.pin] = None
+        weighed = () if step.is_transactional else pin.schemas
+        sizes = [[pin.weigh(schema.id, (key_range,)) for key_range in step.owned] for schema in weighed]
         holding = PinHolding(
             step.at,
             step.owned,
             pin.schemas,
             tuple(tuple(n_rows for n_rows, _ in of_table) for of_table in sizes),
             tuple(tuple(n_bytes for _, n_bytes in of_table) for of_table in sizes),
+            is_readable=callable(getattr(pin, "execute", None)),
         )
         self._taken.append((step.pin, holding))
 
     # Work after a cycle's operations.
 
+    def limit(self, engine: Engine, bytes_max: int, total_max: float = inf) -> int:
+        """Evict the pins of transactions while pins retain too much memory; return how much they retain.
+
+        That is more than `bytes_max`, or any if the engine as a whole uses more than `total_max`.
+        """
+        while True:
+            statistics = engine.statistics()
+            n_bytes = statistics["pinned_bytes"]
+            if not self._evictable or not (
+                n_bytes > bytes_max or (n_bytes and statistics["bytes"] > total_max)
+            ):
+                return n_bytes
+            reason = (
+                f"it was released to free memory, since snapshots retained {n_bytes:,} bytes of changed rows "
+                f"(storage.{'pinned_bytes' if n_bytes > bytes_max else 'memory_bytes'})"
+            )
+            for pin in list(self._evictable)[: 1 + len(self._evictable) // 4]:
+                self.end(pin)
+                self._taken.append((pin, PinFault("over", reason)))
+
+    def by_pin(self, reads: Sequence[Entry]) -> list[tuple[Any, list[DataEntry]]]:
+        """Group reads by pin. Those of an ended pin are omitted; their client learns of it when it renews."""
+        groups: dict[int, list[DataEntry]] = {}
+        for each in reads:
+            groups.setdefault(last_position(each), []).append(cast("DataEntry", each))
+        return [(self._by_position[at], own) for at, own in groups.items() if at in self._by_position]
+
     def end(self, pin: PinId) -> None:
         """Release a pin and its reads, if it exists."""
         tables = self._pins.pop(pin, None)
         if tables is not None:
+            del self._by_position[self._positions.pop(pin)]
+            self._evictable.pop(pin, None)
             tables.close()
         for key in [key for key in self._reads if key[0] == pin]:
             del self._reads[key]
@@ -183,14 +241,14 @@ class PinWorker:
         return read
 
     def take_new_pins(self) -> tuple[tuple[PinId, PinHolding | PinFault], ...]:
-        """Return the results of `take` since the last call."""
+        """Return the results of `take`, and the evictions, since the last call."""
         taken, self._taken = self._taken, []
         return tuple(taken)
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is no pin and nothing to do or report."""
-        return not (self._pins or self._jobs or self._taken or self._owed_s)
+        """Whether there is nothing to do or report."""
+        return not (self._jobs or self._taken or self._owed_s or self._reads)
 
     @property
     def is_behind(self) -> bool:
@@ -205,20 +263,75 @@ class PinWorker:
 
 @dataclass(slots=True)
 class PinWork:
-    """A cycle's work on pins: releases, then fetches for at most `target_s`."""
+    """A cycle's work on pins: releases, ordinary reads, then fetches for at most `target_s`.
+
+    Attributes
+    ----------
+    expected_s : float
+        The estimated time of `reads`.
+    limits : (int, float) or None
+        The arguments of `PinWorker.limit`, if it is due.
+    """
 
     worker: PinWorker = field(default_factory=PinWorker)
     ends: tuple[PinId, ...] = ()
     fetches: tuple[FetchJob, ...] = ()
     target_s: float = 0.0
+    reads: Sequence[Entry] = ()
+    expected_s: float = 0.0
+    limits: tuple[int, float] | None = None
 
-    def run(self, clock: Callable[[], float] | None, allowed_s: float | None) -> PinResult:
-        """Do the work. `allowed_s` further limits its time; it is None if the cycle had no operations."""
-        worker = self.worker
-        if worker.is_idle and not self.fetches:
-            return _EMPTY_RESULT
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to do."""
+        return not (self.ends or self.fetches or self.reads or self.limits) and self.worker.is_idle
+
+    def is_brief(self) -> bool:
+        """Whether the reads should take only milliseconds; call it only while the scan thread is idle."""
+        return all(pin.is_brief(own) for pin, own in self.worker.by_pin(self.reads))
+
+    def release(self) -> None:
+        """Release the ended pins. This precedes the cycle's writes, which would copy rows for them."""
         for pin in self.ends:
-            worker.end(pin)
+            self.worker.end(pin)
+
+    def execute(
+        self, cancelled: Cancelled | None, *, defers: bool
+    ) -> tuple[list[Results], list[DeferredScan]]:
+        """Execute the ordinary reads; return their results and the deferred scans."""
+        results: list[Results] = []
+        scans: list[DeferredScan] = []
+        for pin, own in self.worker.by_pin(self.reads):
+            # Looked up on the class, since the adapter of a plug-in forwards any attribute.
+            if defers and hasattr(type(pin), "execute_or_defer"):
+                results += pin.execute_or_defer(own, cancelled)
+                scans += pin.deferred()
+            else:
+                results += pin.execute(own, cancelled)
+        return results, scans
+
+    def run(
+        self,
+        engine: Engine,
+        clocks: tuple[Callable[[], float] | None, Callable[[], float] | None],
+        allowed_s: float | None,
+        cancelled: Cancelled | None,
+        *,
+        defers: bool,
+    ) -> PinResult:
+        """Do the work after the cycle's operations, given the wall and CPU clocks.
+
+        `allowed_s` further limits the time of fetches; it is None if the cycle had no operations.
+        """
+        worker, (clock, cpu_clock) = self.worker, clocks
+        if self.is_empty:
+            return _EMPTY_RESULT
+        if self.limits is not None:
+            worker.limit(engine, *self.limits)
+        begin_s = 0.0 if cpu_clock is None else cpu_clock()
+        results, scans = self.execute(cancelled, defers=defers)
+        cpu_s = 0.0 if cpu_clock is None else cpu_clock() - begin_s
         seconds = self.target_s if allowed_s is None else min(self.target_s, allowed_s)
         replies = worker.advance(self.fetches, clock, seconds, is_shared=allowed_s is not None)
-        return PinResult(worker.take_new_pins(), replies, worker.is_behind, worker.n_bytes)
+        taken = worker.take_new_pins()
+        return PinResult(taken, replies, worker.is_behind, worker.n_bytes, results, scans, cpu_s)

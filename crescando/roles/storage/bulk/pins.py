@@ -8,7 +8,9 @@ Invariants:
   moves later.
 - A pin lasts until it is released or its lease expires by this process's clock. Above the memory watermark,
   pins are evicted, oldest first, while they retain any memory.
-- No rows are sent from a pin that has ended. A request for an unknown pin fails at once.
+- The pins of transactions do not count towards ``storage.pins``. What they retain is measured shortly after
+  every write, and they are evicted to keep it within ``storage.pinned_bytes`` and below the watermark.
+- No request is accepted for a pin that has ended. A request for an unknown pin fails at once.
 """
 
 from __future__ import annotations
@@ -16,12 +18,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 import msgspec
 
 from crescando.engine.statement.shape import decode_parameters
-from crescando.process import earliest
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
     LEASE_S_MAX,
@@ -40,7 +42,7 @@ from crescando.protocol.pins import (
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.pin_worker import FetchJob, PinResult, PinWork, PinWorker, TakePin
 from crescando.roles.storage.scheduler.decoding import DecodedShape
-from crescando.routing.batch import Message
+from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Pin, decode_control
 from crescando.routing.store import StoreConfig
 from crescando.scopes import covers, merged
@@ -55,6 +57,13 @@ FETCHES_MAX, FETCHES_PER_CLIENT_MAX = 256, 8
 
 WAITING_MAX = 256
 """Limit on the requests that wait for one pin to be taken."""
+
+TRANSACTIONAL_MAX = 1 << 16
+"""Limit on the pins of transactions, each of which takes a few kilobytes even if no row changes."""
+
+MEASURE_S, MEASURE_EACH_S = 0.02, 0.0005
+"""Delay from a write to the measurement of what pins retain, and its increase per pin, which bounds the cost.
+"""
 
 CLOSED = "it was closed"
 
@@ -78,6 +87,7 @@ class _Pin:
     until_s: float
     lease_s: float
     absent: tuple[int, ...]
+    is_transactional: bool
     holding: PinHolding | None = None
     waiting: list[tuple[ProcessId, int, PinCommand]] = field(default_factory=list)
 
@@ -116,6 +126,11 @@ class PinManager:
         """The number of unanswered fetches per client."""
         self._to_send: list[tuple[ProcessId, PinReply]] = []
         self._is_behind = False
+        self._n_transactional = 0
+        self._expire_at_s = inf
+        """No lease expires before this."""
+        self._measure_at_s = inf
+        self._now_s = 0.0
         self._retains_memory = True
         """Whether pins retained any memory at the last measurement."""
 
@@ -130,18 +145,23 @@ class PinManager:
         pin = PinId(message.sender, message.number)
         if not isinstance(body, Pin) or pin in self._ended:
             return
-        if len(self._pins) >= self._limits.pins:
+        if body.is_transactional and self._n_transactional >= TRANSACTIONAL_MAX:
+            self._record_end(pin, f"{TRANSACTIONAL_MAX:,} snapshots are open; end unused transactions")
+            return
+        if not body.is_transactional and len(self._pins) - self._n_transactional >= self._limits.pins:
             self._record_end(
                 pin,
-                f"the limit of {len(self._pins)} pinned snapshots is reached (storage.pins); close unused "
+                f"the limit of {self._limits.pins} pinned snapshots is reached (storage.pins); close unused "
                 "snapshots",
             )
             return
         tables = body.tables or tuple(table.id for table in config.tables)
         absent = tuple(table for table in tables if not config.stores(self.me, table))
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent)
+        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, body.is_transactional)
+        self._n_transactional += body.is_transactional
+        self._expire_at_s = min(self._expire_at_s, now_s + body.lease_s)
         owned = config.owned_arcs(self.me)
-        self._put(TakePin(pin, tables, owned, at, self._limits.pinned_bytes), at)
+        self._put(TakePin(pin, tables, owned, at, self._limits.pinned_bytes, body.is_transactional), at)
 
     # Client requests.
 
@@ -157,23 +177,38 @@ class PinManager:
             if len(state.waiting) < WAITING_MAX:
                 state.waiting.append((peer, message.request, body))
             else:
-                self._reply(peer, message.request, PinFault("busy", f"{self.me} has not created the pin yet"))
+                self.reply(peer, message.request, PinFault("busy", f"{self.me} has not created the pin yet"))
             return
         if state is None or state.holding is None or isinstance(body, ReleasePin):
-            self._reply(peer, message.request, self._fault(pin))
+            self.reply(peer, message.request, self._fault(pin))
             return
         match body:
             case RenewPin() if not 0 < body.lease_s <= LEASE_S_MAX:
                 reason = f"the lease must be greater than 0 and at most {LEASE_S_MAX:.0f} s"
-                self._reply(peer, message.request, PinFault("invalid", reason))
+                self.reply(peer, message.request, PinFault("invalid", reason))
             case RenewPin():
                 if now_s + body.lease_s > state.until_s:
                     state.lease_s, state.until_s = body.lease_s, now_s + body.lease_s
-                self._reply(peer, message.request, PinHeld(state.holding))
+                self.reply(peer, message.request, PinHeld(state.holding))
             case HoldingRequest():
-                self._reply(peer, message.request, PinHeld(state.holding))
+                self.reply(peer, message.request, PinHeld(state.holding))
             case FetchPinned():
                 self._fetch(peer, message.request, body, state.holding)
+
+    def position_for(self, pin: PinId, reads: Delivery, now_s: float) -> int | PinFault:
+        """Renew a pin's lease for ordinary reads and return its log position, or why they are refused."""
+        self._expire(now_s)
+        state = self._pins.get(pin)
+        if state is None:
+            return self._fault(pin)
+        holding = state.holding
+        if holding is None:
+            return PinFault("busy", f"{self.me} has not created the pin yet")
+        is_held = all(covers(holding.ranges, scope) for scope in reads.scopes)
+        if not (holding.is_readable and is_held and set(holding.absent).isdisjoint(reads.table.tolist())):
+            return PinFault("unknown", f"{self.me} cannot read those rows at position {holding.position}")
+        state.until_s = max(state.until_s, now_s + state.lease_s)
+        return holding.position
 
     def _fetch(self, peer: ProcessId, request: int, fetch: FetchPinned, holding: PinHolding) -> None:
         """Validate a fetch and queue it for the scan thread."""
@@ -181,11 +216,11 @@ class PinManager:
             fault = PinFault(
                 "unknown", f"{self.me} did not own {fetch.key_range} at position {holding.position}"
             )
-            self._reply(peer, request, fault)
+            self.reply(peer, request, fault)
             return
         n_open = self._n_open.get(peer, 0)
         if n_open >= FETCHES_PER_CLIENT_MAX or sum(self._n_open.values()) >= FETCHES_MAX:
-            self._reply(peer, request, PinFault("busy", f"{self.me} has too many pinned reads queued"))
+            self.reply(peer, request, PinFault("busy", f"{self.me} has too many pinned reads queued"))
             return
         decoded = self._shape_of(fetch.shape)
         try:
@@ -193,10 +228,10 @@ class PinManager:
                 raise ValueError("the pinned read request is invalid")
             parameters = decode_parameters(decoded.shape, fetch.parameters)
         except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
-            self._reply(peer, request, PinFault("invalid", "the read is malformed"))
+            self.reply(peer, request, PinFault("invalid", "the read is malformed"))
             return
         if decoded.shape.table in holding.absent:
-            self._reply(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
+            self.reply(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
             return
         self._count(peer, 1)
         self._fetches.append(FetchJob(peer, request, fetch, decoded.shape, parameters))
@@ -215,7 +250,8 @@ class PinManager:
             state.waiting = [each for each in state.waiting if each[0] != peer]
         self._to_send = [each for each in self._to_send if each[0] != peer]
 
-    def _reply(self, peer: ProcessId, request: int, reply: PinResponse) -> None:
+    def reply(self, peer: ProcessId, request: int, reply: PinResponse) -> None:
+        """Send the reply to a request."""
         self._to_send.append((peer, PinReply(request, reply)))
 
     def _fault(self, pin: PinId) -> PinFault:
@@ -235,11 +271,16 @@ class PinManager:
         state = self._pins.pop(pin, None)
         if state is not None:
             self._to_release.append(pin)
+            self._n_transactional -= state.is_transactional
+            if not self._n_transactional:
+                self._measure_at_s = inf
+            if state.is_transactional and reason is CLOSED and not state.waiting:
+                return  # Nobody will ask, and so many records would displace the reasons of evictions.
         if pin not in self._ended:
             self._record_end(pin, reason)
         if state is not None:
             for peer, request, _ in state.waiting:
-                self._reply(peer, request, self._fault(pin))
+                self.reply(peer, request, self._fault(pin))
 
     def _record_end(self, pin: PinId, reason: str) -> None:
         self._ended[pin] = reason
@@ -247,8 +288,11 @@ class PinManager:
             self._ended.popitem(last=False)
 
     def _expire(self, now_s: float) -> None:
+        if now_s < self._expire_at_s:
+            return
         for pin in [pin for pin, state in self._pins.items() if now_s >= state.until_s]:
             self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s expired")
+        self._expire_at_s = min((state.until_s for state in self._pins.values()), default=inf)
 
     def evict(self, *, evict_all: bool = False) -> bool:
         """End the oldest pin, or all, if pins retain memory. Return whether any ended."""
@@ -268,13 +312,32 @@ class PinManager:
     @property
     def has_work(self) -> bool:
         """Whether the pins need a cycle."""
-        return self._is_behind or bool(self._fetches or self._to_release)
+        return self.has_slow_work or bool(self._to_release)
 
-    def take_work(self) -> PinWork:
-        """Return the work for the next cycle."""
+    @property
+    def has_slow_work(self) -> bool:
+        """Whether the next cycle has fetches or a measurement."""
+        return self._is_behind or bool(self._fetches) or self._now_s >= self._measure_at_s
+
+    def on_time(self, now_s: float) -> None:
+        """Expire leases, before a cycle is selected."""
+        self._now_s = now_s
+        self._expire(now_s)
+
+    def on_change(self, now_s: float) -> None:
+        """Schedule a measurement, since a cycle may make the pins of transactions retain more memory."""
+        if self._n_transactional:
+            due_s = now_s + MEASURE_S + MEASURE_EACH_S * self._n_transactional
+            self._measure_at_s = min(self._measure_at_s, due_s)
+
+    def take_work(self, total_max: float = inf, *, measures: bool = False) -> PinWork:
+        """Return the work for the next cycle; `measures` if its result may report that memory is full."""
+        limits = None
+        if self._n_transactional and (measures or self._now_s >= self._measure_at_s):
+            limits, self._measure_at_s = (self._limits.pinned_bytes, total_max), inf
         fetches, self._fetches = tuple(self._fetches), []
         ends, self._to_release = tuple(self._to_release), []
-        return PinWork(self._worker, ends, fetches, self._limits.pinned_s)
+        return PinWork(self._worker, ends, fetches, self._limits.pinned_s, limits=limits)
 
     def on_executed(self, result: PinResult, pinned_bytes: int | None, now_s: float) -> None:
         """Process a cycle's results. `pinned_bytes` is the memory that only pins retain, if measured."""
@@ -289,7 +352,7 @@ class PinManager:
             self._count(job.client, -1)
             # The pin may have ended while the cycle ran.
             is_over = job.fetch.pin not in self._pins
-            self._reply(job.client, job.request, self._fault(job.fetch.pin) if is_over else reply)
+            self.reply(job.client, job.request, self._fault(job.fetch.pin) if is_over else reply)
 
     def _on_taken(self, pin: PinId, taken: PinHolding | PinFault, now_s: float) -> None:
         state = self._pins.get(pin)
@@ -315,5 +378,7 @@ class PinManager:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When the first lease expires."""
-        return earliest(*(state.until_s for state in self._pins.values()))
+        """When a lease may expire or a measurement becomes due."""
+        if not self._pins:
+            return None
+        return min(self._expire_at_s, self._measure_at_s if self._measure_at_s > self._now_s else inf)

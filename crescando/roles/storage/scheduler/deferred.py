@@ -72,11 +72,14 @@ class DeferredScans:
     Attributes
     ----------
     n_bytes : int
-        The estimated size of their requests.
+        The estimated size of the requests that read live tables.
+    pinned_bytes : int
+        The same for those that read pins. Their scans copy nothing, so they never make cycles wait.
     """
 
     def __init__(self) -> None:
-        self.n_bytes = 0
+        self.n_bytes = self.pinned_bytes = 0
+        self._pinned: set[DeferredScan] = set()
         self._bytes: dict[DeferredScan, tuple[int, int]] = {}
         """Every scan that is not released, oldest first, with the reads and bytes counted for it."""
         self._served_s: dict[DeferredScan, float] = {}
@@ -95,15 +98,27 @@ class DeferredScans:
     @property
     def is_saturated(self) -> bool:
         """Whether cycles must wait, which in turn applies backpressure."""
-        return len(self._bytes) >= SCANS_MAX
+        return len(self._bytes) - len(self._pinned) >= SCANS_MAX
 
-    def on_cycle(self, scans: Sequence[DeferredScan], bytes_each: int) -> None:
+    def on_cycle(self, scans: Sequence[DeferredScan], bytes_each: int, *, is_pinned: bool = False) -> None:
         """Track the engine's scans after a cycle, counting `bytes_each` for every added read."""
         for scan in scans:
             n_before, n_bytes = self._bytes.get(scan, (0, 0))
             more = max(scan.n_reads - n_before, 0) * bytes_each
             self._bytes[scan] = scan.n_reads, n_bytes + more
-            self.n_bytes += more
+            if is_pinned:
+                self._pinned.add(scan)
+            self._count(scan, more)
+
+    def _count(self, scan: DeferredScan, n_bytes: int) -> None:
+        if scan in self._pinned:
+            self.pinned_bytes += n_bytes
+        else:
+            self.n_bytes += n_bytes
+
+    def _lane(self, scan: DeferredScan) -> object:
+        """Return a scan's lane. Scans of pins queue apart, so that hundreds do not delay the live table's."""
+        return scan.lane, scan in self._pinned
 
     def on_sliced(self, result: SliceResult) -> None:
         """Record the end of a slice, and move its scan to the back of the queue."""
@@ -122,14 +137,16 @@ class DeferredScans:
                 scan.cancel(cancelled)
             if not scan.n_reads and scan is not self._running:
                 self._served_s.pop(scan, None)
-                self.n_bytes -= self._bytes.pop(scan)[1]
+                self._count(scan, -self._bytes.pop(scan)[1])
+                self._pinned.discard(scan)
                 scan.release()
         waiting = [scan for scan in self._bytes if scan not in self._served_s]
         self._n_gathering = self._n_gathering + 1 if waiting else 0
         if has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated:
             return
         for scan in waiting:
-            served = [took_s for other, took_s in self._served_s.items() if other.lane == scan.lane]
+            lane = self._lane(scan)
+            served = [took_s for other, took_s in self._served_s.items() if self._lane(other) == lane]
             if len(served) < STARTED_MAX and min(served, default=SLICE_S) >= SLICE_S:
                 scan.start()
                 self._served_s[scan], self._n_gathering = 0.0, 0

@@ -1,0 +1,159 @@
+"""Take and release the pins that serve as the snapshots of transactions.
+
+A session has one pin under way at a time. The calls that arrive meanwhile share the next one, which therefore
+still follows everything that happened before each call.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+
+from crescando.backend.out_of_band import OutOfBandRequests
+from crescando.client.futures.promise import Promise
+from crescando.errors import ClosedError, PluginRefusedError, SnapshotExpiredError
+from crescando.protocol.messages import PinRequest
+from crescando.protocol.pins import HoldingRequest, PinFault, PinHeld, PinId, PinReplicas, ReleasePin
+from crescando.roles.client.tracking.records import Completion
+from crescando.routing.control import Pin
+from crescando.types import ProcessId
+
+RETRY_S = 0.05
+"""Pause before asking again for the holders of ranges that none has confirmed."""
+
+_Waiter = Promise[PinReplicas | None]
+
+
+class SnapshotRequests(OutOfBandRequests):
+    """The backend's methods for snapshots; `Backend` specifies them."""
+
+    _waiters: list[_Waiter] | None = None
+    """The calls that will share the next pin; None unless one is under way. The loop's lock guards it."""
+    _lacks_snapshots = False
+
+    def take_snapshot(self, lease_s: float) -> Promise[PinReplicas | None]:
+        """Pin all tables, together with the other calls that wait."""
+        waiter: _Waiter = Promise()
+        with self._loop.lock:
+            if self._waiters is not None:
+                self._waiters.append(waiter)
+                return waiter
+            self._waiters = []
+        self._begin([waiter], lease_s)
+        return waiter
+
+    def release_snapshot(self, pin: PinReplicas) -> None:
+        """Give up one reference to a pin. It takes no lock, so a finalizer may call it."""
+        with suppress(ClosedError):
+            self._loop.call_threadsafe(partial(self._dereference, pin))
+
+    def _begin(self, waiters: list[_Waiter], lease_s: float) -> None:
+        done: Future[PinReplicas | None] = Future()
+        done.add_done_callback(partial(self._finish, waiters, lease_s))
+        ids: list[PinId] = []
+
+        def on_stable(reply: Completion) -> None:
+            if reply.error is None:
+                _Confirmation(self, PinReplicas(ids[-1], lease_s), done).ask()
+            elif not done.done():
+                done.set_exception(reply.error)
+
+        def start() -> None:
+            message = Pin((), lease_s, is_transactional=True)
+            self._configure(message, on_stable, lambda number: ids.append(PinId(self.core.me, number)))
+
+        if self._lacks_snapshots:
+            done.set_result(None)
+            return
+        try:
+            self._schedule(start, done)
+        except ClosedError as error:
+            if not done.done():
+                done.set_exception(error)
+
+    def _finish(self, waiters: list[_Waiter], lease_s: float, done: Future[PinReplicas | None]) -> None:
+        error = done.exception()
+        pin = None if error else done.result()
+        if pin is not None:
+            pin.n_references = len(waiters)
+        elif error is None or isinstance(error, PluginRefusedError):
+            self._lacks_snapshots, error = True, None
+        with self._loop.lock:
+            following = self._waiters
+            self._waiters = [] if following else None
+        if following:
+            self._begin(following, lease_s)
+        for waiter in waiters:
+            if isinstance(error, Exception):
+                waiter.set_exception(error)
+            else:
+                waiter.set_result(pin)
+
+    def _dereference(self, pin: PinReplicas) -> None:
+        pin.n_references -= 1
+        if pin.n_references <= 0 and self._pump.is_running:
+            request = partial(PinRequest, question=ReleasePin(pin.id))
+            for process in list(self.core.reachable):
+                self._send_to(process, request, lambda _: None)
+
+
+class _Confirmation:
+    """Asks the storage processes what they hold of a pin, and completes `done` once every range is held.
+
+    Later replies add further replicas.
+    """
+
+    def __init__(self, backend: SnapshotRequests, pin: PinReplicas, done: Future[PinReplicas | None]) -> None:
+        self._backend, self._pin, self._done = backend, pin, done
+        self._agenda = backend._loop.scheduler
+        self._pin.renewed_s = self._agenda.now_s()
+        self._deadline_s = self._agenda.now_s() + backend.core.limits.give_up_s
+        self._is_refused = False
+
+    def ask(self) -> None:
+        """Ask the connected processes that have not replied."""
+        pin = self._pin
+        if self._done.done():
+            return
+        pin.unconfirmed = {each for each in self._backend.core.reachable if each not in pin.holdings}
+        request = partial(PinRequest, question=HoldingRequest(pin.id))
+        for process in sorted(pin.unconfirmed):
+            self._backend._send_to(process, request, partial(self._on_reply, process))
+        self._conclude()
+
+    def _on_reply(self, process: ProcessId, reply: Completion) -> None:
+        pin, answer = self._pin, reply.error or reply.outcome.answer
+        pin.unconfirmed.discard(process)
+        if isinstance(answer, PinHeld) and answer.holding.is_readable:
+            pin.add(process, answer.holding)
+        elif isinstance(answer, PinHeld) or (isinstance(answer, PinFault) and answer.is_unsupported):
+            self._abandon(None)
+        elif isinstance(answer, PinFault) and answer.kind == "over":
+            pin.lose(process, answer.text)
+            self._is_refused = True
+        self._conclude()
+
+    def _conclude(self) -> None:
+        pin = self._pin
+        if self._done.done():
+            return
+        if pin.is_complete:
+            self._done.set_result(pin)
+        elif pin.unconfirmed:
+            return
+        elif self._is_refused or self._agenda.now_s() >= self._deadline_s:
+            self._abandon(SnapshotExpiredError(pin.reason))
+        else:
+            # The leader's reply names the storage processes that this client has yet to connect to.
+            self._backend.core.query_config(self._backend._register(lambda _: None))
+            self._backend._pump.schedule_turn()
+            self._agenda.call_at(self._agenda.now_s() + RETRY_S, self.ask)
+
+    def _abandon(self, error: Exception | None) -> None:
+        if not self._done.done():
+            self._backend._dereference(self._pin)
+            if error is None:
+                self._done.set_result(None)
+            else:
+                self._done.set_exception(error)

@@ -1,0 +1,111 @@
+"""Ordinary reads of a pin: the snapshots of transactions, and the queries of a `Pinned`.
+
+Nothing here blocks or reads a clock. The client core routes the reads and renews the lease
+(`roles.client.reads.pinned`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Kind
+from crescando.errors import ClosedError, SnapshotExpiredError, StatementError
+from crescando.protocol.pins import PinReplicas
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+from crescando.types import Position
+
+LEASE_S = 60.0
+"""How long a snapshot lasts without being read."""
+
+
+class Snapshot:
+    """Tables at one log position, which can be read like the live tables.
+
+    Attributes
+    ----------
+    position : Position
+        It includes all earlier writes and no later ones.
+    schemas : mapping of str to TableSchema
+        The tables at that position.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, pin: PinReplicas) -> None:
+        self._dispatcher, self._pin = dispatcher.home, pin
+        self.position = Position(pin.position)
+        self.schemas: Mapping[str, TableSchema] = {schema.name: schema for schema in pin.tables}
+        self._reference = [pin]
+        """Emptied by `release`. Popping is atomic, and a finalizer must not take a lock."""
+
+    def send(self, requests: Sequence[Request]) -> list[Pending]:
+        """Submit reads that are bound to `schemas`; see `submit`."""
+        sent = [Pending() for _ in requests]
+        self.submit(requests, sent)
+        return sent
+
+    def submit(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+        """Submit reads. Each ends with a `ReadOutcome`, `ReadFailedError` or `SnapshotExpiredError`.
+
+        Raises
+        ------
+        StatementError
+            If a request is a write.
+        ClosedError
+            If the session is closed.
+        """
+        self._dispatcher.check_usable()
+        if any(each.shape.kind is not Kind.READ or each.entry for each in requests):
+            raise StatementError("a pinned snapshot is read-only; write through the store instead")
+        if not self._reference:
+            for pending in pendings:
+                pending.set_exception(SnapshotExpiredError("it was closed"))
+        elif requests:
+            pinned = [Request(x.shape, x.parameters, x.ranges, pin=self._pin) for x in requests]
+            self._dispatcher.backend.submit_batch(pinned, pendings)
+
+    def cancel(self, sent: Sequence[Pending]) -> None:
+        """Fail the unfinished reads with `ReadCancelledError`, and stop their execution."""
+        if waiting := tuple(each for each in sent if not each.done()):
+            self._dispatcher.backend.cancel(waiting)
+
+    def release(self) -> None:
+        """Release the snapshot without waiting. Safe to repeat, in any thread and in a finalizer."""
+        with suppress(IndexError):
+            _release(self._dispatcher, self._reference.pop())
+
+
+def take_snapshot(dispatcher: Dispatcher) -> Steps[Snapshot | None]:
+    """Pin all tables after the session's earlier operations and all completed writes.
+
+    Return None if the store cannot serve snapshots, because of a plug-in or the version of its nodes.
+
+    Raises
+    ------
+    SnapshotExpiredError
+        If there is no room for it, or some key range has no replica that confirms it.
+    """
+    dispatcher.home.check_usable()
+    taken = dispatcher.backend.take_snapshot(LEASE_S)
+
+    def release(taken: Promise[PinReplicas | None]) -> None:
+        if taken.exception() is None and (pin := taken.result()) is not None:
+            _release(dispatcher, pin)
+
+    try:
+        yield taken
+    except BaseException:
+        taken.add_done_callback(release)
+        raise
+    pin = taken.result()
+    return None if pin is None else Snapshot(dispatcher, pin)
+
+
+def _release(dispatcher: Dispatcher, pin: PinReplicas) -> None:
+    if not dispatcher.is_forked:
+        with suppress(ClosedError, RuntimeError):  # The store has stopped, or the interpreter is exiting.
+            dispatcher.backend.release_snapshot(pin)

@@ -1,0 +1,96 @@
+"""The versions of tables that pins refer to, shared by both engines.
+
+A pin copies nothing when it is taken. A version takes its snapshot just before its table changes, and all
+pins taken between two changes of a table share that version.
+"""
+
+from __future__ import annotations
+
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from typing import Generic, TypeVar
+
+from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
+from crescando.engine.statement.operations import Entry, Interleaved
+from crescando.engine.statement.shape import Kind
+
+
+class TableVersion(ABC):
+    """The rows of one table between two changes; `n_pins` open pins refer to it."""
+
+    n_pins = 0
+
+    @abstractmethod
+    def freeze(self) -> None:
+        """Become independent of the live table, unless this has been done."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Free the snapshot, since no pin refers to it any longer."""
+
+
+V = TypeVar("V", bound=TableVersion)
+
+
+class TableVersions(Generic[V]):
+    """The versions of one engine's tables. References are weak, so a pin that is dropped retains nothing.
+
+    Attributes
+    ----------
+    current : dict
+        By table id, the versions that equal the live table. Writes need no attention while it is empty.
+    """
+
+    def __init__(self) -> None:
+        self.current: dict[int, weakref.ref[V]] = {}
+        self._outdated: dict[int, weakref.ref[V]] = {}
+
+    def acquire(self, table: int, create: Callable[[int], V]) -> V:
+        """Return a table's current version for a new pin."""
+        version = self.current[table]() if table in self.current else None
+        if version is None:
+            version = create(table)
+            self.current[table] = weakref.ref(version)
+        version.n_pins += 1
+        return version
+
+    def release(self, table: int, version: V) -> None:
+        """Record that a pin has been closed."""
+        version.n_pins -= 1
+        if not version.n_pins:
+            if self._outdated.pop(id(version), None) is None or self._is_current(table, version):
+                self.current.pop(table, None)
+            version.close()
+
+    def _is_current(self, table: int, version: V) -> bool:
+        return table in self.current and self.current[table]() is version
+
+    def before_change(self, tables: Iterable[int] | None = None) -> None:
+        """Preserve the current versions of tables, by default all, whose rows or schema will change."""
+        for table in list(self.current if tables is None else tables):
+            if table in self.current and (version := self.current.pop(table)()) is not None:
+                version.freeze()
+                self._outdated[id(version)] = weakref.ref(version)
+
+    def before_executing(self, entries: Iterable[Entry]) -> None:
+        """Preserve the current versions of the tables that a batch may change."""
+        for entry in entries:
+            if isinstance(entry, Interleaved):
+                self.before_executing(entry.split())
+            elif isinstance(entry, LoadStep):
+                if not isinstance(entry.work, (Begin, Stage)):
+                    self.before_change()
+            elif entry.shape.kind is not Kind.READ and entry.shape.table in self.current:
+                self.before_change((entry.shape.table,))
+
+    def pinned(self) -> list[V]:
+        """Return all versions that pins refer to; any thread may call this."""
+        references = [*self._outdated.copy().values(), *self.current.copy().values()]
+        return [version for each in references if (version := each()) is not None]
+
+    def adopt(self, other: TableVersions[V]) -> None:
+        """Account for the versions of a shadow engine that is merged into this one."""
+        self.before_change()
+        other.before_change()
+        self._outdated |= other._outdated
