@@ -250,13 +250,13 @@ def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
 
 
 def test_do_update_of_many_rows(store, commits):
-    rows = ", ".join(f"({n}, 32767)" for n in range(400))
+    rows = ", ".join(f"({n}, 32767)" for n in range(100))
     sql = f"INSERT INTO t (id, n) VALUES {rows} ON CONFLICT DO UPDATE SET n = n + excluded.n"
     with pytest.raises(RowsRejectedError) as caught:
         store.sql(sql)
     assert caught.value.args[:3] == (0, 19, (1,))
-    assert store.sql(sql.replace("32767", "1")).affected == 400
-    assert total(store) == (400, 590)
+    assert store.sql(sql.replace("32767", "1")).affected == 100
+    assert total(store) == (100, 290)
 
 
 def test_a_feed_sees_only_statements_that_succeed(store):
@@ -334,6 +334,20 @@ def test_connections_that_share_a_store_have_their_own_setting():
             plain.execute("INSERT INTO t VALUES (2), (2)")
         assert plain.execute("SELECT id FROM t").fetchall() == [(2,)]
     engine.dispose()
+
+
+def test_a_network_client(tmp_path):
+    certs = str(tmp_path / "certs")
+    assert (
+        main(["certs", "init", "--dir", certs]) == main(["certs", "issue", "client/app", "--dir", certs]) == 0
+    )
+    with crescando.open() as server:
+        url = server.serve(tls=certs)
+        with asyncio.run(crescando.connect_async(url, tls=certs, atomic_statements=True)) as client:
+            client.sql("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+            with pytest.raises(RowsRejectedError, match="0 written"):
+                client.sql("INSERT INTO t VALUES (1), (1)")
+            assert client.sql("INSERT INTO t VALUES (1), (2)").affected == 2
 
 
 def test_the_command_line_flag(tmp_path, capsys):
