@@ -394,15 +394,19 @@ class SnapshotExpiredError(OperationError):
     ----------
     reason : str
         The cause, if known.
+    in_transaction : bool
+        Whether it is the snapshot of a transaction, which can be retried from the start.
     """
 
     applied: Applied = "no"
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, in_transaction: bool = False) -> None:
         super().__init__(reason)
-        self.reason = reason
+        self.reason, self.in_transaction = reason, in_transaction
 
     def __str__(self) -> str:
+        if self.in_transaction:
+            return f"the transaction's snapshot is not available: {self.reason}; retry the transaction"
         return (
             f"the pinned snapshot has expired: {self.reason}; "
             "pin a new one, use a longer lease or renew it in time, and read all parts again"

@@ -7,6 +7,7 @@ Entry point: `loop_backend.LoopBackend`. Its methods are grouped by job, one bas
 - `catalog`: the cached catalog, and DDL.
 - `loads`: the control messages of atomic loads.
 - `out_of_band`: requests to individual processes, which bypass the log.
+- `snapshots`: the pins that transactions read.
 
 `queue` passes submissions to the loop's thread, and `reconnecting` adds reconnection for remote sessions.
 """

@@ -12,7 +12,7 @@ from functools import partial
 
 from crescando.backend.out_of_band import OutOfBandRequests
 from crescando.client.futures.promise import Promise
-from crescando.errors import ClosedError, PluginRefusedError, SnapshotExpiredError
+from crescando.errors import ClosedError, PluginRefusedError
 from crescando.protocol.messages import PinRequest
 from crescando.protocol.pins import HoldingRequest, PinFault, PinHeld, PinId, PinReplicas, ReleasePin
 from crescando.roles.client.tracking.records import Completion
@@ -44,7 +44,7 @@ class SnapshotRequests(OutOfBandRequests):
         return waiter
 
     def release_snapshot(self, pin: PinReplicas) -> None:
-        """Give up one reference to a pin. It takes no lock, so a finalizer may call it."""
+        """Drop one reference to a pin. It takes no lock, so a finalizer may call it."""
         with suppress(ClosedError):
             self._loop.call_threadsafe(partial(self._dereference, pin))
 
@@ -55,7 +55,7 @@ class SnapshotRequests(OutOfBandRequests):
 
         def on_stable(reply: Completion) -> None:
             if reply.error is None:
-                _Confirmation(self, PinReplicas(ids[-1], lease_s), done).ask()
+                _Confirmation(self, PinReplicas(ids[-1], lease_s, is_transactional=True), done).ask()
             elif not done.done():
                 done.set_exception(reply.error)
 
@@ -143,7 +143,7 @@ class _Confirmation:
         elif pin.unconfirmed:
             return
         elif self._is_refused or self._agenda.now_s() >= self._deadline_s:
-            self._abandon(SnapshotExpiredError(pin.reason))
+            self._abandon(pin.error())
         else:
             # The leader's reply names the storage processes that this client has yet to connect to.
             self._backend.core.query_config(self._backend._register(lambda _: None))

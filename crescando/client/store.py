@@ -605,7 +605,7 @@ class Session:
         Returns
         -------
         Pinned
-            The snapshot. Read its parts with `read_pinned`.
+            The snapshot. Query it with its `table` and `sql`, or read its parts with `read_pinned`.
 
         Raises
         ------

@@ -59,12 +59,10 @@ class TableVersions(Generic[V]):
         """Record that a pin has been closed."""
         version.n_pins -= 1
         if not version.n_pins:
-            if self._outdated.pop(id(version), None) is None or self._is_current(table, version):
-                self.current.pop(table, None)
+            if table in self.current and self.current[table]() is version:
+                del self.current[table]
+            self._outdated.pop(id(version), None)
             version.close()
-
-    def _is_current(self, table: int, version: V) -> bool:
-        return table in self.current and self.current[table]() is version
 
     def before_change(self, tables: Iterable[int] | None = None) -> None:
         """Preserve the current versions of tables, by default all, whose rows or schema will change."""

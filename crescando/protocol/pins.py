@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from crescando.engine.statement.shape import Column, Scalar
-from crescando.errors import SpecError, UnknownTableError
+from crescando.errors import SnapshotExpiredError, SpecError, UnknownTableError
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, Position, ProcessId, Scope
@@ -39,6 +39,9 @@ STRIPS_MAX = 1 << 16
 
 LEASE_S_MAX = 86_400.0
 """Maximum duration of a pin's lease."""
+
+
+CLOSED = "it was closed"
 
 
 class PinId(NamedTuple):
@@ -183,8 +186,8 @@ class PinReplicas:
         The snapshots that share the pin.
     """
 
-    def __init__(self, pin: PinId, lease_s: float) -> None:
-        self.id, self.lease_s = pin, lease_s
+    def __init__(self, pin: PinId, lease_s: float, *, is_transactional: bool = False) -> None:
+        self.id, self.lease_s, self._is_transactional = pin, lease_s, is_transactional
         self.position = -1
         self.tables: tuple[TableSchema, ...] = ()
         self.holdings: dict[ProcessId, PinHolding] = {}
@@ -200,7 +203,11 @@ class PinReplicas:
     def lose(self, process: ProcessId, reason: str) -> None:
         """Record that a process no longer has the pin."""
         self.holdings.pop(process, None)
-        self.reason = reason
+        self.reason = reason if self.n_references > 0 else CLOSED
+
+    def error(self, reason: str = "") -> SnapshotExpiredError:
+        """Return the error for a read that the pin cannot serve, by default because of `reason`."""
+        return SnapshotExpiredError(reason or self.reason, self._is_transactional)
 
     @property
     def is_complete(self) -> bool:

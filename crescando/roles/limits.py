@@ -140,9 +140,10 @@ class StorageLimits:
     stage_s : float
         Time for which received chunk data is retained, whether ordered or not.
     pins : int
-        Maximum number of pinned snapshots. Further pins are refused.
+        Maximum number of pinned snapshots, apart from those of transactions. Further pins are refused.
     pinned_bytes : int
-        Memory held only by pinned snapshots above which new pins are refused.
+        Memory held only by pinned snapshots above which those of transactions expire, oldest first, and
+        new pins are refused.
     pinned_s : float
         Time a cycle may spend on pinned reads when no other operations are waiting.
     copy_window_bytes : int

@@ -185,6 +185,7 @@ MESSAGES: list[Any] = [
     direct.PinRequest(7, pinned.FetchPinned(PIN, b"shape", b"parameters", KeyRange(0, 9), 5, 2, 1)),
     direct.PinRequest(7, pinned.RenewPin(PIN, 2.5)),
     direct.PinRequest(7, pinned.ReleasePin(PIN)),
+    direct.ReadPinned(PIN, deliveries()[0]),
     direct.PinReply(7, pinned.PinHeld(HOLDING)),
     direct.PinReply(7, pinned.PinnedRows(ROWS.names, ROWS.columns, 3, 0)),
     direct.PinReply(7, pinned.PinFault("read", "overflow", (3, "x", None))),

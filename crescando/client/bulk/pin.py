@@ -10,13 +10,16 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from functools import cached_property
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import numpy as np
 
 from crescando.client.binder.arguments import Columns, Where, read_template
 from crescando.client.binder.template import Params, Prepared
+from crescando.client.bulk.queries import PinnedDispatcher
+from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
@@ -28,6 +31,7 @@ from crescando.errors import (
     CrescandoError,
     DeadlineError,
     InvariantError,
+    PluginError,
     ReadFailedError,
     ReadLostError,
     RefusedError,
@@ -48,6 +52,7 @@ from crescando.protocol.pins import (
     PinnedPart,
     PinnedRange,
     PinnedRows,
+    PinReplicas,
     PinResponse,
     PinTicket,
     ReleasePin,
@@ -57,6 +62,10 @@ from crescando.protocol.pins import (
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId
+
+if TYPE_CHECKING:
+    from crescando.client.sql.executor import Executor
+    from crescando.client.table import Table
 
 T = TypeVar("T")
 
@@ -97,7 +106,9 @@ class Pinned:
         desk: Dispatcher,
         ticket: PinTicket,
         arcs: Sequence[PinnedRange] | Mapping[int, Sequence[PinnedRange]],
+        holdings: Mapping[ProcessId, PinHolding] | None = None,
     ) -> None:
+        self._holdings = holdings or {}
         self._dispatcher = desk
         self._ranges = arcs if isinstance(arcs, Mapping) else {each.id: tuple(arcs) for each in ticket.tables}
         self._is_closed = False
@@ -107,6 +118,51 @@ class Pinned:
     def position(self) -> int:
         """The snapshot's log position. It includes all earlier writes and no later ones."""
         return self.ticket.position
+
+    def table(self, name: str) -> Table:
+        """Return a read-only table whose queries see the snapshot.
+
+        Raises
+        ------
+        UnknownTableError
+            If the table is not in the snapshot.
+        PluginError
+            If the store's engine or version cannot run queries on a pin.
+        """
+        from crescando.client.table import Table
+
+        self.ticket.schema(name)
+        return Table(self._queries, name)
+
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Answer:
+        """Execute a query on the snapshot; see `Session.sql` and `table`.
+
+        Raises
+        ------
+        StatementError
+            If the statement is not a valid query of the pinned tables.
+        SnapshotExpiredError
+            If the snapshot has expired or is closed.
+        """
+        answer: Answer = self._executor.run(text, params, timeout_s)
+        return answer
+
+    @cached_property
+    def _executor(self) -> Executor:
+        from crescando.client.sql.executor import Executor
+
+        return Executor(self._queries)
+
+    @cached_property
+    def _queries(self) -> PinnedDispatcher:
+        if not (self._holdings and all(each.is_readable for each in self._holdings.values())):
+            raise PluginError(
+                "the store's engine or version cannot run queries on a pinned snapshot; use read_pinned"
+            )
+        replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
+        for process, holding in self._holdings.items():
+            replicas.add(process, holding)
+        return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas))
 
     def parts(self, table: str, n: int | None = None) -> tuple[PinnedPart, ...]:
         """Split a table into parts that can be read in parallel. Each row is in exactly one.
@@ -131,7 +187,7 @@ class Pinned:
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
         """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
 
-        Reading a part renews the lease automatically.
+        Reading renews the lease automatically.
 
         Raises
         ------
@@ -223,6 +279,7 @@ def _pin(dispatcher: Dispatcher, ids: tuple[int, ...], lease_s: float, deadline:
             dispatcher,
             ticket,
             {each.id: _merge_holdings(_holdings_for(holdings, each.id))[1] for each in schemas},
+            holdings,
         )
     except BaseException:
         # The lease ends the pin on any process that the release does not reach.

@@ -14,14 +14,16 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Kind
-from crescando.errors import ClosedError, SnapshotExpiredError, StatementError
-from crescando.protocol.pins import PinReplicas
+from crescando.errors import ClosedError, StatementError
+from crescando.protocol.pins import CLOSED, PinReplicas
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 from crescando.types import Position
 
 LEASE_S = 60.0
 """How long a snapshot lasts without being read."""
+
+READ_ONLY = "a pinned snapshot is read-only; change tables through the store instead"
 
 
 class Snapshot:
@@ -60,10 +62,10 @@ class Snapshot:
         """
         self._dispatcher.check_usable()
         if any(each.shape.kind is not Kind.READ or each.entry for each in requests):
-            raise StatementError("a pinned snapshot is read-only; write through the store instead")
+            raise StatementError(READ_ONLY)
         if not self._reference:
             for pending in pendings:
-                pending.set_exception(SnapshotExpiredError("it was closed"))
+                pending.set_exception(self._pin.error(CLOSED))
         elif requests:
             pinned = [Request(x.shape, x.parameters, x.ranges, pin=self._pin) for x in requests]
             self._dispatcher.backend.submit_batch(pinned, pendings)

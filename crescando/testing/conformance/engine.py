@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
-from crescando.engine.base import Engine, Image, Partials, PinnedTables, Results, Rows, Strips
+from crescando.engine.base import Engine, Image, Partials, PinnedQueries, PinnedTables, Results, Rows, Strips
 from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Captured
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kv import KvEngine
@@ -157,9 +157,14 @@ class _Lockstep:
 
     def pins(self) -> None:
         schemas = dict(self._workload.schemas)
+        reads = self._workload.reads(self._ranges)
+        expected = list(_flatten(self._call("execute", reads)[-1]))
         pins = self._call("pin", [*schemas, 99])
+        queried = [cast("PinnedQueries", pin) for pin in pins if callable(getattr(pin, "execute", None))]
         self._churn()
         self._alter(1)
+        for each in queried:
+            _compare("reads of a pin", _flatten(each.execute(reads)), expected)
         _compare("pinned schemas", *(pin.schemas for pin in pins))
         for schema in schemas.values():
             _compare("pinned rows", *(_pinned_rows(pin, schema) for pin in pins))

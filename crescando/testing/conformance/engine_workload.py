@@ -122,6 +122,14 @@ class EngineWorkload:
             entries.append(self._lookups(schema, ranges))
         return entries
 
+    def reads(self, ranges: Scope) -> list[Operation]:
+        """Draw reads of every kind."""
+        return [
+            self.operation(shape, parameters, self._random.choice((ranges, ranges[:1])))
+            for schema in self.schemas.values()
+            for shape, parameters in self._reads(schema)
+        ]
+
     def _filtered(self, shape: Shape, *parameters: Any) -> tuple[Shape, tuple[Any, ...]]:
         name = self._random.choice(("key", "key", "number", "string", "large"))
         kind, values = _COLUMNS[name]

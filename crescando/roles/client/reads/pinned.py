@@ -17,7 +17,6 @@ from itertools import count, groupby, islice
 
 import numpy as np
 
-from crescando.errors import SnapshotExpiredError
 from crescando.process import earliest
 from crescando.protocol.messages import PINNED_NUMBERS, PinReply, PinRequest, ReadPinned
 from crescando.protocol.pins import PinFault, PinReplicas, RenewPin
@@ -116,9 +115,7 @@ class PinnedReader(ReplicaReader):
         self, pin: PinReplicas, now_s: float, reachable: Collection[ProcessId], result: FlushResult
     ) -> None:
         """Renew a lease on all holders, so that the ranges that are not being read do not expire."""
-        if pin.renewed_s is None:
-            pin.renewed_s = now_s
-        if now_s >= pin.renewed_s + min(RENEW_S, pin.lease_s / 3):
+        if pin.renewed_s is None or now_s >= pin.renewed_s + min(RENEW_S / 2, pin.lease_s / 3):
             pin.renewed_s = now_s
             for process in pin.holdings:
                 if process in reachable:
@@ -148,10 +145,11 @@ class PinnedReader(ReplicaReader):
             group.deadline_s = now_s + self.limits.give_up_s
         if now_s >= group.deadline_s:
             reason = f"no storage process that holds it has been available for {self.limits.give_up_s:g} s"
-            self._fail(group, SnapshotExpiredError(reason))
+            self._fail(group, _pin_of(group).error(reason))
         elif group.reads:
             # The first retry is immediate, since it usually goes to another replica.
-            self._delayed.append((now_s + (backoff_s(group.n_failures - 2) * (group.n_failures > 1)), group))
+            delay_s = backoff_s(group.n_failures - 2) if group.n_failures > 1 else 0.0
+            self._delayed.append((now_s + delay_s, group))
 
     def _send(
         self, group: ReadGroup, now_s: float, reachable: Collection[ProcessId], result: FlushResult
@@ -183,7 +181,7 @@ class PinnedReader(ReplicaReader):
                 refused = group.with_reads(self._in_flight.take(numbers))
                 refused.n_failures += 1
                 if route is _LOST:
-                    self._fail(refused, SnapshotExpiredError(pin.reason))
+                    self._fail(refused, pin.error())
                 else:
                     self._retry_group(refused, now_s)
         due_s = self._start_timer(group, now_s)

@@ -26,6 +26,7 @@ import msgspec
 from crescando.engine.statement.shape import decode_parameters
 from crescando.protocol.messages import PinReply, PinRequest
 from crescando.protocol.pins import (
+    CLOSED,
     LEASE_S_MAX,
     STRIPS_MAX,
     FetchPinned,
@@ -64,8 +65,6 @@ TRANSACTIONAL_MAX = 1 << 16
 MEASURE_S, MEASURE_EACH_S = 0.02, 0.0005
 """Delay from a write to the measurement of what pins retain, and its increase per pin, which bounds the cost.
 """
-
-CLOSED = "it was closed"
 
 
 @dataclass(slots=True)

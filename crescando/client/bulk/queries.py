@@ -1,0 +1,70 @@
+"""The dispatcher behind `Pinned.table` and `Pinned.sql`, which sends every read to a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from typing import Any, NoReturn, cast
+
+from crescando.client.bulk.snapshot import READ_ONLY, Snapshot
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.pending import Pending
+from crescando.errors import StatementError
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+
+_SHARED = frozenset(
+    {"call_later", "cancel", "explain", "flush", "in_flight", "request_bytes_max", "throttle", "timeout_s"}
+)
+"""The members of the session's backend that change nothing in the store."""
+
+
+class PinnedDispatcher(Dispatcher):
+    """Runs queries on a snapshot, whose schemas are its catalog, and refuses everything else."""
+
+    def __init__(self, home: Dispatcher, snapshot: Snapshot) -> None:
+        super().__init__(cast("Backend", _PinnedBackend(home.backend, snapshot)), home.timeout_s)
+        self._home = home
+
+    @property
+    def home(self) -> Dispatcher:
+        """The session's dispatcher."""
+        return self._home
+
+    def check_usable(self) -> None:
+        """Raise `ClosedError` if the session is closed."""
+        self._home.check_usable()
+
+    def before_ddl(self, table: str | None) -> None:
+        """Refuse DDL."""
+        _refuse()
+
+    def fetch_tables(self, fetch: Any) -> Any:
+        """Read a query's tables from the snapshot."""
+        return fetch.by_reads(self)
+
+
+class _PinnedBackend:
+    def __init__(self, backend: Backend, snapshot: Snapshot) -> None:
+        self._backend, self._snapshot = backend, snapshot
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._backend, name) if name in _SHARED else _refuse
+
+    def catalog(self) -> Mapping[str, TableSchema]:
+        return self._snapshot.schemas
+
+    def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
+        done: Future[Mapping[str, TableSchema]] = Future()
+        done.set_result(self.catalog())
+        return done
+
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        self._snapshot.submit(requests, pendings)
+
+
+def _refuse(*_: object) -> NoReturn:
+    raise StatementError(READ_ONLY)
