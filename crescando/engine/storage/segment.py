@@ -33,6 +33,7 @@ from crescando.engine.expressions.frame import GatherSource
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.owned_ranges import in_scope
 from crescando.engine.storage.locator import Locator
+from crescando.engine.storage.recycling import LOGGED_SHARE, RECYCLED_BYTES, ArrayHistory
 from crescando.schema import DataType
 from crescando.types import Scope
 
@@ -117,7 +118,7 @@ class SegmentData:
 class SegmentSnapshot(SegmentData):
     """A copy-on-write snapshot of a segment."""
 
-    __slots__ = ("__weakref__", "_ids")
+    __slots__ = ("__weakref__", "_ids", "_lent")
 
     def __init__(self, segment: Segment) -> None:
         self.data = dict(segment.data)
@@ -127,6 +128,7 @@ class SegmentSnapshot(SegmentData):
         self.n_rows = segment.n_rows
         self.n_dead = segment.n_dead
         self._ids = frozenset(id(array) for array, _ in self._arrays(0))
+        self._lent = [(x, state) for x in segment._histories.values() if (state := x.lend(self.n_rows))]
 
     @property
     def is_open(self) -> bool:
@@ -148,6 +150,9 @@ class SegmentSnapshot(SegmentData):
         self._positions = np.zeros(0, np.uint64)
         self.n_rows = self.n_dead = 0
         self._ids = frozenset()
+        while self._lent:
+            history, state = self._lent.pop()
+            history.take_back(state)
 
 
 class Segment(SegmentData):
@@ -166,6 +171,7 @@ class Segment(SegmentData):
 
     __slots__ = (
         "_high_water",
+        "_histories",
         "_locator",
         "_sizes",
         "_snapshots",
@@ -196,6 +202,8 @@ class Segment(SegmentData):
         self.n_dead = 0
         self._high_water = 0  # Rows before an in-place compaction, whose pages remain resident.
         self._snapshots: tuple[weakref.ref[SegmentSnapshot], ...] = ()
+        self._histories: dict[int, ArrayHistory] = {}
+        """By column id, for the large columns that have been copied on write."""
         self._locator: Locator | None = None
         self._sizes: list[tuple[int, int]] = []
         """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
@@ -211,7 +219,7 @@ class Segment(SegmentData):
         segment.alive, segment.n_dead = snapshot.alive, snapshot.n_dead
         segment.string_columns = string_columns
         segment._types = {}
-        segment._snapshots = ()
+        segment._snapshots, segment._histories = (), {}
         segment._locator, segment._sizes = None, []
         return segment
 
@@ -244,7 +252,17 @@ class Segment(SegmentData):
         sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._high_water)
         if not sizes or sizes[0][0] != n_rows:
             sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._arrays(n_rows)]))]
-        return sizes[0][1] + (0 if locator is None else locator.n_bytes)
+        n_bytes = sizes[0][1] + (0 if locator is None else locator.n_bytes)
+        for history in list(self._histories.values()) if self._histories else ():
+            if (spare := history.spare) is not None:
+                n_bytes += spare.array[:n_rows].nbytes
+        return n_bytes
+
+    def drop_spare_arrays(self) -> None:
+        """Free the arrays that are kept for the next copy on write."""
+        for history in self._histories.values():
+            history.spare = None
+        self._histories = {}
 
     def locator(self, key_ids: tuple[int, ...]) -> Locator:
         """Return the primary key index, which is built on first use."""
@@ -264,6 +282,8 @@ class Segment(SegmentData):
         # Copy on write and changes of encoding are left to `store`.
         in_place = not self._should_reencode(1) if is_new else all(each() is None for each in self._snapshots)
         for column_id, value in values.items():
+            if in_place and not is_new and column_id in self._histories:
+                self._log(column_id, np.array([row]))
             if not (in_place and self._put_in_place(column_id, row, value)):
                 data = np.array([0 if value is None else value], PHYSICAL[self._types[column_id]])
                 rows = slice(row, row + 1) if is_new else np.array([row])
@@ -300,10 +320,10 @@ class Segment(SegmentData):
             assert isinstance(rows, slice)
             column = column.appended(self.n_rows, values, self.capacity)
         if isinstance(column, FrameOfReference):
-            numbers = self._write_array(column.numbers, rows, values)
+            numbers = self._write_array(column_id, column.numbers, rows, values)
             column = column if numbers is column.numbers else column.with_numbers(numbers)
         elif not isinstance(column, EncodedColumn):
-            column = self._write_array(column, rows, values)
+            column = self._write_array(column_id, column, rows, values)
         if column is not self.data[column_id]:
             self.data[column_id], self._sizes = column, []
         bits = self.valid.get(column_id)
@@ -327,12 +347,38 @@ class Segment(SegmentData):
             self._positions[: self.n_rows] = existing
         self._positions[target] = positions
 
-    def _write_array(self, array: NDArray[Any], rows: I64 | slice, values: Any) -> NDArray[Any]:
+    def _write_array(
+        self, column_id: int, array: NDArray[Any], rows: I64 | slice, values: Any
+    ) -> NDArray[Any]:
         """Write to `array`, or to a copy if a snapshot shares the rows; return the array written."""
-        if not isinstance(rows, slice) and self._is_shared(array):
-            array = self._copy_array(array)
+        if not isinstance(rows, slice):
+            if self._is_shared(array):
+                array = self._copy_on_write(column_id, array)
+            if column_id in self._histories:
+                self._log(column_id, rows)
         array[rows] = values
         return array
+
+    def _copy_on_write(self, column_id: int, array: NDArray[Any]) -> NDArray[Any]:
+        """Return a copy of a column's array; if possible, one that a closed snapshot has left."""
+        history = self._histories.get(column_id)
+        if history is None or history.head() is not array:
+            copied = self._copy_array(array)
+            if array[: self.n_rows].nbytes >= RECYCLED_BYTES:
+                self._histories[column_id] = ArrayHistory(copied)
+            return copied
+        recycled = history.recycle(array, self.n_rows)
+        copied = self._copy_array(array) if recycled is None else recycled
+        history.head = weakref.ref(copied)
+        return copied
+
+    def _log(self, column_id: int, rows: I64) -> None:
+        history = self._histories[column_id]
+        if (len(history.rows) + len(rows)) * LOGGED_SHARE > self.n_rows:
+            history.spare = None
+            del self._histories[column_id]
+        else:
+            history.rows += rows.tolist()
 
     def _copy_array(self, array: NDArray[Any], dtype: np.dtype[Any] | None = None) -> NDArray[Any]:
         """Copy the rows in use to a new array of full capacity."""
@@ -443,6 +489,7 @@ class Segment(SegmentData):
         self._types.pop(column_id, None)
         self.data.pop(column_id, None)
         self.valid.pop(column_id, None)
+        self._histories.pop(column_id, None)
         self._sizes = []
 
     def mark_deleted(self, rows: I64) -> None:
@@ -488,6 +535,7 @@ class Segment(SegmentData):
         """Remove tombstones. With `release`, copy to new arrays, which frees the unused pages."""
         if not (self.n_dead or release):
             return
+        self.drop_spare_arrays()
         kept = self.live_rows().nonzero()[0]
         moved = {
             column_id: column[kept]

@@ -323,6 +323,8 @@ class ScanTable(SegmentSet):
 
         Call between cycles only.
         """
+        for segment in self.all_segments():
+            segment.drop_spare_arrays()
         wasteful = [each for each in self.all_segments() if each.n_wasted > WASTE * each.n_rows]
         for segment in wasteful:
             segment.compact(release=True)
