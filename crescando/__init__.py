@@ -18,7 +18,6 @@ from crescando._moved import old_names
 from crescando.client import agg
 from crescando.client.binder.arguments import expr
 from crescando.client.bulk.load import Load, StagedPart
-from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
@@ -30,6 +29,7 @@ from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.client.feeds.feed import Feed
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.interactive import SerializableTransaction
+from crescando.client.pinned_snapshot import Pinned
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch

@@ -130,7 +130,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.part": ("engine.scan.task",),
     "engine.partition": ("engine.statement.partition",),
     "engine.pieces": ("engine.scan.bulk.range_snapshot",),
-    "engine.pinned": ("engine.scan.bulk.pinned", "engine.pinned_reads"),
+    "engine.pinned": ("engine.scan.bulk.pinned", "engine.scan.pins", "engine.pinned_reads"),
     "engine.placing": ("engine.columns.derived_positions",),
     "engine.ranges": ("engine.statement.ranges",),
     "engine.reader": ("engine.scan.read.collector",),
@@ -500,7 +500,7 @@ RENAMED: dict[str, str] = {
         "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type"
     ),
     "engine.scalar.terms": "SEES_NULL=ACCEPTS_NULL fit=cast_for_column",
-    "engine.scan.bulk.pinned": "LOOK_ROWS=SCAN_ROWS NOBODY=NO_SENDER",
+    "engine.scan.bulk.pinned": "LOOK_ROWS=SCAN_ROWS",
     "engine.scan.bulk.publish": "Shares=ScanStepCounts show=commit",
     "engine.scan.bulk.range_snapshot": (
         "CHUNK_ROWS=SLICE_ROWS PIECE_BYTES=CHUNK_BYTES RowsImage=RowsSnapshot ScanImage=ScanRangeSnapshot "

@@ -23,7 +23,7 @@ import msgspec
 from crescando.client.binder.arguments import Columns, Where
 from crescando.client.binder.template import Params
 from crescando.client.bulk.load import Load, StagedPart
-from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
+from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
 from crescando.client.bulk.tickets import (
     LoadRuleName,
     LoadTicket,
@@ -41,6 +41,7 @@ from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
+from crescando.client.pinned_snapshot import Pinned
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import retrying, retrying_async
@@ -627,7 +628,7 @@ class Session:
         ...                 print(page.rows())
         [(8, '9F')]
         """
-        return pin(self._dispatcher, tables, lease_s, timeout_s)
+        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s))
 
     def read_pinned(
         self,

@@ -10,16 +10,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 import numpy as np
 
 from crescando.client.binder.arguments import Columns, Where, read_template
 from crescando.client.binder.template import Params, Prepared
-from crescando.client.bulk.queries import PinnedDispatcher
-from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
@@ -31,7 +28,6 @@ from crescando.errors import (
     CrescandoError,
     DeadlineError,
     InvariantError,
-    PluginError,
     ReadFailedError,
     ReadLostError,
     RefusedError,
@@ -52,7 +48,6 @@ from crescando.protocol.pins import (
     PinnedPart,
     PinnedRange,
     PinnedRows,
-    PinReplicas,
     PinResponse,
     PinTicket,
     ReleasePin,
@@ -62,10 +57,6 @@ from crescando.protocol.pins import (
 from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId
-
-if TYPE_CHECKING:
-    from crescando.client.sql.executor import Executor
-    from crescando.client.table import Table
 
 T = TypeVar("T")
 
@@ -91,15 +82,7 @@ _DROPPED = "table was dropped"
 
 
 class Pinned:
-    """A leased snapshot of tables at one log position, returned by `Session.pin`.
-
-    Leaving a ``with`` block closes it.
-
-    Attributes
-    ----------
-    ticket : PinTicket
-        Identifies the snapshot to `Session.read_pinned` in any session or process.
-    """
+    """A pin's ticket, parts and lease. The public `crescando.Pinned` adds queries."""
 
     def __init__(
         self,
@@ -118,51 +101,6 @@ class Pinned:
     def position(self) -> int:
         """The snapshot's log position. It includes all earlier writes and no later ones."""
         return self.ticket.position
-
-    def table(self, name: str) -> Table:
-        """Return a read-only table whose queries see the snapshot.
-
-        Raises
-        ------
-        UnknownTableError
-            If the table is not in the snapshot.
-        PluginError
-            If the store's engine or version cannot run queries on a pin.
-        """
-        from crescando.client.table import Table
-
-        self.ticket.schema(name)
-        return Table(self._queries, name)
-
-    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Answer:
-        """Execute a query on the snapshot; see `Session.sql` and `table`.
-
-        Raises
-        ------
-        StatementError
-            If the statement is not a valid query of the pinned tables.
-        SnapshotExpiredError
-            If the snapshot has expired or is closed.
-        """
-        answer: Answer = self._executor.run(text, params, timeout_s)
-        return answer
-
-    @cached_property
-    def _executor(self) -> Executor:
-        from crescando.client.sql.executor import Executor
-
-        return Executor(self._queries)
-
-    @cached_property
-    def _queries(self) -> PinnedDispatcher:
-        if not (self._holdings and all(each.is_readable for each in self._holdings.values())):
-            raise PluginError(
-                "the store's engine or version cannot run queries on a pinned snapshot; use read_pinned"
-            )
-        replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
-        for process, holding in self._holdings.items():
-            replicas.add(process, holding)
-        return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas))
 
     def parts(self, table: str, n: int | None = None) -> tuple[PinnedPart, ...]:
         """Split a table into parts that can be read in parallel. Each row is in exactly one.

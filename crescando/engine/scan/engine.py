@@ -24,7 +24,6 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import SERIAL, Workers
 from crescando.engine.plan import ShapePlan, make_plan
-from crescando.engine.scan.bulk.pinned import ScanPin, ScanVersion
 from crescando.engine.scan.bulk.range_snapshot import ScanRangeSnapshot, load_chunk
 from crescando.engine.scan.bulk.staging import ScanLoads
 from crescando.engine.scan.cycle import Cycle
@@ -34,6 +33,7 @@ from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import ShapeGroup
 from crescando.engine.scan.match.sampling import TableSample
+from crescando.engine.scan.pins import ScanPin, ScanVersion
 from crescando.engine.scan.read.collector import Collector
 from crescando.engine.scan.results import ResultBuilder
 from crescando.engine.scan.working_memory import MemoryExceeded, halve

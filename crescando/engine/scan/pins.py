@@ -1,0 +1,147 @@
+"""Pin tables at one log position.
+
+Ordinary reads of a pin run in a read-only engine over the table's snapshot, so they share scans, use the fast
+paths and are deferred like reads of the live table. `bulk.pinned` reads a pin in parts.
+
+A pinned table consists only of copy-on-write segment snapshots, so later writes, range changes and
+compactions do not affect it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from crescando.engine.base import Cancelled, Results
+from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
+from crescando.engine.scan.bulk.pinned import ScanPinnedRead
+from crescando.engine.statement.operations import DataEntry
+from crescando.engine.statement.owned_ranges import NONE, coverage
+from crescando.engine.statement.shape import Operation, Shape
+from crescando.engine.storage.snapshot import TableSnapshot
+from crescando.engine.storage.table import ScanTable
+from crescando.engine.table_versions import TableVersion
+from crescando.errors import StatementError
+from crescando.schema import TableSchema
+from crescando.types import KeyRange, Scope
+
+if TYPE_CHECKING:
+    from crescando.engine.scan.engine import ScanEngine
+    from crescando.engine.scan.generations import Generation
+
+
+class ScanVersion(TableVersion):
+    """A version of a table, with its snapshot and the engine that reads it once they are needed."""
+
+    def __init__(self, live: ScanTable) -> None:
+        self.schema = live.schema
+        self._source: ScanTable | TableSnapshot = live
+        self.reader: ScanEngine | None = None
+
+    def freeze(self) -> None:
+        if isinstance(self._source, ScanTable):
+            self._source = TableSnapshot(self._source)
+
+    @property
+    def snapshot(self) -> TableSnapshot:
+        """The snapshot, which is taken now if the table has not changed yet."""
+        self.freeze()
+        assert isinstance(self._source, TableSnapshot)
+        return self._source
+
+    def array_bytes(self) -> dict[int, int]:
+        """Return the bytes retained in each array and dictionary, by object id."""
+        source = self._source
+        return source.array_bytes() if isinstance(source, TableSnapshot) else {}
+
+    def close(self) -> None:
+        if self.reader is not None:
+            generations = self.reader._generations
+            generations.close_all()
+            if generations.pending:
+                # Another thread may be scanning the arrays, so writes must keep copying them until it stops.
+                for each in generations.pending:
+                    each.abort()
+                generations.on_removed = self.close
+                return
+            generations.on_removed = self.reader = None
+        if isinstance(self._source, TableSnapshot):
+            self._source.close()
+
+
+class ScanPin:
+    """Some tables at one log position; see `engine.base.PinnedTables` and `engine.base.PinnedQueries`."""
+
+    def __init__(self, engine: ScanEngine, versions: dict[int, ScanVersion]) -> None:
+        self._engine, self._versions = engine, versions
+        self.schemas: tuple[TableSchema, ...] = tuple([each.schema for each in versions.values()])
+
+    def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
+        """Return the row count and approximate bytes of some key ranges."""
+        return self._versions[table].snapshot.table.estimate_size(scope)
+
+    def read(
+        self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
+    ) -> ScanPinnedRead:
+        """Validate and start a read of one key range."""
+        if shape.table not in self._versions:
+            raise StatementError(f"table {shape.table} is not pinned")
+        engine, table = self._engine, self._versions[shape.table].snapshot.table
+        planned, ranges = engine._plan(shape, table), table.ranges
+        plan = check_pinned_read(shape, parameters, table.schema, planned, key_range, n_strips)
+        chosen = [index for index, owned in enumerate(ranges) if coverage((key_range,), owned) != NONE]
+        parts = [(segment, ranges[index]) for index in chosen for segment in table.segments[index]]
+        operation = Operation(0, NO_SENDER, 0, shape, parameters, (key_range,))
+        return ScanPinnedRead(table, parts, plan, operation, n_strips, engine._evaluator, engine._workers)
+
+    def execute(self, reads: Sequence[DataEntry], cancelled: Cancelled | None = None) -> list[Results]:
+        """Execute reads; see `PinnedQueries`."""
+        return self._execute(reads, cancelled, defers=False)
+
+    def execute_or_defer(
+        self, reads: Sequence[DataEntry], cancelled: Cancelled | None = None
+    ) -> list[Results]:
+        """Execute all but long reads; see `DeferringEngine`."""
+        return self._execute(reads, cancelled, defers=True)
+
+    def deferred(self) -> list[Generation]:
+        """Return the scans that are not released, which pins with the same version of a table share."""
+        return [scan for each in self._versions.values() if each.reader for scan in each.reader.deferred()]
+
+    def is_brief(self, reads: Sequence[DataEntry]) -> bool:
+        """Whether a few reads should take only milliseconds; see `ScanEngine.is_brief`."""
+        return all(self._reader(table).is_brief(own) for table, own in _by_table(reads).items())
+
+    def _execute(
+        self, reads: Sequence[DataEntry], cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
+        results: list[Results] = []
+        for table, own in _by_table(reads).items():
+            reader = self._reader(table)
+            results += reader.execute_or_defer(own, cancelled) if defers else reader.execute(own, cancelled)
+            if table in self._versions:
+                self._versions[table].snapshot.share_locators()
+        return results
+
+    def _reader(self, table: int) -> ScanEngine:
+        """Return the engine that reads a table. For a table that is not pinned, it reports the error."""
+        version = self._versions.get(table)
+        if version is None:
+            return self._engine._reader_of(None)
+        version.snapshot.share_locators()
+        if version.reader is None:
+            version.reader = self._engine._reader_of(version.snapshot.table)
+        return version.reader
+
+    def close(self) -> None:
+        """Release the tables."""
+        versions, self._versions = self._versions, {}
+        for table, version in versions.items():
+            self._engine._versions.release(table, version)
+
+
+def _by_table(reads: Sequence[DataEntry]) -> dict[int, list[DataEntry]]:
+    by_table: dict[int, list[DataEntry]] = {}
+    for each in reads:
+        by_table.setdefault(each.shape.table, []).append(each)
+    return by_table
