@@ -60,7 +60,9 @@ class Locator:
 
     @property
     def n_bytes(self) -> int:
-        """Memory use in bytes."""
+        """Memory use in bytes; 0 until the first lookup."""
+        if not self._n_rows:
+            return 0
         return self._starts.nbytes + len(self._fingerprints) + self._runs.nbytes + self._tail.nbytes
 
     def needs_rebuild(self, n_rows: int) -> bool:
