@@ -277,6 +277,14 @@ class ConflictError(OperationError):
     applied: Applied = "no"
 
 
+class ReadOnlyError(StatementError):
+    """A write or DDL statement was issued in a read-only transaction. The transaction can continue."""
+
+
+class UnknownSavepointError(StatementError):
+    """The transaction has no savepoint of that name. The transaction can continue."""
+
+
 class TransactionTooLargeError(OperationError):
     """A transaction exceeds a size limit. The message names it, and nothing was written."""
 

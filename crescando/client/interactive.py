@@ -28,10 +28,13 @@ class SerializableTransaction:
     def __init__(self, desk: TransactionDispatcher, find: Callable[[str], Table]) -> None:
         self._dispatcher, self._find = desk, find
         self._executor: Executor | None = None
+        self._n_savepoints = 0
 
     def table(self, name: str) -> Table:
         """Return a table whose reads and writes belong to this transaction."""
-        self._find(name)
+        self._dispatcher.home.check_usable()
+        if name not in self._dispatcher.catalog():
+            self._find(name)
         return Table(self._dispatcher, name)
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
@@ -47,6 +50,11 @@ class SerializableTransaction:
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""
         return self._sql().run_many(text, params_list, timeout_s)
+
+    def savepoint(self) -> Savepoint:
+        """Return a context manager that undoes the writes of its block if the block raises an exception."""
+        self._n_savepoints += 1
+        return Savepoint(self, f'"block {self._n_savepoints}"')
 
     def _sql(self) -> Executor:
         if self._executor is None:
@@ -110,3 +118,38 @@ class SerializableTransaction:
 
     def __repr__(self) -> str:
         return f"<serializable transaction, {'ended' if self._dispatcher.is_ended else 'open'}>"
+
+
+class Savepoint:
+    """A block of a transaction, for ``with`` or ``async with``; see `SerializableTransaction.savepoint`."""
+
+    def __init__(self, transaction: SerializableTransaction, name: str) -> None:
+        self._transaction, self._name = transaction, name
+
+    def _end(self, error: BaseException | None) -> list[str]:
+        """Return the statements that end the block. There are none if they would only mask its error."""
+        if not self._transaction._dispatcher.can_continue:
+            return []
+        return [
+            f"{verb} {self._name}"
+            for verb in (("ROLLBACK TO", "RELEASE") if error is not None else ("RELEASE",))
+        ]
+
+    def __enter__(self) -> None:
+        self._transaction.sql(f"SAVEPOINT {self._name}")
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        for statement in self._end(error):
+            self._transaction.sql(statement)
+
+    async def __aenter__(self) -> None:
+        await self._transaction.sql_nowait(f"SAVEPOINT {self._name}")
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        # Both are submitted before any wait, so that a cancellation cannot separate them.
+        for handle in [self._transaction.sql_nowait(statement) for statement in self._end(error)]:
+            await handle

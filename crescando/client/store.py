@@ -44,6 +44,7 @@ from crescando.client.interactive import SerializableTransaction
 from crescando.client.pinned_snapshot import Pinned
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.serializable.dispatcher import TransactionDispatcher
+from crescando.client.serializable.mode import Mode
 from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
 from crescando.client.write_batch import WriteBatch
@@ -327,7 +328,12 @@ class Session:
         return submit_many(self._dispatcher, operations)
 
     def run_transaction(
-        self, function: Callable[[SerializableTransaction], T], *, timeout_s: float | None = None
+        self,
+        function: Callable[[SerializableTransaction], T],
+        *,
+        timeout_s: float | None = None,
+        isolation: str | None = None,
+        read_only: bool = False,
     ) -> T:
         """Call ``function(tx)`` in a serializable transaction, commit it, and return the function's value.
 
@@ -341,6 +347,8 @@ class Session:
             Reads and writes through a `SerializableTransaction`.
         timeout_s : float, optional
             Seconds for all attempts together. Defaults to the session's timeout.
+        isolation, read_only
+            As for `begin`. Without them, a function that has only read is retried on a snapshot.
 
         Raises
         ------
@@ -372,10 +380,16 @@ class Session:
             return value
 
         self._dispatcher.check_usable()
-        return retrying(self._dispatcher, call, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only))
 
     async def run_transaction_async(
-        self, function: Callable[[SerializableTransaction], Awaitable[T]], *, timeout_s: float | None = None
+        self,
+        function: Callable[[SerializableTransaction], Awaitable[T]],
+        *,
+        timeout_s: float | None = None,
+        isolation: str | None = None,
+        read_only: bool = False,
     ) -> T:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
         self._dispatcher.check_usable()
@@ -387,17 +401,26 @@ class Session:
                 raise StatementError("the function is not asynchronous; use run_transaction(function)")
             return value
 
-        return await retrying_async(self._dispatcher, call, seconds)
+        return await retrying_async(self._dispatcher, call, seconds, Mode.of(isolation, read_only))
 
-    def begin(self, *, timeout_s: float | None = None) -> SerializableTransaction:
-        """Begin a serializable transaction that the caller commits, and retries after `ConflictError`.
+    def begin(
+        self, *, timeout_s: float | None = None, isolation: str | None = None, read_only: bool = False
+    ) -> SerializableTransaction:
+        """Begin a transaction that the caller commits, and retries after `ConflictError`.
 
-        `timeout_s` applies to each statement and to the commit; the transaction itself has no deadline.
+        Parameters
+        ----------
+        timeout_s : float, optional
+            Seconds for each statement and for the commit; the transaction itself has no deadline.
+        isolation : {"serializable", "repeatable read", "read committed"}, optional
+            The first two read one snapshot. With the third, the commit validates only the reads of writes.
+            By default, the transaction is serializable and each statement reads the latest state.
+        read_only : bool
+            Whether to refuse writes. Unless the level is read committed, the transaction reads one snapshot.
         """
         self._dispatcher.check_usable()
-        dispatcher = TransactionDispatcher(
-            self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        )
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        dispatcher = TransactionDispatcher(self._dispatcher, seconds, None, Mode.of(isolation, read_only))
         return SerializableTransaction(dispatcher, self.table)
 
     def write_batch(self) -> WriteBatch:

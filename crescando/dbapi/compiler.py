@@ -65,8 +65,8 @@ class StatementCompiler(IntervalCompiler):
         return "".join(f" {word} {self.process(count, **kw)}" for word, count in clauses if count is not None)
 
     def for_update_clause(self, select: Any, **kw: Any) -> str:
-        # The commit certifies every read, which prevents the lost updates that a lock would.
-        return ""
+        # No row is ever locked, so the clause's options mean nothing.
+        return " FOR UPDATE"
 
     def visit_truediv_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         # SQLAlchemy's cast to NUMERIC would overflow for large divisors.

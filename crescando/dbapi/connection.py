@@ -11,7 +11,8 @@ from typing import Any, NamedTuple, Self
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.client.sql.control import control_verb
+from crescando.client.serializable.mode import DEFAULT_MODE, Mode
+from crescando.client.sql.control import parse_control
 from crescando.client.sql.executor import UnbatchableError
 from crescando.client.sql.tokens import Scanner
 from crescando.client.store import Session, checked_atomic
@@ -98,6 +99,7 @@ class Connection:
         self._shared = shared
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
+        self._mode = DEFAULT_MODE
         self._is_closed = False
         self._pid = os.getpid()
         if shared is not None:
@@ -124,6 +126,31 @@ class Connection:
         if self.in_transaction and bool(value) != self._autocommit:
             raise ProgrammingError("autocommit cannot change inside a transaction; commit or roll back first")
         self._autocommit = bool(value)
+
+    @property
+    def isolation_level(self) -> str | None:
+        """The level of later transactions, such as ``"READ COMMITTED"``; None for the store's default."""
+        return self._mode.level and self._mode.level.upper()
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        self._set_mode(level, self._mode.is_read_only)
+
+    @property
+    def read_only(self) -> bool:
+        """Whether later transactions are read-only. Statements that commit by themselves are not affected."""
+        return self._mode.is_read_only
+
+    @read_only.setter
+    def read_only(self, value: bool) -> None:
+        self._set_mode(self._mode.level, value)
+
+    def _set_mode(self, level: str | None, is_read_only: bool) -> None:
+        with translated():
+            mode = Mode.of(level or None, is_read_only)
+        if self.in_transaction and mode != self._mode:
+            raise ProgrammingError("the mode cannot change inside a transaction; commit or roll back first")
+        self._mode = mode
 
     def cursor(self) -> Cursor:
         """Return a new cursor. All cursors of a connection share its transaction."""
@@ -187,17 +214,26 @@ class Connection:
 
     def _run(self, sql: str, parameters: Params) -> Any:
         # Transaction control must not reach the session, where it would affect other connections.
-        verb = control_verb(sql)
-        if verb == "commit":
-            return self.commit()
-        if verb == "rollback":
-            return self.rollback()
-        if not verb:
+        control = parse_control(sql)
+        if control is None:
             return self._execute(sql, parameters)
+        if control.verb == "commit":
+            return self.commit()
+        if control.verb == "rollback":
+            return self.rollback()
+        if control.verb != "begin":
+            if self._target() is self.store:
+                raise ProgrammingError(f"{control.verb.upper()} needs a transaction; run BEGIN first")
+            return self._transaction.sql(sql, parameters, timeout_s=self.timeout_s)
         if self.in_transaction:
             raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
-        self._transaction = self.store.begin(timeout_s=self.timeout_s)
+        self._begin(control.mode(self._mode))
         return None
+
+    def _begin(self, mode: Mode) -> None:
+        self._transaction = self.store.begin(
+            timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
+        )
 
     def _execute(self, sql: str, parameters: Params) -> Any:
         target = self._target()
@@ -207,7 +243,7 @@ class Connection:
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        if control_verb(sql):
+        if parse_control(sql):
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
         target = self._target()
         try:
@@ -226,7 +262,7 @@ class Connection:
     def _target(self) -> Any:
         """Return the transaction for the next statement, or the session if it commits by itself."""
         if self._transaction is None and not self._autocommit:
-            self._transaction = self.store.begin(timeout_s=self.timeout_s)
+            self._begin(self._mode)
         return self.store if self._transaction is None else self._transaction
 
 

@@ -149,13 +149,24 @@ class CrescandoDialect(default.DefaultDialect):
         self.do_execute(cursor, statement, ())
 
     def get_isolation_level_values(self, dbapi_conn: Any) -> Any:
-        return ("SERIALIZABLE", "AUTOCOMMIT")
+        return ("SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
-        return "AUTOCOMMIT" if dbapi_connection.autocommit else "SERIALIZABLE"
+        return (
+            "AUTOCOMMIT"
+            if dbapi_connection.autocommit
+            else dbapi_connection.isolation_level or "SERIALIZABLE"
+        )
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.autocommit = level == "AUTOCOMMIT"
+        dbapi_connection.isolation_level = None if dbapi_connection.autocommit else level
+
+    def reset_isolation_level(self, dbapi_conn: Any) -> None:
+        super().reset_isolation_level(dbapi_conn)
+        if self._on_connect_isolation_level is None:
+            # The default is reported as SERIALIZABLE, but unlike that level it reads no snapshot.
+            dbapi_conn.isolation_level = None
 
     def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
         return bool(dbapi_conn.autocommit)

@@ -67,7 +67,7 @@ class NotSupportedError(DatabaseError):
 def _class_of(error: errors.CrescandoError) -> type[Error]:
     """Return the PEP 249 class of a store error; `OperationalError` unless a more specific one applies."""
     match error:
-        case errors.ConflictError():
+        case errors.ConflictError() | errors.SnapshotExpiredError():
             return ConflictError
         case errors.TransactionTooLargeError():
             return OperationalError

@@ -173,11 +173,13 @@ def test_a_failed_read_is_validated_too(store):
 def test_reads_that_never_get_consecutive_positions_are_still_validated(store, monkeypatch):
     monkeypatch.setattr(reads, "are_consecutive", lambda positions: False)
     monkeypatch.setattr("crescando.client.serializable.commit.are_consecutive", lambda positions: False)
+    monkeypatch.setattr("crescando.client.serializable.read_point.are_consecutive", lambda positions: False)
     for other in ("SELECT 1", "UPDATE t SET n = 7 WHERE id = 2"):
         tx = store.begin()
         assert tx.sql("SELECT count(*), sum(n) FROM t").rows() == [(2, 50)]
+        is_query = bool(store.sql(other).rows())
         assert tx.sql("SELECT id FROM t ORDER BY n LIMIT 1").rows() == [(2,)]
-        if store.sql(other).rows():
+        if is_query:
             tx.commit()
     with pytest.raises(errors.ConflictError):
         tx.commit()
@@ -246,7 +248,7 @@ def test_a_function_that_outlives_its_deadline_writes_nothing(store):
     assert (caught.value.applied, held(store)) == ("no", {1: 50, 2: 0})
 
 
-def test_many_keyed_statements_are_compacted_and_others_are_limited(store):
+def test_many_keyed_statements_are_compacted_and_a_commit_is_limited_by_bytes(store, monkeypatch):
     with store.begin() as tx:
         table = tx.table("t")
         for key in range(3, 1100):
@@ -255,8 +257,9 @@ def test_many_keyed_statements_are_compacted_and_others_are_limited(store):
     assert held(store) == {1: 50, 2: 0} | {key: key for key in range(3, 1100)}
     tx = store.begin()
     tx.sql("DELETE FROM t WHERE id = 1")
-    tx.table("t").prepare_select(where="n = ?").many([(-1,)] * 1023)
-    with pytest.raises(errors.TransactionTooLargeError, match="1,023"):
+    tx.table("t").prepare_select(where="n = ?").many([(-1,)] * 64)
+    monkeypatch.setattr("crescando.client.serializable.commit.STEP_BYTES", 1 << 20)
+    with pytest.raises(errors.TransactionTooLargeError, match="limit of 64 MiB"):
         tx.commit()
     assert 1 in held(store)
 
@@ -308,7 +311,7 @@ def test_misuse(store):
 
     for call, message in (
         (lambda: store.sql("COMMIT"), "no transaction is open"),
-        (lambda: store.sql("BEGIN READ ONLY"), "not supported"),
+        (lambda: store.sql("BEGIN EXCLUSIVE"), "not supported"),
         (lambda: store.run_transaction(coroutine), "run_transaction_async"),
         (lambda: asyncio.run(store.run_transaction_async(id)), "not asynchronous"),
         (lambda: store.run_transaction(lambda tx: tx.commit()), "ends its transaction itself"),

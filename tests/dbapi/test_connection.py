@@ -87,8 +87,8 @@ def test_errors_are_typed_and_leave_the_connection_usable(connection, autocommit
         "CREATE TABLE t (a INT)": dbapi.ProgrammingError,
         "": dbapi.ProgrammingError,
         None: dbapi.ProgrammingError,
-        "ROLLBACK TO a": dbapi.NotSupportedError,
-        "SAVEPOINT a": dbapi.NotSupportedError,
+        "ROLLBACK TO a": dbapi.ProgrammingError,
+        "COMMIT AND CHAIN": dbapi.NotSupportedError,
     }.items():
         with pytest.raises(kind):
             connection.execute(statement)

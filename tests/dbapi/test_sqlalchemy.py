@@ -399,3 +399,42 @@ def test_a_timedelta_is_added_as_an_interval(engine):
         for step in (dt.timedelta(days=1), dt.timedelta(hours=-3, microseconds=5), dt.timedelta()):
             query = sa.select(events.c.at + step, events.c.at - step, step + events.c.at)
             assert connection.execute(query).all() == [(noon + step, noon - step, noon + step)]
+
+
+@pytest.mark.parametrize(
+    ("level", "seen"), [("REPEATABLE READ", 0), ("SERIALIZABLE", 0), ("READ COMMITTED", 1)]
+)
+def test_isolation_level_decides_what_is_seen_and_is_reset(engine, store, t, level, seen):
+    count = sa.select(sa.func.count()).select_from(t)
+    with engine.connect().execution_options(isolation_level=level) as connection:
+        assert connection.get_isolation_level() == level
+        assert connection.scalar(count) == 0
+        store.sql("INSERT INTO t VALUES (1, 'a')")
+        assert connection.scalar(count) == seen
+        connection.commit()
+    with engine.connect() as connection:
+        assert connection.scalar(count) == 1
+        store.sql("INSERT INTO t VALUES (2, 'b')")
+        assert connection.scalar(count) == 2
+
+
+def test_for_update_prevents_a_lost_update_under_read_committed(engine, store, t):
+    store.sql("INSERT INTO t VALUES (1, 'a')")
+    with engine.connect().execution_options(isolation_level="READ COMMITTED") as connection:
+        name = connection.scalar(sa.select(t.c.name).with_for_update(nowait=True))
+        store.sql("UPDATE t SET name = 'b'")
+        connection.execute(t.update().values(name=name + "!"))
+        with pytest.raises(sa.exc.OperationalError, match="another write"):
+            connection.commit()
+
+
+def test_begin_nested_rolls_back_its_block(engine, t):
+    with engine.begin() as connection:
+        connection.execute(t.insert().values(id=1))
+        with pytest.raises(sa.exc.IntegrityError), connection.begin_nested():  # noqa: PT012
+            connection.execute(t.insert().values(id=2))
+            connection.execute(t.insert().values(id=1))
+        with connection.begin_nested():
+            connection.execute(t.insert().values(id=3))
+    with engine.connect() as connection:
+        assert sorted(connection.scalars(sa.select(t.c.id))) == [1, 3]

@@ -284,7 +284,6 @@ def test_queries_beyond_sqlite(store, query, rows):
         ("SELECT 1 IN (SELECT * FROM a)", SqlError, "1 column"),
         ("SELECT rank() FROM a", SqlError, "OVER"),
         ("SELECT 1 FROM a, b LIMIT -1", SqlError, "non-negative"),
-        ("SELECT 1 FROM a, b FOR UPDATE", NotSupportedError, "FOR UPDATE"),
         ("SELECT 1 FROM a ASOF JOIN b ON a.x > b.x", NotSupportedError, "ASOF"),
         ("SELECT 1 FROM a, b ORDER BY 1 FETCH FIRST 1 ROWS WITH TIES", NotSupportedError, "WITH TIES"),
         ("SELECT x FROM a UNION BY NAME SELECT x FROM b", SqlError, "BY"),

@@ -250,13 +250,13 @@ def test_a_split_insert_and_an_update_beside_a_writer(store, commits):
 
 
 def test_do_update_of_many_rows(store, commits):
-    rows = ", ".join(f"({n}, 32767)" for n in range(100))
+    rows = ", ".join(f"({n}, 32767)" for n in range(600))
     sql = f"INSERT INTO t (id, n) VALUES {rows} ON CONFLICT DO UPDATE SET n = n + excluded.n"
     with pytest.raises(RowsRejectedError) as caught:
         store.sql(sql)
     assert caught.value.args[:3] == (0, 19, (1,))
-    assert store.sql(sql.replace("32767", "1")).affected == 100
-    assert total(store) == (100, 290)
+    assert store.sql(sql.replace("32767", "1")).affected == 600
+    assert total(store) == (600, 790)
 
 
 def test_a_feed_sees_only_statements_that_succeed(store):

@@ -187,9 +187,13 @@ class Dispatcher:
             tap.close()
         return not was_closed
 
+    def catalog(self) -> Catalog:
+        """Return the tables that statements are planned for, without asking the cluster."""
+        return self.backend.catalog()
+
     def schema(self, table: str) -> TableSchema:
         """Return a table's schema from the cached catalog, or raise `UnknownTableError`."""
-        catalog = self.backend.catalog()
+        catalog = self.catalog()
         schema = catalog.get(table)
         if schema is None:
             raise UnknownTableError(table, tuple(catalog))

@@ -33,7 +33,8 @@ class TableChangedError(StatementError, SchemaChanged):
 
 def are_consecutive(positions: Sequence[int]) -> bool:
     """Return whether log positions have no gap; those of different instances normally have one."""
-    return max(positions) - min(positions) < len(positions)
+    # The reads of a snapshot share one position.
+    return max(positions) - min(positions) < len(set(positions))
 
 
 class ConsistentReads:

@@ -49,7 +49,6 @@ _CLAUSE_NAMES = {
     "index_predicate": "WHERE before DO",
     "joins": "JOIN",
     "laterals": "LATERAL",
-    "locks": "FOR UPDATE or FOR SHARE",
     "order": "ORDER BY",
     "pivots": "PIVOT or UNPIVOT",
     "sample": "TABLESAMPLE",

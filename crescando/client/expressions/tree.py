@@ -68,6 +68,8 @@ class Parsed:
     is_explain: bool = False
     ddl: list[Token] | None = None
     """The tokens of CREATE, DROP or ALTER, up to the AS of a query."""
+    locks: bool = False
+    """Whether it had FOR UPDATE or FOR SHARE, which are removed from the tree."""
 
     def error(self, node: Node, message: str) -> SqlError:
         """Return an error with a caret at `node`; a `NotSupportedError` if the message says so."""

@@ -3,5 +3,6 @@
 A transaction records its reads and buffers its writes; the commit validates the reads and applies the
 writes at one log position. See ``docs/internals/transactions.md``.
 
-Reading order: dispatcher, overlay, layout, results, reads, commit, retry.
+Reading order: mode, dispatcher, overlay, layout, results, sender, reads, limits, commit,
+read_point, savepoints, retry.
 """

@@ -13,10 +13,11 @@ from itertools import chain
 from crescando.client.binder.sizes import bytes_of_all
 from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.layout import FEW
 from crescando.client.serializable.overlay import Overlay
-from crescando.client.serializable.reads import TRIES, RecordedRead, Sender, digest_of
+from crescando.client.serializable.reads import TRIES, RecordedRead, digest_of
+from crescando.client.serializable.sender import Sender
 from crescando.engine.expressions.row_hash import WORD
-from crescando.engine.statement.shape import STEPS_MAX
 from crescando.errors import (
     ConflictError,
     CountUnknownError,
@@ -29,8 +30,20 @@ from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, enco
 from crescando.protocol.requests import BatchStep, Request, WriteOutcome
 from crescando.scopes import merged
 
+STEP_BYTES = 256
+"""What each check or write counts towards the size limit, in addition to its statement and constants."""
 
-def _reads_to_check(overlays: Sequence[Overlay]) -> Steps[list[RecordedRead]]:
+
+def leave_snapshot(sender: Sender, overlays: Sequence[Overlay]) -> Steps[None]:
+    """Compute the digests of what was read from the snapshot, if there is one, and release it."""
+    if sender.snapshot is not None:
+        for overlay in overlays:
+            yield from overlay.reads.compute_digests()
+        sender.release_snapshot()
+
+
+def _reads_to_check(sender: Sender, overlays: Sequence[Overlay]) -> Steps[list[RecordedRead]]:
+    yield from leave_snapshot(sender, overlays)
     for overlay in overlays:
         yield from overlay.compact_reads()
     return [read for overlay in overlays for read in overlay.reads.completed]
@@ -41,10 +54,10 @@ def validate_read_only(sender: Sender, overlays: Sequence[Overlay]) -> Steps[boo
 
     Return False if the checks never got consecutive log positions; the caller must then use `commit`.
     """
-    positions = [read.position for overlay in overlays for read in overlay.reads.completed]
+    positions = [at for overlay in overlays for read in overlay.reads.completed for at in read.positions]
     if not positions or are_consecutive(positions):
         return True
-    reads = yield from _reads_to_check(overlays)
+    reads = yield from _reads_to_check(sender, overlays)
     for _ in range(TRIES):
         sent = sender.send([read.check for read in reads])
         yield from sent
@@ -63,7 +76,7 @@ def commit(
     sender: Sender, overlays: Sequence[Overlay], writes: list[Request], on_sent: Callable[[], None]
 ) -> Steps[int]:
     """Submit the commit and return its position. Without writes, it only validates."""
-    reads = yield from _reads_to_check(overlays)
+    reads = yield from _reads_to_check(sender, overlays)
     steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.noop_write()])]
     _check_size(steps, sender.home.backend.request_bytes_max)
     ranges = tuple([each.ranges for each in steps])
@@ -72,7 +85,7 @@ def commit(
         (),
         merged(chain.from_iterable(ranges)),
         steps=tuple([BatchStep(each.shape, each.parameters, each.schema) for each in steps]),
-        entry=encode_certificate(CommitCertificate(sum(read.digest for read in reads) & WORD, ranges)),
+        entry=encode_certificate(CommitCertificate(sum(read.digest or 0 for read in reads) & WORD, ranges)),
     )
     (pending,) = sender.send([request])
     on_sent()
@@ -88,13 +101,11 @@ def commit(
 
 
 def _check_size(steps: Sequence[Request], bytes_max: int) -> None:
-    if len(steps) >= STEPS_MAX:
-        raise TransactionTooLargeError(
-            f"a commit can have at most {STEPS_MAX - 1:,} operations, not {len(steps):,} (one for each "
-            "statement that does not address rows by primary key, and a few per table for all that do); "
-            "nothing was written: combine statements, or split the transaction"
-        )
     n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
+    n_bytes += STEP_BYTES * len(steps)
+    if len(steps) > FEW:
+        shapes = {id(each.shape): each.shape for each in steps}
+        n_bytes += sum(len(each.encode()) for each in shapes.values())
     if n_bytes > bytes_max:
         raise TransactionTooLargeError(
             f"the transaction would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "

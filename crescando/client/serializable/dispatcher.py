@@ -8,8 +8,8 @@ never evaluates a row for a transaction.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
@@ -17,16 +17,20 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.dispatcher import Dispatcher, Rebindable
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
-from crescando.client.serializable.commit import commit, validate_read_only
+from crescando.client.serializable.commit import commit, leave_snapshot, validate_read_only
 from crescando.client.serializable.layout import TableLayout
+from crescando.client.serializable.mode import DEFAULT_MODE, Mode
 from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
-from crescando.client.serializable.reads import ReadSet, Sender
+from crescando.client.serializable.read_point import ReadPoint, Repeats
+from crescando.client.serializable.reads import ReadSet
+from crescando.client.serializable.savepoints import Savepoints
+from crescando.client.serializable.sender import Sender
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ConflictError,
@@ -34,8 +38,10 @@ from crescando.errors import (
     ReadCancelledError,
     ReadFailedError,
     ReadLostError,
+    ReadOnlyError,
     RefusedError,
     RowsRejectedError,
+    SnapshotExpiredError,
     StatementError,
     TransactionTooLargeError,
 )
@@ -116,10 +122,17 @@ class TransactionDispatcher(Dispatcher):
 
     `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
     function; it raises `DeadlineError` after the deadline.
+
+    `mode` decides what the reads see. If the store cannot serve snapshots, or a statement needs a table that
+    the snapshot lacks, a transaction that would read one continues as if it had named no level.
     """
 
     def __init__(
-        self, home: Dispatcher, timeout_s: float, remaining_s: Callable[[], float] | None = None
+        self,
+        home: Dispatcher,
+        timeout_s: float,
+        remaining_s: Callable[[], float] | None = None,
+        mode: Mode = DEFAULT_MODE,
     ) -> None:
         super().__init__(home.backend, timeout_s)
         self.statements = home.statements
@@ -133,7 +146,11 @@ class TransactionDispatcher(Dispatcher):
         self._worker_handles: list[Any] = []
         self._fatal: Exception | None = None
         """The error that has aborted the transaction; every later statement raises it."""
-        self._is_ended = self._is_commit_sent = False
+        self._is_ended = self._is_commit_sent = self._has_begun = self.has_written = False
+        self.mode, self._needs_snapshot = mode, mode.reads_snapshot
+        self._read_point = ReadPoint(self._sender, self._overlays.values())
+        self._savepoints = Savepoints(self._overlays.values(), self._worker_handles, self._failed)
+        self._n_writing = 0
 
     @property
     def home(self) -> Dispatcher:
@@ -144,6 +161,11 @@ class TransactionDispatcher(Dispatcher):
     def is_ended(self) -> bool:
         """Whether the transaction has been committed or rolled back."""
         return self._is_ended
+
+    @property
+    def can_continue(self) -> bool:
+        """Whether the transaction has neither ended nor been aborted by an error."""
+        return not (self._is_ended or self._fatal or self._home.is_closed)
 
     def check_usable(self) -> None:
         """Refuse statements after the end, the deadline or an error that requires a rollback."""
@@ -159,16 +181,52 @@ class TransactionDispatcher(Dispatcher):
         """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
         if self.is_retried:
             raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
+        self._check_writable()
+        if table in self._overlays or self._sender.snapshot is not None:
+            wait(self._before_ddl(table), self.timeout_s, what="the transaction", flush=self.backend.flush)
+
+    def _before_ddl(self, table: str | None) -> Steps[None]:
+        yield from self._drain()
         if table not in self._overlays:
+            yield from leave_snapshot(self._sender, list(self._overlays.values()))
             return
-        wait(self._drain(), self.timeout_s, what="the transaction", flush=self.backend.flush)
         if any(each.log for each in self._overlays.values()):
             raise StatementError(
                 f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
                 "uncommitted writes; commit or roll back first"
             )
-        wait(self._finish(has_writes=False), self.timeout_s, what="the transaction", flush=self.backend.flush)
+        yield from self._finish(has_writes=False)
+        self._sender.release_snapshot()
         self._overlays.clear()
+
+    def catalog(self) -> Catalog:
+        """Return the tables that statements are planned for: as the snapshot has them, if there is one."""
+        current, snapshot = self.backend.catalog(), self._sender.snapshot
+        if snapshot is None or snapshot.schemas == current:
+            return current
+        return snapshot.schemas if self.mode.is_read_only else {**current, **snapshot.schemas}
+
+    def set_mode(self, mode: Mode) -> None:
+        """Change the mode, which is possible until the first statement."""
+        self.check_usable()
+        if self._has_begun and mode != self.mode:
+            raise StatementError("SET TRANSACTION must precede the first query or write of the transaction")
+        if not self._has_begun:
+            self.mode, self._needs_snapshot = mode, mode.reads_snapshot
+
+    def _check_writable(self) -> None:
+        if self.mode.is_read_only:
+            raise ReadOnlyError("the transaction is read-only; begin one without READ ONLY to write")
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Mark the reads inside the block, such as subqueries, as ones on which a write depends."""
+        self._check_writable()
+        self._n_writing += 1
+        try:
+            yield
+        finally:
+            self._n_writing -= 1
 
     def fetch_tables(self, fetch: Any) -> Any:
         """Read a query's tables through this transaction."""
@@ -194,9 +252,17 @@ class TransactionDispatcher(Dispatcher):
         """Queue requests on one table as one atomic statement."""
         self.check_usable()
         parts = list(map(_split_steps, requests))
+        is_write = parts[0][0].shape.kind is not Kind.READ
+        if is_write:
+            self._check_writable()
         with self.lock:
-            steps = self._execute(self._prefetch(parts), parts, sources, inputs)
-            self._queue.append(statement := _QueuedStatement(steps, parts[0][0].shape.kind is not Kind.READ))
+            self.has_written |= is_write
+            is_recorded, repeats = self._begin_statement(is_write)
+            # The lookups of queued statements run ahead, unless the snapshot for them is still to come.
+            is_ready = is_recorded and not self.mode.reads_snapshot
+            overlay = self._prefetch(parts) if is_ready else None
+            steps = self._statement(self._execute(overlay, parts, sources, inputs, is_recorded), repeats)
+            self._queue.append(statement := _QueuedStatement(steps, is_write))
         self.advance()
         return [_StatementFlight(self, statement, index) for index in range(len(parts))]
 
@@ -204,30 +270,98 @@ class TransactionDispatcher(Dispatcher):
         """Queue reads of any tables as one statement that sees a single state."""
         self.check_usable()
         with self.lock:
-            steps = self._read_together([(self._overlay(each), each) for each in requests])
+            is_recorded, repeats = self._begin_statement(False)
+            steps = self._statement(self._read_together(requests, is_recorded), repeats)
             self._queue.append(statement := _QueuedStatement(steps, False))
+        self.advance()
         return _StatementFlight(self, statement, 0)
 
-    def _read_together(self, reads: list[tuple[Overlay, Request]]) -> Steps[list[Any]]:
-        overlays = {overlay.layout.schema.name: overlay for overlay, _ in reads}
+    def _begin_statement(self, is_write: bool) -> tuple[bool, Repeats]:
+        """Return whether a statement's reads are recorded, and the earlier reads that are sent with it."""
+        self._has_begun = True
+        if is_write or self._n_writing:
+            return True, []
+        if self.mode.is_read_committed:
+            return False, []
+        is_live = not (self._needs_snapshot or self._sender.snapshot or self._queue)
+        return True, self._read_point.start() if is_live else []
+
+    def _statement(self, steps: Steps[list[Any]], repeats: Repeats) -> Steps[list[Any]]:
+        """Run a statement, between taking the snapshot and validating a transaction that has not written."""
+        if self._needs_snapshot:
+            yield from self._sender.take_snapshot()
+            self._needs_snapshot = False
+        outcomes = yield from steps
+        if any(each.log for each in self._overlays.values()):
+            self._read_point.close()
+        elif not (self._sender.snapshot or self.mode.is_read_committed or self._n_writing):
+            yield from self._read_point.advance(repeats)
+        return outcomes
+
+    def _check_schema(self, request: Request) -> Steps[None]:
+        """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
+        snapshot, schema = self._sender.snapshot, request.schema
+        assert schema is not None
+        if snapshot is None or snapshot.schemas.get(schema.name) == schema:
+            return
+        if schema.name in snapshot.schemas or self.mode.is_read_only:
+            raise SchemaChanged
+        yield from leave_snapshot(self._sender, list(self._overlays.values()))
+
+    def _refreshed_catalog(self) -> Steps[Catalog]:
+        yield (refreshed := self.backend.refresh_catalog())
+        catalog: Catalog = refreshed.result()
+        return catalog if self._sender.snapshot is None else self.catalog()
+
+    def _read_together(self, requests: Sequence[Request], is_recorded: bool) -> Steps[list[Any]]:
+        reads: list[tuple[Overlay, Request]] = []
         try:
-            if any(self._overlays.get(name) is not each for name, each in overlays.items()):
-                raise SchemaChanged
-            outcomes = yield from Overlay.read_together(self._sender, reads)
+            for each in requests:
+                yield from self._check_schema(each)
+            reads += [(self._overlay(each), each) for each in requests]
+            outcomes = yield from self._read(reads, is_recorded)
         except (SchemaChanged, RefusedError) as error:
-            yield (refreshed := self.backend.refresh_catalog())
-            changed = [x for name, x in overlays.items() if refreshed.result().get(name) != x.layout.schema]
+            catalog = yield from self._refreshed_catalog()
+            changed = [x for x, _ in reads if catalog.get(x.layout.schema.name) != x.layout.schema]
             if isinstance(error, RefusedError) and not changed:
                 raise
             is_conflict = any(each.is_used for each in changed)
             raise (ConflictError(_ALTERED) if is_conflict else TableChangedError()) from None
+        return [outcomes]
+
+    def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
+        is_recorded &= not (self.mode.is_read_only and self._sender.snapshot)
+        overlays = [overlay for overlay, _ in reads if is_recorded]
+        try:
+            outcomes = yield from Overlay.read_together(self._sender, reads, is_recorded=is_recorded)
         except ReadFailedError:
-            for each in overlays.values():
+            for each in overlays:
                 each.is_used = True
             raise
-        for each in overlays.values():
+        for each in overlays:
             each.is_used = True
-        return [outcomes]
+        return outcomes
+
+    def savepoint(self, verb: str, name: str) -> Callable[[], None]:
+        """Validate a ``savepoint``, ``release`` or ``rollback to``, and return the function that queues it.
+
+        The caller runs it once all earlier statements have been sent to this dispatcher.
+        """
+        self.check_usable()
+        with self.lock:
+            action = self._savepoints.submit(verb, name)
+
+        def steps() -> Steps[list[Any]]:
+            yield from ()
+            action()
+            return []
+
+        def enqueue() -> None:
+            with self.lock:
+                self._queue.append(_QueuedStatement(steps(), False))
+            self.advance()
+
+        return enqueue
 
     def withdraw(self, statement: _QueuedStatement, *, is_abandoned: bool) -> None:
         """Cancel a statement that has not completed, and undo its changes.
@@ -275,29 +409,41 @@ class TransactionDispatcher(Dispatcher):
 
     def _execute(
         self,
-        overlay: Overlay,
+        overlay: Overlay | None,
         parts: list[list[Request]],
         sources: Sequence[Rebindable],
         inputs: Sequence[Any],
+        is_recorded: bool,
     ) -> Steps[list[Any]]:
-        schema = overlay.layout.schema
+        """Execute a statement on one table; `overlay` is set if its lookups have been started."""
+        schema = parts[0][0].schema
+        assert schema is not None
         try:
-            if self._overlays.get(schema.name) is not overlay:
+            if overlay is not None and self._overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
-            return (yield from _run_statement(overlay, parts, sources[0]))
+            return (yield from self._run(overlay, parts, sources[0], is_recorded))
         except (SchemaChanged, RefusedError) as error:
-            yield (refreshed := self.backend.refresh_catalog())
-            if isinstance(error, RefusedError) and refreshed.result().get(schema.name) == schema:
+            catalog = yield from self._refreshed_catalog()
+            if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
                 raise
-            if overlay.is_used:
+            overlay = overlay or self._overlays.get(schema.name)
+            if overlay and overlay.is_used and catalog.get(schema.name) != overlay.layout.schema:
                 raise ConflictError(_ALTERED) from None
-        # The session's catalog was stale, but no earlier statement used the table, so bind again.
-        rebound = [
-            source.rebind(each, refreshed.result()) for source, each in zip(sources, inputs, strict=True)
-        ]
+        # The statement was planned for another version of the table than the transaction sees.
+        rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
         parts = [_split_steps(request) for request, _ in rebound]
-        outcomes = yield from _run_statement(self._prefetch(parts), parts, sources[0])
+        outcomes = yield from self._run(None, parts, sources[0], is_recorded)
         return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+
+    def _run(
+        self, overlay: Overlay | None, parts: list[list[Request]], source: Rebindable, is_recorded: bool
+    ) -> Steps[list[Any]]:
+        if overlay is None:
+            yield from self._check_schema(parts[0][0])
+            if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
+                return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
+            overlay = self._prefetch(parts)
+        return (yield from _run_statement(overlay, parts, source))
 
     def advance(self) -> Waitable | None:
         """Run queued statements until one must wait; return what it waits for."""
@@ -327,6 +473,8 @@ class TransactionDispatcher(Dispatcher):
     def _translated(self, error: Exception) -> Exception:
         if isinstance(error, ReadCancelledError) and self._fatal is not None:
             return self._fatal
+        if isinstance(error, ReadLostError) and (self._needs_snapshot or self._sender.snapshot):
+            return SnapshotExpiredError(str(error), in_transaction=True)
         if isinstance(error, ReadLostError):
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
         return ConflictError(_ALTERED) if isinstance(error, SchemaChanged) else error
@@ -336,6 +484,7 @@ class TransactionDispatcher(Dispatcher):
         if not self._is_ended:
             self._fatal = error
             self._sender.cancel()
+            self._read_point.close()
 
     # Commit and rollback.
 
@@ -365,17 +514,19 @@ class TransactionDispatcher(Dispatcher):
 
     def verify_steps(self) -> Steps[None]:
         """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
-        fatal = self._fatal
+        fatal, is_consistent = self._fatal, self._sender.snapshot is not None
         self.rollback()
-        if isinstance(fatal, ConflictError):
+        if isinstance(fatal, (ConflictError, SnapshotExpiredError)):
             raise fatal
-        if fatal is None and self.is_retried and not self._home.is_closed:
+        if fatal is None and self.is_retried and not (self._home.is_closed or is_consistent):
             yield from self._finish(has_writes=False)
 
     def _finish(self, *, has_writes: bool) -> Steps[int | None]:
         overlays = list(self._overlays.values())
         try:
             writes = [request for each in overlays for request in each.writes()] if has_writes else []
+            if not writes and (self.mode.is_read_committed or self._read_point.is_found):
+                return None
             if not writes and (yield from validate_read_only(self._sender, overlays)):
                 return None
             return (yield from commit(self._sender, overlays, writes, self._mark_sent))
@@ -408,7 +559,8 @@ class TransactionDispatcher(Dispatcher):
         if self._queue:
             self._fatal = self._fatal or RefusedError("the transaction was rolled back")
         if not self._home.is_forked:
-            self._sender.cancel()
+            self._sender.close()
+            self._read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
 

@@ -67,10 +67,10 @@ class TableLayout:
 
     def _key_condition(self, op: str, *others: Term) -> Term | None:
         tests = (
-            _condition(op, column, Parameter(index, literal_type(column.type), op == "in"))
+            condition(op, column, Parameter(index, literal_type(column.type), op == "in"))
             for index, column in enumerate(self._key)
         )
-        return _conjunction((*tests, *others))
+        return conjunction((*tests, *others))
 
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
@@ -111,7 +111,7 @@ class TableLayout:
                 case _:
                     rest.append(term)
         is_full_key = len(constants) == len(self._key)
-        return [constants[column] for column in self._key] if is_full_key else [], _conjunction(rest)
+        return [constants[column] for column in self._key] if is_full_key else [], conjunction(rest)
 
     def key_predicate(self, keys: Collection[Values], seed: int) -> Predicate:
         """Return a predicate that selects these distinct keys.
@@ -126,7 +126,7 @@ class TableLayout:
         values = [as_value(list(each), ref.type) for each, ref in zip(columns, self._key, strict=True)]
         hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
         hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *self._key), DataType.INT64)
-        exact = _condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
+        exact = condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
         return self._key_condition("in", exact), (*lists, seed, tuple(hashes))
 
     def read_key(self, key: Values) -> Request:
@@ -180,10 +180,10 @@ def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:
     terms, parameters = [request.shape.where], request.parameters
     for where, more in others:
         assert where is not None
-        terms.append(_condition("not", _condition("is_true", _shifted(where, len(parameters)))))
+        terms.append(condition("not", condition("is_true", _shifted(where, len(parameters)))))
         parameters += more
     conjuncts = (x.args if isinstance(x, Apply) and x.op == "and" else (x,) for x in terms if x is not None)
-    return _conjunction(chain.from_iterable(conjuncts)), parameters
+    return conjunction(chain.from_iterable(conjuncts)), parameters
 
 
 def _shifted(term: Term, offset: int) -> Term:
@@ -192,10 +192,12 @@ def _shifted(term: Term, offset: int) -> Term:
     return Parameter(term.index + offset, term.type, term.many) if isinstance(term, Parameter) else term
 
 
-def _condition(op: str, *args: Term) -> Term:
+def condition(op: str, *args: Term) -> Term:
+    """Return a Boolean expression."""
     return Apply(op, args, DataType.BOOL)
 
 
-def _conjunction(terms: Iterable[Term]) -> Term | None:
+def conjunction(terms: Iterable[Term]) -> Term | None:
+    """Return the AND of some terms, or None if there are none."""
     args = tuple(terms)
-    return _condition("and", *args) if len(args) > 1 else args[0] if args else None
+    return condition("and", *args) if len(args) > 1 else args[0] if args else None

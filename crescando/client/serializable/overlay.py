@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding
-from crescando.client.serializable.reads import ReadSet, RecordedRead, Sender
+from crescando.client.serializable.reads import ReadSet, RecordedRead
 from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
+from crescando.client.serializable.sender import Sender
 from crescando.client.write_batch import rows_of
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
@@ -39,6 +40,11 @@ LocalRows = Iterable[tuple[Any, Values | None]]
 
 RowChange = tuple[Any, Values | None, Any]
 """A key, the row before a write, and the row after it or the `Cause` of its rejection."""
+
+Mark = tuple[int, int, int]
+"""A state of an overlay: the lengths of its log and undo log, and how much of the log is expanded to rows."""
+
+EMPTY: Mark = (0, 0, 0)
 
 _ABSENT: Any = object()
 
@@ -62,6 +68,20 @@ class Overlay:
         self.is_used = self.has_all_rows = False
         self._rows: dict[Any, Values | None] = {}
         self._undo: list[tuple[Any, Values | None]] = []
+        self._n_expanded = 0
+
+    def mark(self) -> Mark:
+        """Return the current state, for `revert`."""
+        return len(self.log), len(self._undo), self._n_expanded
+
+    def revert(self, mark: Mark) -> None:
+        """Undo the writes since a mark. Their reads remain, since the application may have acted on them."""
+        n_logged, n_undo, self._n_expanded = mark
+        for key, row in reversed(self._undo[n_undo:]):
+            self._rows[key] = row
+            if row is _ABSENT:
+                del self._rows[key]
+        del self.log[n_logged:], self._undo[n_undo:]
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
@@ -125,24 +145,41 @@ class Overlay:
         stored = yield from self.reads.run(_exclude(request, skipped))
         return self._combine(request, request.shape.where, local, stored)
 
+    def read_unrecorded(self, sender: Sender, parts: Iterable[Sequence[Request]]) -> Steps[list[ReadOutcome]]:
+        """Execute reads one by one, without caching their rows or recording them for the commit."""
+        outcomes = []
+        for (request,) in parts:
+            keys, where = self.layout.named_keys(request) if self.log else (None, None)
+            if keys and all(key in self._rows for key in keys):
+                outcomes.append(self._combine(request, where, [(key, self._rows[key]) for key in keys], None))
+            else:
+                outcomes += yield from Overlay.read_together(sender, [(self, request)], is_recorded=False)
+        return outcomes
+
     @staticmethod
-    def read_together(sender: Sender, reads: Sequence[tuple[Overlay, Request]]) -> Steps[list[ReadOutcome]]:
+    def read_together(
+        sender: Sender, reads: Sequence[tuple[Overlay, Request]], *, is_recorded: bool
+    ) -> Steps[list[ReadOutcome]]:
         """Execute reads, of any tables, that see one stored state and the transaction's writes.
 
         Those writes were computed from rows read earlier. If these rows have changed, no such state exists
-        and the commit would fail, so the conflict is raised now.
+        and the commit would fail, so a recorded read raises the conflict now.
         """
         written = list(dict.fromkeys(overlay for overlay, _ in reads if overlay.log))
-        for overlay in written:
+        cached: list[RecordedRead] = []
+        for overlay in written if is_recorded and sender.snapshot is None else ():
             yield from overlay.compact_reads()
-        cached = [read for overlay in written for read in overlay.reads.completed if read.is_cached]
+            cached += [read for read in overlay.reads.completed if read.is_cached]
         parts = {overlay: overlay._split_local() for overlay in written if not overlay.has_all_rows}
         requests = [
             (overlay.reads, _exclude(request, parts[overlay][0]) if overlay.log else request)
             for overlay, request in reads
             if overlay in parts or not overlay.log
         ]
-        stored = iter((yield from ReadSet.run_together(sender, requests, cached)))
+        if is_recorded:
+            stored = iter((yield from ReadSet.run_together(sender, requests, cached)))
+        else:
+            stored = iter((yield from ReadSet.run_unrecorded(sender, [each for _, each in requests])))
         outcomes = []
         for overlay, request in reads:
             where = request.shape.where
@@ -176,7 +213,7 @@ class Overlay:
 
     def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
         """Execute the writes of one statement; undo them all if one fails."""
-        n_logged, self._undo, counts = len(self.log), [], []
+        mark, counts = self.mark(), []
         try:
             for each in requests:
                 steps = (
@@ -186,11 +223,7 @@ class Overlay:
                 )
                 counts.append((yield from steps))
         except Exception:
-            del self.log[n_logged:]
-            for key, row in reversed(self._undo):
-                self._rows[key] = row
-                if row is _ABSENT:
-                    del self._rows[key]
+            self.revert(mark)
             raise
         return counts
 
@@ -391,16 +424,13 @@ class KeylessOverlay(Overlay):
         super().__init__(layout, reads)
         self._fetched: list[Predicate] = []
         self._numbers = count()
-        self._n_expanded = 0
-
-    def _add_rows(self, rows: list[Values]) -> None:
-        self._rows.update(zip(self._numbers, rows, strict=False))
 
     def _local_rows(self) -> LocalRows:
         """Return the local rows. Inserted rows are converted from columns only on demand."""
         for index, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
             if request.shape.columns:
-                self._add_rows(self.layout.inserted_rows(request))
+                for row in self.layout.inserted_rows(request):
+                    self._set(next(self._numbers), row)
                 self._n_expanded = index
         return self._rows.items()
 
@@ -411,7 +441,8 @@ class KeylessOverlay(Overlay):
         """See `Overlay.fetch`."""
         if not self.has_all_rows:
             where = where if len(self._fetched) < 4 * FEW else None
-            self._add_rows((yield from self._fetch_stored(where, parameters, self._fetched)))
+            stored = yield from self._fetch_stored(where, parameters, self._fetched)
+            self._rows.update(zip(self._numbers, stored, strict=False))
             self._fetched.append((where, parameters))
             self.has_all_rows = where is None
         return self._local_rows()

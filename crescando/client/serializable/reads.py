@@ -1,25 +1,26 @@
 """Execute and record a transaction's reads of stored rows, each with the check that validates it later.
 
 A *check* is an aggregate query that sums a seeded hash over the read's outputs for all matching rows, before
-aggregation or LIMIT. If it returns the same digest at another log position, the read's result is the same.
+aggregation. If it returns the same digest at another log position, the read's result is the same. For a read
+with LIMIT, it covers only the rows up to the last one; see `limits`.
 """
 
 from __future__ import annotations
 
-from asyncio import _get_running_loop
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
-from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import Values
+from crescando.client.serializable.limits import KEYS_MAX, LimitedShape
 from crescando.client.serializable.results import outcome_of, outputs_of, physical_rows
+from crescando.client.serializable.sender import Sender
 from crescando.engine.expressions.row_hash import WORD, hash_row, hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
@@ -43,47 +44,31 @@ class RecordedRead:
     request: Request
     check: Request
     keys: Sequence[Values]
+    requests: Sequence[Request]
+    """What is submitted: the read in some form, and its check if the returned rows do not give the digest."""
+    limited: LimitedShape | None = None
     sent: Sequence[Pending] = ()
-    digest: int = 0
-    position: int = -1
+    digest: int | None = None
+    """None for a check that has not run yet, which a snapshot allows until the commit."""
+    positions: Sequence[int] = ()
+    """The log positions of the submitted requests, between which no other operation lies."""
     is_cached: bool = False
     """Whether the client keeps the rows for later statements."""
 
     @property
-    def requests(self) -> list[Request]:
-        """The requests to submit: the read, and its check unless the client can hash the returned rows."""
-        shape = self.request.shape
-        return [self.request] if shape.projections and shape.limit is None else [self.request, self.check]
+    def is_lookup(self) -> bool:
+        """Whether it reads one row by key, which is cheaper than its check."""
+        return len(self.keys) == 1
 
+    @property
+    def repeat(self) -> Request:
+        """The cheapest request that validates the read in the client."""
+        return self.request if self.is_lookup else self.check
 
-@dataclass(slots=True)
-class Sender:
-    """Submits the operations of one transaction. They are never resent, since a schema change aborts it."""
-
-    home: Dispatcher
-    _seed: int = 0
-    _sent: list[Pending] = field(default_factory=list)
-
-    def seed(self) -> int:
-        """Return a new random seed."""
-        self._seed = hash_row(self._seed or int.from_bytes(self.home.nonce()[:8], "little"))
-        return self._seed
-
-    def send(self, requests: Sequence[Request]) -> list[Pending]:
-        """Submit operations in one batch."""
-        pendings = [Pending() for _ in requests]
-        # In an event loop, a single operation shares a message with those of other tasks.
-        may_defer = len(requests) == 1 and _get_running_loop() is not None
-        self.home.backend.submit_batch(requests, pendings, may_defer=may_defer)
-        if len(self._sent) > 64:
-            self._sent = [each for each in self._sent if not each.done()]
-        self._sent += pendings
-        return pendings
-
-    def cancel(self, sent: Sequence[Pending] | None = None) -> None:
-        """Cancel some or all of the reads in flight."""
-        if waiting := tuple(each for each in (self._sent if sent is None else sent) if not each.done()):
-            self.home.backend.cancel(waiting)
+    def agrees_with(self, repeated: ReadOutcome) -> bool:
+        """Return whether the result of `repeat` shows the read to be unchanged."""
+        seed = self.check.parameters[-1]
+        return self.digest == (_rows_digest(repeated, seed) if self.is_lookup else digest_of(repeated))
 
 
 class ReadSet:
@@ -99,9 +84,25 @@ class ReadSet:
         return self._sender.seed()
 
     def _new(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = False) -> RecordedRead:
-        if request.isolation != "sequential":
-            request = replace(request, isolation="sequential")
-        return RecordedRead(request, self._check(request), keys, is_cached=is_cached)
+        request, shape = _sequential(request), request.shape
+        check, limited = self._check(request), None
+        if shape.limit is not None and request.parameters[shape.limit.index]:
+            limited = self._limited(request)
+        if limited is not None:
+            requests = [limited.widened(request)]
+        elif (shape.projections and shape.limit is None) or self._sender.snapshot is not None:
+            requests = [request]
+        else:
+            requests = [request, check]
+        return RecordedRead(request, check, keys, requests, limited, is_cached=is_cached)
+
+    def _limited(self, request: Request) -> LimitedShape | None:
+        home, key = self._sender.home, ("limited", id(request.shape))
+        limited: LimitedShape | None = home.statements.get(key)
+        if limited is None:
+            assert request.schema is not None
+            home.cache(key, limited := LimitedShape(request.shape, request.schema))
+        return limited if len(limited.keys) <= KEYS_MAX else None
 
     def start(self, request: Request, keys: Sequence[Values] = (), *, is_cached: bool = True) -> RecordedRead:
         """Submit a read."""
@@ -119,24 +120,25 @@ class ReadSet:
             raise
 
     @staticmethod
+    def run_unrecorded(sender: Sender, requests: Sequence[Request]) -> Steps[list[ReadOutcome]]:
+        """Execute reads at consecutive log positions, without recording them for the commit."""
+        for _ in range(ATTEMPTS):
+            sent = yield from _send_validating(sender, list(map(_sequential, requests)), ())
+            outcomes: list[ReadOutcome] = [each.result() for each in sent]
+            if not outcomes or are_consecutive([each.position for each in outcomes]):
+                return outcomes
+        raise ConflictError(SCATTERED)
+
+    @staticmethod
     def run_together(
         sender: Sender, requests: Sequence[tuple[ReadSet, Request]], cached: Sequence[RecordedRead]
     ) -> Steps[list[ReadOutcome]]:
         """Execute and record reads at consecutive log positions; revalidate `cached` in the same batch."""
         for _ in range(ATTEMPTS):
             reads = [owner._new(request) for owner, request in requests]
-            sent = sender.send([x for read in reads for x in read.requests] + [read.check for read in cached])
-            try:
-                yield from sent
-            except ReadCancelledError:
-                sender.cancel(sent)
-                raise
-            rest = iter(sent)
+            rest = iter((yield from _send_validating(sender, [x for y in reads for x in y.requests], cached)))
             for read in reads:
                 read.sent = [next(rest) for _ in read.requests]
-            for read, check in zip(cached, rest, strict=True):
-                if isinstance(check.exception(), ReadFailedError) or digest_of(check.result()) != read.digest:
-                    raise ConflictError(CONFLICT_MESSAGE)
             pairs = [(owner, read) for (owner, _), read in zip(requests, reads, strict=True)]
             if failed := [pair for pair in pairs if any(x.exception() for x in pair[1].sent)]:
                 # This records and raises the error, unless its cause has disappeared.
@@ -156,19 +158,36 @@ class ReadSet:
                 outcomes: list[ReadOutcome] = [each.result() for each in read.sent]
             except ReadFailedError:
                 return (yield from self._repeat_failed(read))
-            if len(outcomes) == 1:
-                self._record(read, _rows_digest(outcomes[0], read.check.parameters[-1]), outcomes[0].position)
+            positions = [each.position for each in outcomes]
+            if len(outcomes) > 1:
+                if are_consecutive(positions):
+                    self._record(read, digest_of(outcomes[1]), positions)
+                    return outcomes[0]
+            elif read.limited is None:
+                shape, seed = read.request.shape, read.check.parameters[-1]
+                is_complete = shape.projections and shape.limit is None
+                self._record(read, _rows_digest(outcomes[0], seed) if is_complete else None, positions)
                 return outcomes[0]
-            if are_consecutive([each.position for each in outcomes]):
-                self._record(read, digest_of(outcomes[1]), outcomes[1].position)
-                return outcomes[0]
+            elif resolved := read.limited.resolve(read.request, outcomes[0]):
+                outcome, bounded, rows = resolved
+                read.check = self._check(bounded)
+                self._record(read, _rows_digest(rows, read.check.parameters[-1]), positions)
+                return outcome
             read.sent = self._sender.send([read.request, read.check])
         return (yield from self._finish_locally(read.request))
 
-    def _record(self, read: RecordedRead, digest: int, position: Position) -> None:
-        read.digest, read.position, read.sent = digest, position, ()
-        self.position = position
+    def _record(self, read: RecordedRead, digest: int | None, positions: Sequence[int]) -> None:
+        read.digest, read.positions, read.sent = digest, positions, ()
+        self.position = Position(positions[-1])
         self.completed.append(read)
+
+    def compute_digests(self) -> Steps[None]:
+        """Run the checks that were postponed, on the snapshot that their reads saw."""
+        if postponed := [each for each in self.completed if each.digest is None]:
+            sent = self._sender.send([each.check for each in postponed])
+            yield from sent
+            for read, check in zip(postponed, sent, strict=True):
+                read.digest = digest_of(check.result())
 
     def _check(self, request: Request) -> Request:
         home, key = self._sender.home, ("check", id(request.shape), len(request.parameters))
@@ -194,9 +213,10 @@ class ReadSet:
             first, second, third = self._sender.send([check, request, check])
             yield from (first, second, third)
             after: ReadOutcome = third.result()
-            is_between = second.exception() is not None or second.result().position == after.position - 1
-            if is_between and first.result().position == after.position - 2:
-                self._record(read, digest_of(after), after.position)
+            between = second.result().position if second.exception() is None else after.position - 1
+            positions = [first.result().position, between, after.position]
+            if self._sender.snapshot or positions == [after.position - back for back in (2, 1, 0)]:
+                self._record(read, digest_of(after), positions)
                 outcome: ReadOutcome = second.result()
                 return outcome
         raise ConflictError(CONFLICT_MESSAGE)
@@ -209,6 +229,26 @@ class ReadSet:
         plain = replace(shape, projections=outputs, aggregates=(), group_by=(), order=(), limit=None)
         outcome = yield from self.run(replace(request, shape=plain))
         return outcome if shape.projections else outcome_of(shape, physical_rows(outcome), outcome.position)
+
+
+def _sequential(request: Request) -> Request:
+    return request if request.isolation == "sequential" else replace(request, isolation="sequential")
+
+
+def _send_validating(
+    sender: Sender, requests: list[Request], cached: Sequence[RecordedRead]
+) -> Steps[list[Pending]]:
+    """Submit reads and wait for them. Raise `ConflictError` if one of `cached` has changed by then."""
+    sent = sender.send(requests + [read.check for read in cached])
+    try:
+        yield from sent
+    except ReadCancelledError:
+        sender.cancel(sent)
+        raise
+    for read, check in zip(cached, sent[len(requests) :], strict=True):
+        if isinstance(check.exception(), ReadFailedError) or digest_of(check.result()) != read.digest:
+            raise ConflictError(CONFLICT_MESSAGE)
+    return sent[: len(requests)]
 
 
 def digest_of(outcome: ReadOutcome) -> int:

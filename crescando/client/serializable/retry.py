@@ -9,6 +9,7 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -16,7 +17,8 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.client.serializable.dispatcher import TransactionDispatcher
-from crescando.errors import ClosedError, ConflictError, DeadlineError
+from crescando.client.serializable.mode import DEFAULT_MODE, Mode
+from crescando.errors import ClosedError, ConflictError, DeadlineError, SnapshotExpiredError
 
 T = TypeVar("T")
 
@@ -32,16 +34,18 @@ _WHAT = "the transaction"
 class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
-    def __init__(self, home: Dispatcher, timeout_s: float) -> None:
+    def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode) -> None:
         self._home, self._timeout_s = home, timeout_s
+        self._mode = self._next_mode = mode
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
+        self._cause: Exception | None = None
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.commit_timeout_s = max(timeout_s, home.timeout_s)
 
     def begin(self) -> TransactionDispatcher:
         """Begin the next attempt."""
-        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s)
+        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s, self._next_mode)
         if self._timeout_s < self._home.timeout_s:
             # A handle waits for the session's longer timeout, so a timer must enforce the deadline.
             self._watch(weakref.ref(dispatcher), WATCH_S)
@@ -73,18 +77,22 @@ class RetryPolicy:
             f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
             "and was rolled back; read fewer rows, or raise timeout_s"
         )
-        error.applied = "no"
+        error.applied, error.__cause__ = "no", self._cause
         return error
 
     def end_attempt(self, dispatcher: TransactionDispatcher, error: Exception | None) -> Steps[bool]:
         """Commit an attempt, or validate its reads if it raised `error`.
 
-        On a conflict, back off and return False, so that the function runs again.
+        After a conflict or the loss of its snapshot, back off and return False, so that the function runs
+        again. If it has only read, it then reads a snapshot, with which it cannot conflict.
         """
         try:
             self.left_s()
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
-        except ConflictError:
+        except (ConflictError, SnapshotExpiredError) as failure:
+            is_query = self._mode.level is None and not dispatcher.has_written
+            self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode
+            self._cause = failure
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
             pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
@@ -114,9 +122,14 @@ async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeo
         dispatcher.rollback()
 
 
-def retrying(home: Dispatcher, function: Callable[[TransactionDispatcher], T], timeout_s: float) -> T:
+def retrying(
+    home: Dispatcher,
+    function: Callable[[TransactionDispatcher], T],
+    timeout_s: float,
+    mode: Mode = DEFAULT_MODE,
+) -> T:
     """Call `function` until its transaction commits, and return its value."""
-    attempts = RetryPolicy(home, timeout_s)
+    attempts = RetryPolicy(home, timeout_s, mode)
     while True:
         dispatcher = attempts.begin()
         try:
@@ -132,10 +145,13 @@ def retrying(home: Dispatcher, function: Callable[[TransactionDispatcher], T], t
 
 
 async def retrying_async(
-    home: Dispatcher, function: Callable[[TransactionDispatcher], Awaitable[T]], timeout_s: float
+    home: Dispatcher,
+    function: Callable[[TransactionDispatcher], Awaitable[T]],
+    timeout_s: float,
+    mode: Mode = DEFAULT_MODE,
 ) -> T:
     """Like `retrying`, but awaitable."""
-    attempts = RetryPolicy(home, timeout_s)
+    attempts = RetryPolicy(home, timeout_s, mode)
     while True:
         dispatcher = attempts.begin()
         try:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, wait
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from html import escape
@@ -30,7 +30,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
-from crescando.client.sql.control import control_verb
+from crescando.client.sql.control import Control, parse_control
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
@@ -66,11 +66,32 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     tree = context.parsed.tree
     if context.parsed.ddl is not None:
         return plan_ddl(context)
+    if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
+        return _LockingQuery(context, plan_query(context, tree))
     if tree.key in ("insert", "update", "delete"):
         return (InsertPlan if tree.key == "insert" else UpdateOrDelete)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
     return plan_join(context, tree) or plan_query(context, tree)
+
+
+class _LockingQuery(SqlPlan):
+    """A query with FOR UPDATE or FOR SHARE. In place of a lock, a transaction validates it at every level."""
+
+    def __init__(self, context: PlanContext, query: SqlPlan) -> None:
+        super().__init__(context)
+        self._query = query.guard_names()
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        with _writing(run.dispatcher):
+            return self._query.run(run, params)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._query.explain(run, params)
+
+
+def _writing(dispatcher: Dispatcher) -> AbstractContextManager[None]:
+    return dispatcher.writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext()
 
 
 class _PlanLines(Answer, frozen=True, eq=False, gc=False):
@@ -163,10 +184,10 @@ class Executor:
         """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
         params = _copied(params)
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        if (control := self._control(text, params, seconds)) is not None:
+        if (control := parse_control(text)) is not None:
             run = StatementRun(self._dispatcher, seconds)
             run.may_change = True
-            return self._blocking(run, control)
+            return self._blocking(run, self._control(control, params, seconds))
         run = StatementRun(self._transaction or self._dispatcher, seconds)
         if is_atomic is not None and run.dispatcher.home is run.dispatcher:
             run.is_atomic = is_atomic
@@ -212,38 +233,49 @@ class Executor:
             run.abandon()
             raise
 
-    def _control(self, text: str, params: Params, timeout_s: float) -> Callable[[], None] | None:
-        """If the statement begins or ends a transaction, switch dispatchers and return the remaining work."""
-        verb = control_verb(text)
-        if verb is None:
-            return None
-        if self._dispatcher.home is not self._dispatcher:
+    def _control(self, control: Control, params: Params, timeout_s: float) -> Callable[[], None]:
+        """Validate a control statement, switch dispatchers, and return the remaining work.
+
+        That work must follow the statements that are queued for the workers.
+        """
+        verb, home = control.verb, self._dispatcher.home
+        if params:
+            raise StatementError(f"{verb.upper()} takes no parameters")
+        own = self._dispatcher if isinstance(self._dispatcher, TransactionDispatcher) else None
+        if own is not None and verb in ("begin", "commit", "rollback"):
             raise StatementError(
                 f"{verb.upper()} cannot run inside this transaction; end it through its object"
             )
-        if params:
-            raise StatementError(f"{verb.upper()} takes no parameters")
         self._dispatcher.check_usable()
-        with self._dispatcher.lock:
-            ended = self._transaction
-            if (ended is None) != (verb == "begin"):
-                state = (
-                    "no transaction is open; run BEGIN"
-                    if ended is None
-                    else "a transaction is already open; end it"
-                )
-                raise StatementError(f"cannot {verb.upper()}: {state} first")
-            self._transaction = (
-                None if ended else TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s)
-            )
+        with home.lock:
+            current = own or self._transaction
+            if current is not None and verb == "begin":
+                raise StatementError("cannot BEGIN: a transaction is already open; end it first")
+            if verb == "begin":
+                self._transaction = TransactionDispatcher(home, home.timeout_s, None, control.mode())
+                return lambda: None
+            if current is None:
+                raise StatementError(f"cannot {verb.upper()}: no transaction is open; run BEGIN first")
+            if verb in ("commit", "rollback"):
+                self._transaction = None
 
-        def complete() -> None:
-            if ended is not None and verb == "commit":
-                finish(ended, ended.commit_steps(), timeout_s)
-            elif ended is not None:
-                ended.rollback()
+        def commit() -> None:
+            finish(current, current.commit_steps(), timeout_s)
 
-        return complete
+        if verb == "set transaction":
+            return lambda: current.set_mode(control.mode(current.mode))
+        if verb in ("commit", "rollback"):
+            return commit if verb == "commit" else current.rollback
+        return current.savepoint(verb, control.name)
+
+    def _submit_control(self, control: Control, params: Params) -> StatementHandle:
+        action = self._control(control, params, self._dispatcher.timeout_s)
+        if self._queued or control.verb == "commit":
+            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
+        action()
+        done = Future[None]()
+        done.set_result(None)
+        return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
 
     def submit(self, text: str, params: Params) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
@@ -251,10 +283,10 @@ class Executor:
         if type(params) is not tuple:
             params = _copied(params)
         is_cached = isinstance(text, str) and text in dispatcher.statements
-        if not is_cached and (control := self._control(text, params, self._dispatcher.timeout_s)) is not None:
-            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: control())
+        if not is_cached and (control := parse_control(text)) is not None:
+            return self._submit_control(control, params)
         if not self._queued and not (isinstance(text, str) and len(text) > CACHED_LENGTH_MAX):
-            catalog = dispatcher.backend.catalog()
+            catalog = dispatcher.catalog()
             found = self._lookup(text, catalog)
             try:
                 plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
@@ -346,7 +378,7 @@ class Executor:
 
     def _retrying(self, text: str, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
         """Apply `action` to the plan; once more if it failed without effect and may now succeed."""
-        catalog = self._dispatcher.backend.catalog()
+        catalog = run.dispatcher.catalog()
         found = self._lookup(text, catalog)
         try:
             return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog))
@@ -357,9 +389,9 @@ class Executor:
                 raise
             with suppress(OperationError):  # The statement's own error is the more useful one.
                 run.catalog()
-            if self._dispatcher.backend.catalog() == catalog:
+            if run.dispatcher.catalog() == catalog:
                 raise
-        return action(self._plan(parse(text), self._dispatcher.backend.catalog()))
+        return action(self._plan(parse(text), run.dispatcher.catalog()))
 
     def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
@@ -378,9 +410,10 @@ class Executor:
             return self._joins.run(plan, run, params)
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
         subqueries = plan.subplans()
-        if len(subqueries) > 1:
-            return run_at_one_position(plan, subqueries, run, params)
-        return plan.run(run, params)
+        with _writing(run.dispatcher) if plan.is_write else nullcontext():
+            if len(subqueries) > 1:
+                return run_at_one_position(plan, subqueries, run, params)
+            return plan.run(run, params)
 
     def _query(self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan) -> Any:
         if isinstance(plan, SharedJoin):

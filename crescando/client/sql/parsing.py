@@ -17,8 +17,10 @@ _OTHER_STATEMENTS = {
         "grant", "import", "install", "load", "lock", "pragma", "prepare", "reindex", "reset", "revoke",
         "set", "use", "vacuum",
     ), ""),
-    **dict.fromkeys(("begin", "start", "commit", "end", "rollback"), "execute it alone, on a session"),
-    **dict.fromkeys(("savepoint", "release"), "a statement that fails in a transaction has no effect"),
+    **dict.fromkeys(
+        ("begin", "start", "commit", "end", "rollback", "savepoint", "release"),
+        "execute it alone, on a session",
+    ),
     "describe": "use table.schema, or .schema in the shell",
     "show": "use store.tables(), or .tables in the shell",
     "copy": "use crescando load or crescando export",
@@ -61,7 +63,10 @@ def parse(text: str) -> Parsed:
     tokens = scanner.tokens[cursor.at :]
     if first == "replace":
         tokens[:0] = [Token("word", word, tokens[0].start) for word in ("insert", "or")]
-    return Parsed(text, TreeBuilder(scanner, tokens, is_statement=True).tree(), keys, is_explain, ddl)
+    tree, locks = TreeBuilder(scanner, tokens, is_statement=True).tree(), False
+    for node in list(tree.walk()) if any(token.is_word("for") for token in tokens) else ():
+        locks |= bool(node.args.pop("locks", None))
+    return Parsed(text, tree, keys, is_explain, ddl, locks)
 
 
 def quote_name(name: str) -> str:

@@ -584,8 +584,10 @@ def decode_call(data: bytes) -> CallPayload:
     Raises `msgspec.DecodeError` if it is malformed, or is a write batch that is nested or too long.
     """
     call = _CALL_DECODER.decode(data)
-    if call.then and (len(call.then) >= STEPS_MAX or any(step.then for step in call.then)):
-        raise msgspec.DecodeError(f"a transaction can have at most {STEPS_MAX} writes and cannot be nested")
+    # A commit has no shape of its own, and only its size is limited.
+    is_long = len(call.then) >= STEPS_MAX and call.shape >= 0
+    if call.then and (is_long or any(step.then for step in call.then)):
+        raise msgspec.DecodeError(f"a write batch can have at most {STEPS_MAX} writes and cannot be nested")
     return call
 
 

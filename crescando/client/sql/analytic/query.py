@@ -150,9 +150,10 @@ class AnalyticQuery:
         values = bindings(self._parsed.keys, params)
 
         def current() -> Catalog:
-            return ControlHandle(
-                dispatcher, dispatcher.backend.refresh_catalog(), dict, "the catalog"
-            ).result(seconds)
+            ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog").result(
+                seconds
+            )
+            return dispatcher.catalog()
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()

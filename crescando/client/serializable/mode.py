@@ -1,0 +1,53 @@
+"""The isolation level and access mode of a transaction."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from crescando.errors import StatementError
+
+Level = Literal["serializable", "repeatable read", "read committed"]
+
+_LEVELS: dict[str, Level] = {
+    "serializable": "serializable",
+    "repeatable read": "repeatable read",
+    "read committed": "read committed",
+    "read uncommitted": "read committed",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Mode:
+    """Without a `level`, a transaction is serializable, and each of its statements reads the latest state."""
+
+    level: Level | None = None
+    is_read_only: bool = False
+
+    @staticmethod
+    def of(isolation: str | None, read_only: bool) -> Mode:
+        """Validate a user's arguments."""
+        if isolation is None and read_only is False:
+            return DEFAULT_MODE
+        level = _LEVELS.get(isolation.lower().replace("_", " ")) if isinstance(isolation, str) else None
+        if level is None and isolation is not None:
+            raise StatementError(
+                f"unknown isolation level {isolation!r}; use 'serializable', 'repeatable read' or "
+                "'read committed'"
+            )
+        if not isinstance(read_only, bool):
+            raise StatementError(f"read_only must be True or False, not {read_only!r}")
+        return Mode(level, read_only)
+
+    @property
+    def is_read_committed(self) -> bool:
+        """Whether queries are exempt from validation."""
+        return self.level == "read committed"
+
+    @property
+    def reads_snapshot(self) -> bool:
+        """Whether all statements read the state at which the first one ran."""
+        return (self.is_read_only or self.level is not None) and not self.is_read_committed
+
+
+DEFAULT_MODE = Mode()
