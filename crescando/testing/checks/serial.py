@@ -19,13 +19,16 @@ State = dict[tuple[str, int], Row]
 Point = tuple[int, int]
 """The number of restarts so far and a log position; positions can repeat after a restart."""
 
-READS = ("select", "count", "sum", "top")
+READS = ("select", "count", "sum", "top", "page")
 DUPLICATE = "duplicate key"
 UNSEEN = "no result"
 
 
 class ModelStatement(NamedTuple):
-    """A statement on the rows where `column` equals `equals`; an insert has that key."""
+    """A statement on the rows where `column` equals `equals`; an insert has that key.
+
+    The verb ``page`` reads the rows where the column differs. ``savepoint`` and ``rollback`` have no rows.
+    """
 
     verb: str
     table: str
@@ -45,6 +48,10 @@ class Attempt:
     """The reported effect: ``yes``, ``no`` or ``unknown``."""
     point: Point | None = None
     """None if it is not in the log."""
+    read_points: list[Point] = field(default_factory=list)
+    """Set if it ended without a write in the log. It must then be serializable at one of these points."""
+    follows: Attempt | None = None
+    """An attempt that had completed before this one began, and that it must therefore see."""
 
     @property
     def is_read_only(self) -> bool:
@@ -74,6 +81,9 @@ def execute(state: State, statement: ModelStatement) -> object:
             return [(sum(row[1] for row in rows) if rows else None,)]
         case "top":
             return sorted(rows, key=lambda row: (row[1], row[0]))[:1]
+        case "page":
+            others = _rows(state, table, lambda row: row["kvg".index(column)] != equals)
+            return sorted(others, key=lambda row: (-row[1], row[0]))[:2]
         case "insert" if rows:
             return DUPLICATE
         case "insert" | "upsert":
@@ -92,8 +102,15 @@ def check_serial(attempts: Iterable[Attempt], views: Iterable[TableView]) -> Vio
     """Replay attempts in log order from empty tables, comparing every committed result and every view."""
     violations: Violations = []
     events: list[tuple[Point, bool, Attempt | TableView]] = [(view.point, True, view) for view in views]
+    unplaced: dict[int, str] = {}
     for each in attempts:
-        if each.point is not None and each.applied != "no":
+        if each.read_points and each.applied == "yes":
+            floor = (each.follows and each.follows.point) or (0, 0)
+            events += [(point, True, each) for point in set(each.read_points) if point >= floor]
+            unplaced[id(each)] = f"serial: {each.name} read at {each.read_points}, before {floor}"
+        elif each.read_points:
+            continue
+        elif each.point is not None and each.applied != "no":
             events.append((each.point, each.is_read_only, each))
         elif each.applied == "yes":
             violations.append(f"outcome: {each.name} was reported as committed, but is not in the log")
@@ -107,18 +124,30 @@ def check_serial(attempts: Iterable[Attempt], views: Iterable[TableView]) -> Vio
             states = matching or states
             continue
         runs = [_replay(dict(state), event) for state in states]
+        if event.read_points:
+            if any(not problem and new == old for (new, problem), old in zip(runs, states, strict=True)):
+                unplaced.pop(id(event), None)
+            elif id(event) in unplaced:
+                unplaced[id(event)] = (
+                    f"serial: {event.name} holds at none of its points; at {point}, {runs[0][1]}"
+                )
+            continue
         after = [state for state, difference in runs if not difference]
         if event.applied == "unknown":
             after += states
         if not after:
-            violations.append(f"serial: {event.name} committed at {point}, but {runs[0][1]}")
-            break  # Later differences would only be consequences.
+            # Later differences would only be consequences.
+            return [*violations, f"serial: {event.name} committed at {point}, but {runs[0][1]}"]
         states = list({frozenset(state.items()): state for state in after}.values())
-    return violations
+    return [*violations, *unplaced.values()]
 
 
 def _replay(state: State, attempt: Attempt) -> tuple[State, str]:
+    saved = state
     for statement, result in attempt.results:
+        if statement.verb in ("savepoint", "rollback"):
+            state, saved = dict(state if statement.verb == "savepoint" else saved), state
+            continue
         expected = execute(state, statement)
         if result not in (expected, UNSEEN):
             return state, f"{statement} returned {result}, not {expected}"

@@ -18,7 +18,7 @@ from crescando.client.expressions.expression import col
 from crescando.client.futures.pending import Pending
 from crescando.client.store import Session
 from crescando.client.table import Table
-from crescando.errors import OperationError, RowsRejectedError
+from crescando.errors import ConflictError, OperationError, RowsRejectedError
 from crescando.testing.checks.serial import DUPLICATE, READS, UNSEEN, Attempt, ModelStatement, TableView
 from crescando.testing.checks.workload import Row
 from crescando.testing.simulation.sessions import SessionCluster, SimulatedBackend
@@ -43,6 +43,7 @@ class Observations:
     attempts: list[tuple[Attempt, SimulatedBackend, list[Pending]]] = field(default_factory=list)
     """Each attempt with its connection and operations; the last operation determines its log position."""
     views: list[TableView] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
     is_ending: bool = False
 
 
@@ -61,13 +62,14 @@ class WriterApplication:
         self._rng = random.Random(connection.rng.random())
         self._count = connection.world.count
         self._sent: list[Pending] = []
+        self._last_write: Attempt | None = None
         self._session = connection.session(lambda pending: self._sent.append(pending), TIMEOUT_S)
 
     async def run(self) -> None:
         """Work until the run ends and one more transaction has committed."""
         await _wait_for_tables(self._session)
         while not self._history.is_ending:
-            await (self._transaction() if self._rng.random() < 0.6 else self._single_statement())
+            await self._rng.choices([self._transaction, self._report, self._single_statement], (5, 2, 3))[0]()
             await asyncio.sleep(self._rng.choice((0.0, self._rng.expovariate(0.5 / PAUSE_S))))
         while not await self._transaction():
             await asyncio.sleep(PAUSE_S)
@@ -76,12 +78,15 @@ class WriterApplication:
         rng = self._rng
         kind, table = rng.choice(kinds), TABLES[rng.random() < 0.15]
         column, equals = "k", rng.choice(self._keys) if key is None else key
+        if kind == "page" and len(self._keys) < len(KEYS):
+            kind = "top"  # A page would depend on the rows of other writers.
         if key is None and kind not in ("insert", "upsert", "delete") and rng.random() < 0.35:
             column, equals = "g", rng.choice(self._groups)
         return ModelStatement(kind, table, column, equals, rng.randrange(10_000), rng.choice(self._groups))
 
     def _begin(self, kind: str) -> Attempt:
         attempt = Attempt(f"{kind} {len(self._history.attempts)} of {self._connection.core.me}")
+        attempt.follows = self._last_write
         self._sent = []
         self._history.attempts.append((attempt, self._connection, self._sent))
         return attempt
@@ -93,8 +98,31 @@ class WriterApplication:
             result = await _execute(self._session, statement, self._rng.choice(("sequential", "snapshot")))
             attempt.results, attempt.applied = [(statement, result)], "yes"
             self._count("ordinary_statements")
+            if statement.verb in WRITES:
+                self._last_write = attempt
         except OperationError as error:
             attempt.applied = error.applied
+
+    async def _report(self) -> None:
+        """Run several queries with pauses between them, on a snapshot or without a level."""
+        rng = self._rng
+        is_snapshot, attempt = rng.random() < 0.7, self._begin("report")
+        try:
+            async with self._session.begin(read_only=is_snapshot) as tx:
+                for _ in range(rng.randint(2, 6)):
+                    statement = self._random_statement(READS)
+                    attempt.results.append((statement, await _execute(tx, statement)))
+                    await asyncio.sleep(rng.expovariate(1 / PAUSE_S) * rng.choice((0, 0, 1)))
+        except OperationError as error:
+            self._count("failed_reports")
+            if is_snapshot and isinstance(error, ConflictError):
+                self._history.violations.append(f"snapshot: {attempt.name} conflicted: {error}")
+            # What a snapshot has returned is valid even if it is lost later.
+            attempt.applied = "yes" if is_snapshot and len(attempt.results) > 1 else "no"
+            del self._sent[len(attempt.results) :]
+        else:
+            attempt.applied = "yes"
+            self._count("snapshots" if is_snapshot else "reports")
 
     async def _transaction(self) -> bool:
         rng = self._rng
@@ -106,6 +134,10 @@ class WriterApplication:
         if not statements or rng.random() < 0.3:
             statements.append(self._random_statement(READS, key))
         raises, attempts = rng.random() < 0.05, list[Attempt]()
+        level = rng.choice((None, None, None, "repeatable read", "read committed"))
+        undone = (
+            [self._random_statement(WRITES, key)] if level != "read committed" and rng.random() < 0.2 else []
+        )
 
         async def function(tx: Any) -> None:
             if attempts:
@@ -113,14 +145,20 @@ class WriterApplication:
                 self._count("aborts")
             attempts.append(attempt := self._begin("transaction"))
             for statement in statements:
-                attempt.results.append((statement, await _execute(tx, statement)))
+                result = await _execute(tx, statement)
+                is_exempt = level == "read committed" and statement.verb in READS
+                attempt.results.append((statement, UNSEEN if is_exempt else result))
+                for write in undone if statement is statements[0] else ():
+                    await self._undone(tx, attempt, write)
+            if level == "read committed" and not any(isinstance(x, int) and x for _, x in attempt.results):
+                attempt.results = [(each, UNSEEN) for each, _ in attempt.results if each.verb in READS]
             if raises:
                 raise _RollbackError
             attempt.applied = "unknown"
 
         applied = "yes"
         try:
-            await self._session.run_transaction_async(function)
+            await self._session.run_transaction_async(function, isolation=level)
         except _RollbackError:
             self._count("rollbacks")
             return False
@@ -130,6 +168,16 @@ class WriterApplication:
         if attempts and attempts[-1].applied == "unknown":
             attempts[-1].applied = applied
         return applied == "yes"
+
+    async def _undone(self, tx: Any, attempt: Attempt, write: ModelStatement) -> None:
+        """Execute a write, and roll back to a savepoint before it."""
+        with suppress(_RollbackError):
+            async with tx.savepoint():
+                result = await _execute(tx, write)
+                raise _RollbackError
+        savepoint, rollback = (write._replace(verb=verb) for verb in ("savepoint", "rollback"))
+        attempt.results += [(savepoint, UNSEEN), (write, result), (rollback, UNSEEN)]
+        self._count("savepoints")
 
 
 WRITES = ("insert", "upsert", "upsert", "set", "add", "add", "move", "delete")
@@ -157,6 +205,8 @@ async def _execute(source: Any, statement: ModelStatement, isolation: Any = "seq
             return (await table.aggregate_nowait(where, total=agg.sum("v"))).rows()
         case "top":
             return (await table.select_nowait(where=where, order_by=["v", "k"], limit=1)).rows()
+        case "page":
+            return (await table.select_nowait(where=~where, order_by=[col("v").desc(), "k"], limit=2)).rows()
         case "delete":
             return (await table.delete(where)).affected
         case "insert" | "upsert":

@@ -12,6 +12,7 @@ import msgspec
 from crescando.engine.base import Engine
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
+from crescando.errors import ReadCancelledError
 from crescando.spec import ClusterSpec, Durability, StorageLimits
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.samples import read_rows
@@ -38,7 +39,7 @@ SPAN_S = 2.0
 APPLICATIONS = ("c1", "c2")
 CRASHES = ("crash_router", "crash_storage", "crash_client", "power_failure")
 TRANSACTION_KINDS = (*(kind for kind in ELASTIC_KINDS if kind != "crash_super"), "power_failure")
-TRANSACTION_SITUATIONS = ("commits", "aborts", "batches", "resyncs", "moves")
+TRANSACTION_SITUATIONS = ("commits", "aborts", "snapshots", "savepoints", "batches", "resyncs", "moves")
 
 
 def is_disjoint(seed: int) -> bool:
@@ -160,7 +161,12 @@ class _TransactionRun:
             world.count("disjoint_runs")
             if world.counted.keys() & {"aborts", "failed_transactions", "unknown_outcomes"}:
                 violations.append("disjoint: a transaction failed without a conflict or a fault")
-        return [*world.failures, *check_serial(self._located(), history.views), *violations]
+        return [
+            *world.failures,
+            *check_serial(self._located(), history.views),
+            *history.violations,
+            *violations,
+        ]
 
     def _is_finished(self) -> bool:
         loops = [each.loop for each in self._running.values()]
@@ -193,10 +199,17 @@ class _TransactionRun:
             for each in log.entries
             if each.destinations is not None
         }
-        for attempt, connection, sent in self._history.attempts:
+        for attempt, connection, submitted in self._history.attempts:
+            sent = [x for x in submitted if not (x.done() and isinstance(x.exception(), ReadCancelledError))]
+            located = [
+                points.get(connection.messages.get(each.number)) or connection.reported.get(each.number)
+                for each in sent
+            ]
             if sent:
-                token = sent[-1].number
-                attempt.point = points.get(connection.messages.get(token)) or connection.reported.get(token)
+                attempt.point = located[-1]
+            if sent and sent[-1].number in connection.reported and len(attempt.results) > 1:
+                attempt.read_points = [each for each in located if each is not None]
+                attempt.point = None
         return [attempt for attempt, _, _ in self._history.attempts]
 
 

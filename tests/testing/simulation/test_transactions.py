@@ -4,11 +4,18 @@ from collections import Counter
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
+from crescando.client.bulk.snapshot import Snapshot
 from crescando.client.serializable import commit
+from crescando.client.serializable.limits import LimitedShape
+from crescando.client.serializable.read_point import ReadPoint
 from crescando.client.serializable.reads import ReadSet
+from crescando.client.serializable.results import physical_rows
+from crescando.engine.statement.shape import Apply, Parameter
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
+from crescando.schema import DataType
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
 from tests.scale import scaled
@@ -56,12 +63,44 @@ def phantom(monkeypatch):
     """Validate only reads that found rows."""
     original = ReadSet._record
 
-    def record(self, read, digest, position):
-        original(self, read, digest, position)
-        if not digest and not read.keys:
+    def record(self, read, digest, positions):
+        original(self, read, digest, positions)
+        if digest == 0 and not read.keys:
             self.completed.pop()
 
     monkeypatch.setattr(ReadSet, "_record", record)
+
+
+def live_snapshot(monkeypatch):
+    """Read the live tables in place of the snapshot."""
+
+    def submit(self, requests, pendings):
+        self._dispatcher.backend.submit_batch(requests, pendings)
+
+    monkeypatch.setattr(Snapshot, "submit", submit)
+
+
+def limit_without_earlier_rows(monkeypatch):
+    """Validate a read with a limit on the rows that it returned, and not on new rows before them."""
+    original = LimitedShape.resolve
+
+    def resolve(self, request, outcome):
+        result, bounded, rows = original(self, request, outcome)
+        keys = tuple(row[0] for row in physical_rows(rows))
+        returned = Apply(
+            "in", (self.shape.projections[0].term, Parameter(0, DataType.INT64, True)), DataType.BOOL
+        )
+        return (
+            result,
+            replace(bounded, shape=replace(bounded.shape, where=returned), parameters=(keys,)),
+            rows,
+        )
+
+    monkeypatch.setattr(LimitedShape, "resolve", resolve)
+
+
+def unvalidated_report(monkeypatch):
+    monkeypatch.setattr(ReadPoint, "is_found", True)
 
 
 def purge_across_a_cut(monkeypatch):
@@ -86,11 +125,14 @@ def starved_of_votes(monkeypatch):
 
 # Each search starts at a seed that is known to find the bug, and continues if the workload changes.
 PLANTS = {
-    "lost update": (unchecked(is_of_written_row), "serial", 21),
-    "write skew": (unchecked(lambda read, overlay: not is_of_written_row(read, overlay)), "serial", 5),
-    "phantom": (phantom, "serial", 0),
-    "purge across a cut": (purge_across_a_cut, "mirror", 17),
-    "shared scan": (shared_scan_despite_overlap, "serial", 16),
+    "lost update": (unchecked(is_of_written_row), "serial", 0),
+    "write skew": (unchecked(lambda read, overlay: not is_of_written_row(read, overlay)), "serial", 0),
+    "phantom": (phantom, "serial", 5),
+    "live snapshot": (live_snapshot, "serial: report", 3),
+    "limit": (limit_without_earlier_rows, "serial", 5),
+    "unvalidated report": (unvalidated_report, "serial", 14),
+    "purge across a cut": (purge_across_a_cut, "mirror", 5),
+    "shared scan": (shared_scan_despite_overlap, "serial", 48),
     "starved": (starved_of_votes, "", 7),
 }
 
