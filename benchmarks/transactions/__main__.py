@@ -1,4 +1,4 @@
-"""Serializable transfers against PostgreSQL, and the cost of change feeds.
+"""Serializable transfers against PostgreSQL, transactions on a busy table, and the cost of change feeds.
 
 All files are in the temporary directory; set TMPDIR to measure another disk.
 """
@@ -8,12 +8,13 @@ from __future__ import annotations
 import argparse
 
 from benchmarks.kernels import wait_for_kernels
-from benchmarks.transactions import feeds, transfers
+from benchmarks.transactions import busy, feeds, transfers
 from benchmarks.transactions.bank import QUICK, Size
 
 PARTS = {
     "embedded": lambda size: transfers.compare(size, over_tls=False),
     "tls": lambda size: transfers.compare(size, over_tls=True),
+    "busy": busy.compare,
     "subscriptions": feeds.subscriptions,
     "memory": feeds.stopped_reader,
 }
