@@ -25,6 +25,7 @@ from benchmarks.report import table
 from benchmarks.tickets.generate import tickets, value_bytes
 from benchmarks.tickets.work import Draw
 from benchmarks.verdicts import Goal, judge
+from tests.scale import full_only
 
 
 def test_tickets_are_47_columns_of_350_bytes_and_the_same_for_a_seed() -> None:
@@ -170,6 +171,7 @@ def test_peers_that_are_missing_are_skipped_by_name_and_not_judged(
 
 
 @pytest.mark.slow
+@full_only
 def test_every_row_runs_at_a_tiny_size(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "engine.json"
 

@@ -1,8 +1,10 @@
 import pytest
 
 from benchmarks import sql
+from tests.scale import full_only
 
 
+@full_only
 def test_the_mix_compares_answers(monkeypatch, capsys):
     sql.compare_mix(500, 0.03, 1)
     assert "mix-1024: SQL" in capsys.readouterr().out

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytest.importorskip("cryptography")
 
@@ -170,6 +170,7 @@ class Killer:
         return True
 
 
+@full_only
 def test_a_change_of_authority_that_is_interrupted_anywhere_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

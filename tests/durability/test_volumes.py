@@ -16,6 +16,7 @@ from tests.scale import full_only
 pytestmark = pytest.mark.slow
 
 
+@full_only
 def test_cluster_starts_without_a_host_and_keeps_its_files_when_it_returns(tmp_path):
     with Hosts(tmp_path, storages=2, replication=2) as hosts:
         assert hosts.start() is None

@@ -23,7 +23,7 @@ from crescando.errors import CredentialsError, DeadlineError, SessionRefusedErro
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 # One cluster for all of them, which change it: they belong to one worker, in their order.
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("a cluster of nodes")]
@@ -251,6 +251,7 @@ def test_a_router_that_was_removed_stands_by_and_can_be_added(
     assert removed not in members()
 
 
+@full_only
 def test_the_demo_runs_on_real_processes(
     file: ClusterFile, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -295,6 +296,7 @@ def begin(file: ClusterFile, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
 
 
+@full_only
 def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path: Path) -> None:
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
     nodes = {node: begin(file, node, "--found") for node in ("u1", "s1", "r1")}
@@ -332,6 +334,7 @@ def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path:
     assert not any(listens(seat.port) for seat in file.seats)
 
 
+@full_only
 def test_the_first_routers_wait_for_the_last_of_them(tmp_path: Path) -> None:
     # A majority would begin without the third, and remove it before it comes.
     file = write_cluster(tmp_path, routers=3, storages=1, supers=1, more="[consensus]\nremoval_s = 3.0\n")

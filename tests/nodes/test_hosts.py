@@ -21,7 +21,7 @@ from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.server.lifecycle import EXIT_STOPPED
 from tests.nodes.clusters import PATIENCE_S
 from tests.nodes.hosts import Host, hosts, why_not
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.slow
 
@@ -127,6 +127,7 @@ class Client:
         return json.loads(answered)
 
 
+@full_only
 def test_a_host_that_is_cut_off_is_done_without_and_comes_back(
     network: list[Host], start: Start, tmp_path: Path
 ) -> None:

@@ -22,6 +22,7 @@ from crescando.nodes.server import lifecycle as running
 from crescando.nodes.server.lifecycle import EXIT_FAILED, EXIT_OK, run_node
 from crescando.roles.membership import LEFT
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -99,6 +100,7 @@ def test_ctrl_c_leaves_nothing(file: ClusterFile, tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
 
 
+@full_only
 def test_nodes_end_with_their_launcher_even_if_that_is_killed(file: ClusterFile, tmp_path: Path) -> None:
     launcher, running = begin()
 

@@ -17,6 +17,7 @@ from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.launch.run_directory import RUN_ROOT, find_running
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.scraping import get, scrape
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +57,7 @@ def cluster(routers, storages, settings=""):
 
 
 @pytest.mark.parametrize("settings", ["", "data_dir = 'data'"], ids=["diskless", "durable"])
+@full_only
 def test_a_healthy_cluster_logs_nothing_from_up_to_down(settings):
     with cluster(3, 2, settings) as (file, logged):
         with connected(file, Path()) as store:

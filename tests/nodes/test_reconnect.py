@@ -29,6 +29,7 @@ from crescando.spec import ClusterSpec
 from tests.durability.sample import stage
 from tests.durability.torture import ROOT, Site
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
+from tests.scale import full_only
 
 SUSPICION_S = 1.0
 
@@ -97,6 +98,7 @@ def paused_writer(*arguments):
     assert known == sorted(known)
 
 
+@full_only
 def test_a_paused_client_is_expelled_and_continues(tmp_path):
     site = Site(tmp_path, replication=1, routers=1, storages=1, supers=1)
     path = site.file.path

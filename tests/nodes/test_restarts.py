@@ -102,6 +102,7 @@ def separate_nodes(file):
 
 
 @pytest.mark.parametrize("durable", [False, pytest.param(True, marks=full_only)])
+@full_only
 def test_each_node_is_restarted_when_the_previous_one_is_ready(durable):
     file = cluster_file(3, storages=3, action="replace", durable=durable)
     with separate_nodes(file) as nodes:
@@ -113,6 +114,7 @@ def test_each_node_is_restarted_when_the_previous_one_is_ready(durable):
         assert keys(file) == KEYS
 
 
+@full_only
 def test_readiness_and_handover_without_automatic_repair(capsys):
     file = cluster_file(2, storages=2, action="wait")
     name = uuid.uuid4().hex

@@ -31,6 +31,7 @@ from crescando.transport.link import SocketChannel
 from crescando.types import ProcessId
 from tests.nodes.careless import CARELESS
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -117,6 +118,7 @@ def file(tmp_path: Path) -> Iterator[ClusterFile]:
         log.close()
 
 
+@full_only
 def test_a_process_that_goes_on_answers_no_old_question_with_old_rows(
     file: ClusterFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

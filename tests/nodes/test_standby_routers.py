@@ -9,10 +9,12 @@ import pytest
 
 from crescando.cli.main import main
 from tests.nodes.clusters import PATIENCE_S, until, write_cluster
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
 
+@full_only
 def test_a_cluster_is_well_while_a_router_stands_by(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -25,8 +25,9 @@ from tests.nodes.torture.judging import Evidence, Replica, check_loads, judge
 from tests.nodes.torture.loop import Seen, run_loop
 from tests.nodes.torture.plan import FAULTS, draw_plan
 from tests.nodes.torture.relays import KINDS, Relays
+from tests.scale import full_only
 
-pytestmark = pytest.mark.slow
+pytestmark = [full_only, pytest.mark.slow]
 
 SEED = 4
 """Whose one episode kills a storage process while the ring grows."""

@@ -11,6 +11,8 @@ from pyspark_crescando import DefaultSource
 from tests.scale import full_only, scaled
 from tests.spark.tables import fresh, keyed
 
+pytestmark = full_only
+
 needs_4_3 = pytest.mark.skipif(not is_spark_4_3(), reason="requires Spark 4.3")
 
 

@@ -289,6 +289,7 @@ def own(certs: Path) -> Iterator[tuple[Store[Cluster], dict[str, str], Table]]:
         yield store, at, store.create_table(keyed("t"))
 
 
+@full_only
 def test_moves_and_deaths_while_a_load_is_staged(
     spark: SparkSession, own: tuple[Store[Cluster], dict[str, str], Table], tmp_path: Path
 ) -> None:

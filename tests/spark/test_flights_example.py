@@ -21,6 +21,7 @@ def few_claims(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spark_flights, "N_CLAIMS", 500)
 
 
+@full_only
 def test_the_pipeline_differs_in_nothing(spark: SparkSession, tmp_path: Path) -> None:
     assert spark_flights.run(spark, tmp_path, N_FLIGHTS) == 0
 

@@ -19,7 +19,7 @@ from crescando import Store, col
 from crescando.cluster.embedded import Cluster
 from crescando.errors import PredicateError, UnknownTableError
 from crescando.spark import extract
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows, keyed
 
 if TYPE_CHECKING:
@@ -129,6 +129,7 @@ QUERIES = [
 
 
 @pytest.mark.parametrize(("seed", "source"), list(enumerate(["format", "pushdown", "extract"])))
+@full_only
 def test_random_queries_on_one_frame_match_parquet(spark, at, store, tmp_path, seed, source):
     """Neither earlier queries nor later writes change what a frame returns."""
     rng = random.Random(seed)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from crescando.testing.conformance.channels import CHANNEL_RULES, Bench, churn
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.transport import socket_worlds
 from tests.transport.witness import WORLDS
 
@@ -34,5 +34,6 @@ def test_channel_rule(bench, rule):
 
 
 @pytest.mark.parametrize("seed", range(1, scaled(3, 10)))
+@full_only
 def test_churn_with_more_seeds(bench, seed):
     churn(bench, seed)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.modelcheck.checker.exhaustive import Explorer
 from tests.testing.modelcheck.checker.scope import ActionBudget
 from tests.testing.modelcheck.checker.state import END, SETTLE, TransitionSystem
@@ -63,6 +63,7 @@ def test_a_planted_fault_is_found(plant: Plant, record_property: Callable[[str, 
     assert len(violation.schedule) == found.depth + 1, "the shortest schedule is given"
 
 
+@full_only
 def test_schedules_carried_out_one_by_one_are_as_many_as_were_counted() -> None:
     explorer = Explorer(group((("a1", "a2"), ("b1",))), ActionBudget(wake=2, crash=1, reset=1), LED)
 

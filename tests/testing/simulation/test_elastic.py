@@ -99,6 +99,7 @@ def test_an_elastic_run_depends_on_nothing_but_its_seed() -> None:
     scaled([range(9, ROUNDS, 18)], [range(n, n + ROUNDS_A_TEST) for n in range(0, ROUNDS, ROUNDS_A_TEST)]),
     ids=str,
 )
+@full_only
 def test_an_elastic_cluster_survives_a_crash_at_any_step(numbers: range) -> None:
     matrix = Matrix()
     for number in numbers:

@@ -15,7 +15,7 @@ from crescando.testing.checks.judge import ConfigJudge
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.simulation.run import check_cluster, run_to_rest, schedule_load
 from crescando.types import ProcessId
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.simulation.runs import small_engine
 from tests.testing.simulation.test_joining import HealingCluster
 
@@ -81,6 +81,7 @@ def run(seed: int) -> tuple[list[str], list[Fault], int]:
 
 
 @pytest.mark.parametrize("first", scaled([0], [0, 5]))
+@full_only
 def test_standbys_take_the_places_of_the_dead_and_nothing_is_lost(first: int) -> None:
     healed = 0
     for seed in range(first, first + scaled(2, 5)):

@@ -28,7 +28,7 @@ from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
 from tests.protocol.test_codec import ENCODED, MESSAGES
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.simulation
 
@@ -152,6 +152,7 @@ def test_nobody_fails_whatever_comes_as_a_copy(seed: int) -> None:
     assert hostility.n_changed + hostility.n_refused > 3, f"seed {seed}"
 
 
+@full_only
 def test_a_core_that_a_client_can_stop_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     take = Storage.on_message
 

@@ -37,7 +37,7 @@ from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.testing.harness.faults import Fault
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
@@ -240,6 +240,7 @@ def _judge(world: SimulatedCluster, victim: ProcessId, refusals: list[BasicRefus
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, 10))
+@full_only
 def test_whoever_gave_a_range_up_shows_nothing_of_it(first: int) -> None:
     moved = refused = answered = 0
     for seed in range(first, first + 10):
