@@ -416,3 +416,28 @@ def test_a_commit_takes_thousands_of_reads_and_writes(store, is_changed):
     else:
         tx.commit()
     assert one(store, "SELECT max(n) FROM log") == (None if is_changed else 1202)
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_table_that_is_newer_than_the_snapshot_is_empty(store, writes):
+    tx = store.begin(isolation="serializable")
+    assert one(tx, TOTAL) == 100
+    store.sql("CREATE TABLE newer (id INT PRIMARY KEY, s TEXT)")
+    store.sql("INSERT INTO newer VALUES (1, 'a')")
+    assert one(tx, "SELECT count(*), max(s) FROM newer") == (0, None)
+    for rest in ("WHERE id = 1", "ORDER BY s LIMIT 1", "GROUP BY s", "JOIN t USING (id)"):
+        assert tx.sql(f"SELECT s FROM newer {rest}").rows() == []
+    if writes:
+        tx.sql("INSERT INTO newer VALUES (2, 'b')")
+        with pytest.raises(errors.ConflictError):
+            tx.commit()
+    else:
+        assert tx.commit() is None
+
+
+@pytest.mark.parametrize("statement", ["BEGIN", "SAVEPOINT a", "SET TRANSACTION READ WRITE"])
+def test_a_pin_refuses_transaction_control(statement):
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (n INT)")
+        with store.pin("t") as pinned, pytest.raises(errors.StatementError, match="pinned snapshot"):
+            pinned.sql(statement)

@@ -123,8 +123,8 @@ class TransactionDispatcher(Dispatcher):
     `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
     function; it raises `DeadlineError` after the deadline.
 
-    `mode` decides what the reads see. If the store cannot serve snapshots, or a statement needs a table that
-    the snapshot lacks, a transaction that would read one continues as if it had named no level.
+    `mode` decides what the reads see. If the store cannot serve snapshots, or after DDL, a transaction that
+    would read one continues as if it had named no level.
     """
 
     def __init__(
@@ -204,7 +204,7 @@ class TransactionDispatcher(Dispatcher):
         current, snapshot = self.backend.catalog(), self._sender.snapshot
         if snapshot is None or snapshot.schemas == current:
             return current
-        return snapshot.schemas if self.mode.is_read_only else {**current, **snapshot.schemas}
+        return {**current, **snapshot.schemas}
 
     def set_mode(self, mode: Mode) -> None:
         """Change the mode, which is possible until the first statement."""
@@ -298,15 +298,12 @@ class TransactionDispatcher(Dispatcher):
             yield from self._read_point.advance(repeats)
         return outcomes
 
-    def _check_schema(self, request: Request) -> Steps[None]:
+    def _check_schema(self, request: Request) -> None:
         """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
         snapshot, schema = self._sender.snapshot, request.schema
         assert schema is not None
-        if snapshot is None or snapshot.schemas.get(schema.name) == schema:
-            return
-        if schema.name in snapshot.schemas or self.mode.is_read_only:
+        if snapshot is not None and snapshot.schemas.get(schema.name, schema) != schema:
             raise SchemaChanged
-        yield from leave_snapshot(self._sender, list(self._overlays.values()))
 
     def _refreshed_catalog(self) -> Steps[Catalog]:
         yield (refreshed := self.backend.refresh_catalog())
@@ -317,7 +314,7 @@ class TransactionDispatcher(Dispatcher):
         reads: list[tuple[Overlay, Request]] = []
         try:
             for each in requests:
-                yield from self._check_schema(each)
+                self._check_schema(each)
             reads += [(self._overlay(each), each) for each in requests]
             outcomes = yield from self._read(reads, is_recorded)
         except (SchemaChanged, RefusedError) as error:
@@ -439,7 +436,7 @@ class TransactionDispatcher(Dispatcher):
         self, overlay: Overlay | None, parts: list[list[Request]], source: Rebindable, is_recorded: bool
     ) -> Steps[list[Any]]:
         if overlay is None:
-            yield from self._check_schema(parts[0][0])
+            self._check_schema(parts[0][0])
             if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
             overlay = self._prefetch(parts)

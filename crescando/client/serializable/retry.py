@@ -73,9 +73,10 @@ class RetryPolicy:
         raise self._deadline_error()
 
     def _deadline_error(self) -> DeadlineError:
+        is_expired = isinstance(self._cause, SnapshotExpiredError)
         error = DeadlineError(
             f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
-            "and was rolled back; read fewer rows, or raise timeout_s"
+            f"and was rolled back; {self._cause if is_expired else 'read fewer rows, or raise timeout_s'}"
         )
         error.applied, error.__cause__ = "no", self._cause
         return error

@@ -9,6 +9,7 @@ from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.results import outcome_of
 from crescando.engine.expressions.row_hash import hash_row
 from crescando.protocol.requests import Request
 
@@ -16,7 +17,8 @@ from crescando.protocol.requests import Request
 class Sender:
     """Sends operations once, since a schema change aborts a transaction. `home` is the session's dispatcher.
 
-    While it has a `snapshot`, it can send only reads, and they see that snapshot.
+    While it has a `snapshot`, it can send only reads, and they see that snapshot. A table that was created
+    after it is empty.
     """
 
     __slots__ = ("_is_closed", "_seed", "_sent", "home", "snapshot")
@@ -52,7 +54,8 @@ class Sender:
     def send(self, requests: Sequence[Request], *, may_defer: bool = False) -> list[Pending]:
         """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
         if (snapshot := self.snapshot) is not None:
-            pendings = snapshot.send(requests)
+            known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
+            pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
         else:
             pendings = [Pending() for _ in requests]
             # In an event loop, a few operations share a message with those of other tasks.
@@ -73,3 +76,13 @@ class Sender:
         self._is_closed = True
         self.cancel()
         self.release_snapshot()
+
+
+def _has_table(snapshot: Snapshot, request: Request) -> bool:
+    return request.schema is not None and request.schema.name in snapshot.schemas
+
+
+def _no_rows(snapshot: Snapshot, request: Request) -> Pending:
+    pending = Pending()
+    pending.fulfil(outcome_of(request.shape, [], snapshot.position))
+    return pending

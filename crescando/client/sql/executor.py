@@ -242,6 +242,8 @@ class Executor:
         if params:
             raise StatementError(f"{verb.upper()} takes no parameters")
         own = self._dispatcher if isinstance(self._dispatcher, TransactionDispatcher) else None
+        if own is None and self._dispatcher is not home:
+            raise StatementError(f"{verb.upper()} cannot run on a pinned snapshot; run it on the store")
         if own is not None and verb in ("begin", "commit", "rollback"):
             raise StatementError(
                 f"{verb.upper()} cannot run inside this transaction; end it through its object"
