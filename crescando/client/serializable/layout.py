@@ -59,6 +59,8 @@ class TableLayout:
         self._all_columns = tuple(map(Projection, schema.column_names, refs))
         self._key_cache: dict[int, tuple[Shape, list[Parameter], Term | None]] = {}
         self._by_key = self.shape(Kind.READ, self._key_condition("="), projections=self._all_columns)
+        self._by_keys = self.shape(Kind.READ, self._key_condition("in"), projections=self._all_columns)
+        self._last_named: tuple[Request | None, Any] = None, None
         self._resolver = RangeResolver(schema, self._by_key.where)
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
@@ -81,6 +83,13 @@ class TableLayout:
 
         Unless ``=`` or ``IN`` limits it to at most `FEW` keys, return None and the whole predicate.
         """
+        last = self._last_named  # A statement asks several times in a row.
+        if last[0] is not request:
+            last = self._last_named = request, self._named_keys(request)
+        named: tuple[list[Values] | None, Term | None] = last[1]
+        return named
+
+    def _named_keys(self, request: Request) -> tuple[list[Values] | None, Term | None]:
         shape, values = request.shape, request.parameters
         found = self._key_cache.get(id(shape))
         if found is None:
@@ -122,7 +131,7 @@ class TableLayout:
         columns = list(zip(*keys, strict=True))
         lists = tuple(tuple(dict.fromkeys(each)) for each in columns)
         if math.prod(map(len, lists)) == len(keys):
-            return self._key_condition("in"), lists
+            return self._by_keys.where, lists
         values = [as_value(list(each), ref.type) for each, ref in zip(columns, self._key, strict=True)]
         hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
         hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *self._key), DataType.INT64)
@@ -135,7 +144,10 @@ class TableLayout:
 
     def read(self, where: Term | None, parameters: Values) -> Request:
         """Return a request that reads all columns of the matching rows."""
-        shape = self.shape(Kind.READ, where, projections=self._all_columns)
+        # Reusing the shape also reuses its encoding and its check.
+        shape = self._by_keys
+        if where is not shape.where:
+            shape = self.shape(Kind.READ, where, projections=self._all_columns)
         return Request(shape, parameters, key_ranges(self.schema, where, parameters), schema=self.schema)
 
     def noop_write(self) -> Request:

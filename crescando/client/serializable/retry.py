@@ -29,6 +29,7 @@ WATCH_S = 0.02
 """Delay before an attempt's deadline is first checked."""
 
 _WHAT = "the transaction"
+_ADVICE = "read fewer rows, or raise timeout_s"
 
 
 class RetryPolicy:
@@ -39,7 +40,7 @@ class RetryPolicy:
         self._mode = self._next_mode = mode
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
-        self._cause: Exception | None = None
+        self._advice = _ADVICE
         # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.commit_timeout_s = max(timeout_s, home.timeout_s)
 
@@ -73,12 +74,11 @@ class RetryPolicy:
         raise self._deadline_error()
 
     def _deadline_error(self) -> DeadlineError:
-        is_expired = isinstance(self._cause, SnapshotExpiredError)
         error = DeadlineError(
             f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
-            f"and was rolled back; {self._cause if is_expired else 'read fewer rows, or raise timeout_s'}"
+            f"and was rolled back; {self._advice}"
         )
-        error.applied, error.__cause__ = "no", self._cause
+        error.applied = "no"
         return error
 
     def end_attempt(self, dispatcher: TransactionDispatcher, error: Exception | None) -> Steps[bool]:
@@ -93,7 +93,7 @@ class RetryPolicy:
         except (ConflictError, SnapshotExpiredError) as failure:
             is_query = self._mode.level is None and not dispatcher.has_written
             self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode
-            self._cause = failure
+            self._advice = str(failure) if isinstance(failure, SnapshotExpiredError) else _ADVICE
             ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
             self._n_conflicts += 1
             pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()

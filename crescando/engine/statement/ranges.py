@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.engine.statement.partition import bound_position, positions_of
+from crescando.engine.statement.partition import bound_position, position_function, positions_of
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
 from crescando.schema import CustomPartition, DataType, RangePartition, TableSchema
@@ -32,6 +32,9 @@ Ranges = tuple[KeyRange, ...]
 _FULL: Ranges = (FULL_RING,)
 _ORDERINGS = ("<", "<=", ">", ">=")
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+
+_SCALAR_KEYS_MAX = 4
+"""Up to this many keys are hashed faster without NumPy."""
 
 
 def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, ...]) -> Ranges:
@@ -235,5 +238,8 @@ def _point_ranges(schema: TableSchema, constants: Iterable[Any]) -> Ranges:
     folded = {key_constant(kind, constant) for constant in constants} - {None}
     if not folded:
         return ()
-    points = np.unique(positions_of(schema, list(folded))).tolist()
+    if len(folded) <= _SCALAR_KEYS_MAX:
+        points = sorted(set(map(position_function(schema), folded)))
+    else:
+        points = np.unique(positions_of(schema, list(folded))).tolist()
     return tuple(map(KeyRange, points, points))
