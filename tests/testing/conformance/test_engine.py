@@ -62,6 +62,12 @@ def live_pin(self, tables):
     return pin
 
 
+def live_queries(self, tables):
+    pin = KvEngine.pin(self, tables)
+    pin.execute = self.execute
+    return pin
+
+
 def short_image(self, scope):
     image = KvEngine.image(self, scope)
     image.n_chunks -= 1
@@ -88,6 +94,7 @@ BUGS = {
     "keeps foreign rows": ("key ranges", "set_ranges", keeping_rows),
     "miscounts": ("statistics", "statistics", lambda self: {"rows": 0, "bytes": 1}),
     "pins live rows": ("pins", "pin", live_pin),
+    "queries live rows in a pin": ("pins", "pin", live_queries),
     "commits the wrong attempt": ("bulk load", "execute", rewriting(other_attempt, LoadStep)),
     "loses staged rows in a move": ("migration", "image", short_image),
     "captures nothing": ("change capture", "take_changes", lambda self: []),
