@@ -1,4 +1,7 @@
-"""``crescando plugins``: list the installed plug-ins."""
+"""``crescando plugins``: import and list the installed plug-ins; exit with status 1 if an import fails.
+
+The ``version`` column is the plug-in's compatibility version, not that of its distribution.
+"""
 
 from __future__ import annotations
 

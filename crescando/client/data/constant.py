@@ -102,7 +102,7 @@ class AssumedUtc(dt.datetime):
 
     @classmethod
     def of(cls, value: dt.datetime) -> AssumedUtc:
-        """Return the date and time of `value`, in UTC."""
+        """Return the date and time of `value` labelled as UTC, without converting them."""
         return cls.combine(value.date(), value.time(), dt.UTC)
 
 
@@ -302,7 +302,10 @@ def type_of(value: Constant) -> DataType | None:
 
 
 def physical(value: Constant) -> Scalar:
-    """Return the engine's representation: days or microseconds since 1970, unscaled digits, or the value."""
+    """Return the engine's representation: days or microseconds since 1970, unscaled digits, or the value.
+
+    Invalid Unicode is rejected here, not by `normalise`.
+    """
     if isinstance(value, Numeral):
         return float(value)
     if isinstance(value, decimal.Decimal):

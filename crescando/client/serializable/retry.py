@@ -82,10 +82,12 @@ class RetryPolicy:
         return error
 
     def end_attempt(self, dispatcher: TransactionDispatcher, error: Exception | None) -> Steps[bool]:
-        """Commit an attempt, or validate its reads if it raised `error`.
+        """Commit an attempt or, if it raised `error`, check whether inconsistent reads may have caused that.
 
-        After a conflict or the loss of its snapshot, back off and return False, so that the function runs
-        again. If it has only read, it then reads a snapshot, with which it cannot conflict.
+        Return True if the attempt's value or error is final. After a conflict or an expired snapshot, back
+        off and return False, so that the function runs again. If the attempt wrote nothing and the caller
+        named no isolation level, the next one reads a snapshot, which cannot conflict unless that attempt
+        writes.
         """
         try:
             self.left_s()

@@ -1,7 +1,7 @@
 """The HTTP endpoints ``/metrics``, ``/healthz`` and ``/readyz`` of a node or an embedded store.
 
-``/healthz`` fails if the local processes have stopped, and ``/readyz`` also while they are not ready.
-Requests run in their own threads, so a stalled event loop yields a 503 response instead of a hang.
+``/healthz`` fails if all local processes of some role have stopped, and ``/readyz`` also while the node or
+store is not ready. Requests run in their own threads, so a stalled event loop yields a 503, not a hang.
 """
 
 from __future__ import annotations

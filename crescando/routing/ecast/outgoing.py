@@ -56,7 +56,8 @@ class SendQueue:
                 self._mark_sent(submission.slice(0, n_learned))
             if n_learned < len(submission):
                 self.waiting.append(submission.slice(n_learned, len(submission)))
-        # A slice that is already stable gets no further notice, and would occupy credit forever.
+        # Splitting a submission can leave a part that is already stable. The leader does not report it again,
+        # so it would occupy credit forever.
         self.drop_stable(self._stable)
 
     def take(self) -> list[Submission]:
@@ -85,7 +86,11 @@ class SendQueue:
         self._data_bytes += part.n_bytes - config
 
     def _n_allowed(self, head: Submission) -> int:
-        """Return how many messages fit the credit; failing that, one oversized or the leading config ones."""
+        """Return how many leading messages of `head` may be sent.
+
+        If none fits the credit, configuration messages use their additional credit, and a data message is
+        sent alone once no other data is in flight.
+        """
         n = head.n_fitting(self.credit - self._data_bytes)
         if n:
             return n

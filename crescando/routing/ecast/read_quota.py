@@ -3,9 +3,9 @@
 Invariants:
 
 - A read counts from its admission until it is sent or refused; after routing, once per destination.
-- A client may hold no more than remains free, so one whose reads are stuck behind its own writes leaves room
-  for others (Choudhury and Hahne 1998, "dynamic queue length thresholds").
-- A request above the per-client limit is admitted if that client has nothing else queued and the request fits
+- A client's limit is the smaller of a fixed limit and the free capacity, so one whose reads wait for its own
+  writes leaves room for others (Choudhury and Hahne 1998, "dynamic queue length thresholds").
+- A request above the client's limit is admitted if that client has nothing else queued and the request fits
   the totals, or if no client has anything queued.
 """
 

@@ -84,9 +84,9 @@ def check_direct_reads(
 ) -> Violations:
     """Check that each part of each read equals the model at its position, and is fresh enough.
 
-    A read must include everything that its session has seen or written (monotonic reads, read your writes).
-    It must also include everything that any client had seen before it was submitted, or for a basic read, one
-    lease before.
+    A read must include everything that its session has seen or written (monotonic reads, read your writes);
+    only a basic read may miss a write whose outcome is unknown. A read must also include everything that any
+    client had seen before it was submitted, or for a basic read, one lease before.
 
     `numbers` maps each logged operation to its message number.
     """

@@ -21,7 +21,9 @@ Log = list[tuple[int, bytes | None]]
 class BroadcastMember:
     """A `ProcessCore` whose replicated state is the list of learned values.
 
-    Setting `diverges` makes it attest a wrong digest.
+    It periodically attests that state: it passes a digest to `broadcast`, which compares the members'
+    digests. Setting `diverges` makes the digest wrong. `installed` lists the instances of installed
+    snapshots.
     """
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[bytes]) -> None:
@@ -36,7 +38,7 @@ class BroadcastMember:
 
     @property
     def learned(self) -> int:
-        """The last instance in the log. The core may have learned more that it has not yet returned."""
+        """The last instance in the log. `broadcast` may have learned more that it has not yet returned."""
         return self.log[-1][0] if self.log else 0
 
     @property

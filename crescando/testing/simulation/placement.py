@@ -36,7 +36,9 @@ from crescando.testing.simulation.run import EVENTS_MAX, LIVENESS_S, schedule_lo
 from crescando.testing.simulation.stages import WatchedEngine
 from crescando.types import ProcessId
 
+# The wait after the probe rows are stable, and the duration of the workload and faults that follow.
 _LOADED_S, _SPAN_S = 0.2, 1.5
+# A party is a storage process in a ring change; "crash_at_step" crashes a process at a chosen step of one.
 _KINDS = (
     "crash_storage",
     "crash_party",
@@ -50,7 +52,7 @@ _PROBES = range(KEYS, KEYS + 32)
 """Keys that the workload updates but never deletes, so that a missing replica is always a violation."""
 
 _SPARES = 30
-"""Nodes with labels beyond the initial ones; expelled processes return under new names."""
+"""Number of further node names that get labels, for standbys and for expelled nodes' replacements."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +94,12 @@ class _PlacedCluster(ElasticCluster):
         return tuple(self.spec.labels.get(process.node, {}) for process in processes)
 
     def repairable(self, config: Rubberband) -> frozenset[ProcessId]:
-        # Any rule accepts a standby with the same labels, so healing must at least use those.
+        # Healing must replace a failed process if a standby has the same labels, since any rule accepts that.
         spare = self._labels(set(config.standbys).intersection(self.alive("storage")))
         return frozenset(each for each in super().repairable(config) if self._labels([each])[0] in spare)
 
     def administer(self) -> None:
-        """Submit random changes until one is permitted; admission has to stop the others."""
+        """Submit up to four random ring changes until one is permitted; the Config must refuse the rest."""
         for _ in range(4):
             config, admins = self.newest(), self.alive("client")
             change = draw_transformation(self._admin_rng, config)

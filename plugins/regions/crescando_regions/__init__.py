@@ -1,4 +1,7 @@
-"""Placement rules for crescando: rows stay in their region, or have a copy in every zone."""
+"""Placement rules for crescando: rows stay in their region, or have a copy in every availability zone.
+
+In the placement interface (`zones`, `allows`), a zone is a named interval of the ring.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class RegionPartitioner:
         return [self._position(key) for key in column.tolist()]
 
     def ranges(self, low: str | None, high: str | None) -> list[tuple[int, int]]:
-        """Return the regions that can have a key between the bounds."""
+        """Return the closed ring interval of each region that can have a key between the bounds."""
         return [
             (start, start + self._width - 1)
             for region, start in self.starts.items()
@@ -52,7 +55,7 @@ class Regions:
         self._starts, self._label = _starts(regions), label
 
     def zones(self) -> Mapping[str, int]:
-        """Return an equal share of the ring for each region."""
+        """Return the first ring position of each region; the regions have equal shares."""
         return self._starts
 
     def allows(self, zone: str, owners: Sequence[Mapping[str, str]]) -> bool:

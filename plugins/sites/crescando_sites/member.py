@@ -1,9 +1,15 @@
 """The consensus plug-in ``sites``: one router's part in hierarchical atomic broadcast (FP00).
 
 Each site runs Multi-Paxos, whose leader is the site's coordinator. The primary coordinator orders an `Append`
-in its own site and forwards it; each backup coordinator orders it in its site and acknowledges. Heartbeats
-and read rounds take the same path. A site acts only on what it has ordered, so two simultaneous coordinators
-are safe. Unlike in FP00, a value is learned only when every site has it.
+in its own site and forwards it; each backup coordinator orders it in its site and replies `Stored`.
+Heartbeats and read rounds (leadership checks) take the same path. A site acts only on what it has ordered, so
+its two coordinators during an election cannot contradict each other. Unlike in FP00, a value is learned only
+when every active site has it, so any survivor can become primary.
+
+A `View` lists the active sites, primary first, and is numbered by its term; the other sites are *lost*. Sites
+are dropped on an operator's command, or when a majority of all sites finds them silent (never, with two
+sites). The first survivor then orders a `Claim` of the new view, which is *established* once all its sites
+have adopted it. Coordinators announce their views in `Beacon` messages.
 """
 
 from __future__ import annotations
@@ -357,14 +363,15 @@ class Sites:
         if view is None:
             return
         if self._site is not None:
-            # A view that is not established may still lose against another one.
+            # Until it is established, a view can be superseded by one that still includes this site.
             if beacon.is_established and view.term > self._site.generation and self._site not in view.sites:
                 self._is_excluded = True
                 self._out.stop = (
                     f"site {self._name} was declared lost in term {view.term}; restart its nodes to rejoin"
                 )
             return
-        # This router has restarted: it waits for its site's return, founds the site, or joins it.
+        # This router has restarted. If the view lacks its site, it asks to rejoin. If the view names it as a
+        # founder, it starts the site's new log; otherwise it joins the site's current routers.
         if self._local is not None and self._local.is_informed:
             return
         site, members = view.find(self._name), self._directory.rosters[self._name].members

@@ -28,7 +28,7 @@ class CompiledField(NamedTuple):
     constant: Value = UNBOUND
     """The value of a bare constant, whose type still adapts to the values that it is combined with."""
     literal_scale: int | None = None
-    """For a float64 that holds only decimal literals, their scale. Combined with decimals, it is exact."""
+    """For a float64 computed only from decimal literals, the scale at which `exact` recovers a decimal."""
 
     def exact(self) -> CompiledField:
         """Return a column of decimal literals as a decimal, and any other unchanged."""
@@ -45,7 +45,7 @@ class CompiledField(NamedTuple):
         return self._replace(sql=sql, constant=None if self.constant is None else UNBOUND)
 
     def use(self) -> CompiledField:
-        """Record that the query reads this column."""
+        """Mark the source column, if any, as one that its table scan must fetch."""
         if self.origin:
             self.origin[0].used.add(self.origin[1])
         return self
@@ -74,7 +74,10 @@ class FromItem(NamedTuple):
 
 
 def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
-    """Return the candidate with this name: an exact match, or else an unquoted one in any case."""
+    """Return the candidate with this name, ignoring case if it is unquoted and has no exact match.
+
+    Raises an error located in `parsed` if the name is ambiguous.
+    """
     name = name_of(parsed, identifier).name
     similar = [pair for pair in candidates if pair[0].lower() == name.lower()]
     found = [pair for pair in similar if pair[0] == name] or ([] if identifier.quoted else similar)
