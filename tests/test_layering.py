@@ -89,6 +89,7 @@ def test_package_is_named_by_its_folder() -> None:
 
 PLANTED_IMPORTS = [
     ("roles/limits", "crescando.client.store"),
+    ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.engine.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),
     ("client/data/answer", "crescando.client.table"),

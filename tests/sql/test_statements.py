@@ -36,7 +36,7 @@ def store(shared):
 
 
 UNSUPPORTED = {
-    "BEGIN READ ONLY": "not supported",
+    "BEGIN EXCLUSIVE": "not supported",
     "CREATE UNIQUE INDEX i ON t (a)": "CREATE UNIQUE INDEX",
     "CREATE TEMP TABLE u (a INT)": "CREATE TEMP TABLE",
     "CREATE TABLE u (a INT UNIQUE)": "UNIQUE",
