@@ -184,7 +184,8 @@ def main() -> None:
             results[name] = measure(run, data, name, parsed.share, parsed.trials)
             if parsed.system == "embedded":
                 results[name]["bytes"] = sum(x.get("bytes", 0) for x in store.cluster.statistics().values())
-                results[name]["kernels"] = kernels.active()
+                # Version 0.1.0, which runs this file too, returns an object with a name.
+                results[name]["kernels"] = getattr(kernels.active(), "name", kernels.active())
     print(json.dumps(results))
 
 
