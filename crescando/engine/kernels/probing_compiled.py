@@ -2,6 +2,11 @@
 
 The ``find_*`` kernels filter a chunk of rows with the SIMD tests of `simd`, then look up only the survivors.
 A chunk's last keys are copied to `tail`, because a test always reads `LANES` keys.
+
+Keys are the values of a filtered column. Except for `find_between`, the ``find_*`` kernels return the
+matching rows and each one's index entry. An entry's posting list is
+``operations[starts[entry]:][:counts[entry]]``. `heads` has the first entry for each 64-bit word of the
+bitmap `bits`.
 """
 
 from __future__ import annotations
