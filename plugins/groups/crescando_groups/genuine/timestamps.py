@@ -148,7 +148,7 @@ class Timestamps(GroupMulticast):
         self._deliver()
 
     def _stamp(self, cast: Cast) -> None:
-        """Give a decided message this group's clock, and propose that to its other groups."""
+        """Stamp a decided message with this group's clock, and propose that to its other groups."""
         message = cast.message
         self._pending[message.id] = pending = _Pending(message, self._clock)
         heapq.heappush(self._order, (self._clock, message.id))
