@@ -33,6 +33,7 @@ from crescando.client.pinned_snapshot import Pinned
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch
+from crescando.constraints import Check, ForeignKey, Identity, Unique
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import plugin
 from crescando.runtime.interpreter import tune_interpreter
@@ -49,11 +50,14 @@ __version__ = "0.2.0"
 __all__ = [
     "Answer",
     "ChangeBatch",
+    "Check",
     "ColumnDef",
     "DataType",
     "Expr",
     "Feed",
+    "ForeignKey",
     "HashPartition",
+    "Identity",
     "Load",
     "LoadOutcome",
     "LoadTicket",
@@ -73,6 +77,7 @@ __all__ = [
     "TableSchema",
     "Transaction",
     "TransactionHandle",
+    "Unique",
     "WriteBatch",
     "WriteBatchHandle",
     "WriteHandle",

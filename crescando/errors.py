@@ -377,6 +377,53 @@ class RowsRejectedError(OperationError):
         )
 
 
+class ConstraintError(RowsRejectedError):
+    """A statement would have violated a constraint, or existing rows violate a new one. Nothing has changed.
+
+    Parameters
+    ----------
+    kind : {"unique", "check", "foreign key", "not null"}
+    table : str
+        The table that declares the constraint.
+    constraint : str
+        Its name.
+    columns : tuple of str
+        Its columns.
+    key : tuple
+        The values of those columns in an offending row, if they are known.
+    cause : str
+        What is wrong with them.
+    """
+
+    applied: Applied = "no"
+
+    def __init__(
+        self,
+        kind: str,
+        table: str,
+        constraint: str,
+        columns: tuple[str, ...],
+        key: tuple[object, ...],
+        cause: str,
+    ) -> None:
+        super().__init__(0, 1, key, cause)
+        self.args = kind, table, constraint, columns, key, cause
+        self.kind = kind
+        self.table = table
+        self.constraint = constraint
+        self.columns = columns
+
+    def __str__(self) -> str:
+        shown = (
+            f"{x!r:.100}" if isinstance(x, (str, bytes)) else "NULL" if x is None else x for x in self.key
+        )
+        values = f" = ({', '.join(map(str, shown))})" if self.key else ""
+        return (
+            f"{self.kind} constraint {self.constraint!r} of table {self.table!r} is violated: "
+            f"({', '.join(self.columns)}){values} {self.cause}; nothing was changed"
+        )
+
+
 class ReadCancelledError(OperationError):
     """The read was cancelled, explicitly or because the only call waiting for it ended."""
 

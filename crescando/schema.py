@@ -12,14 +12,28 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
+from crescando.constraints import (
+    ACTIONS,
+    Check,
+    Constraint,
+    ForeignKey,
+    Identity,
+    Index,
+    Reference,
+    with_columns_renamed,
+)
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
+from crescando.types import ProcessId
 
 if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
 
 COLUMNS_MAX = 4_096
 """The maximum number of columns in a table, equal to that of outputs in a statement."""
+
+CONSTRAINTS_MAX = 256
+"""The maximum number of constraints and indexes of a table."""
 
 PARTITION_VERSION = 1
 """The supported version of the partition functions."""
@@ -151,12 +165,22 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Whether NULL is allowed. Must be False for key columns.
     id : int
         Assigned by the catalog and never reused within a table. Bound statements refer to it.
+    default : str
+        A SQL expression without columns, such as ``"'open'"`` or ``"now()"``, for rows that omit the column.
+    identity : Identity or None
+        Generates the values of rows that omit the column.
+    declared : str
+        The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
+        recorded.
     """
 
     name: str
     type: DataType
     nullable: bool = True
     id: int = -1
+    default: str = ""
+    identity: Identity | None = None
+    declared: str = ""
 
 
 def check_column_name(name: object) -> None:
@@ -271,6 +295,18 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog; -1 until then.
     version : int
         Assigned by the catalog; 0 until then.
+    constraints : tuple of Unique, Check or ForeignKey
+    indexes : tuple of Index
+    primary_key_name : str
+        The name of the primary key constraint, if it was given one.
+    view : str
+        If set, this is a view with that query, and stores no rows.
+    referenced_by : tuple of Reference
+        Assigned by the catalog: the enforced foreign keys that reference this table.
+    locked_by : ProcessId or None
+        Assigned by the catalog: the client that is validating or rewriting the table. Writes wait for it.
+    has_rules : bool
+        Assigned by the catalog: whether a write must observe more than the column types and the primary key.
     """
 
     name: str
@@ -280,6 +316,13 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     partition: Partition = HashPartition()
     id: int = -1
     version: int = 0
+    constraints: tuple[Constraint, ...] = ()
+    indexes: tuple[Index, ...] = ()
+    primary_key_name: str = ""
+    view: str = ""
+    referenced_by: tuple[Reference, ...] = ()
+    locked_by: ProcessId | None = None
+    has_rules: bool = False
 
     @property
     def column_names(self) -> tuple[str, ...]:
@@ -308,25 +351,46 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key_columns(self) -> frozenset[str]:
-        """The partition key and primary key columns, which cannot be updated."""
+        """The partition key and primary key columns, which an engine cannot update in place."""
         return frozenset({self.partition_key, *self.primary_key} - {""})
 
+    @property
+    def enforced(self) -> tuple[Constraint, ...]:
+        """The constraints that are enforced."""
+        return tuple(each for each in self.constraints if each.is_enforced)
+
+    @property
+    def key_name(self) -> str:
+        """The name of the primary key constraint; empty if there is none."""
+        return (self.primary_key_name or f"{self.name}_pkey") if self.primary_key else ""
+
+    @property
+    def constraint_names(self) -> tuple[str, ...]:
+        """The names of the primary key, the other constraints and the indexes."""
+        names = (self.key_name, *(each.name for each in self.constraints), *(x.name for x in self.indexes))
+        return tuple(filter(None, names))
+
     def renamed(self, old: str, new: str) -> TableSchema:
-        """Return the schema with a column renamed, in the keys too. Ids and the version are unchanged."""
+        """Return the schema with a column renamed wherever it occurs. Ids and the version are unchanged."""
         names = {self.column(old).name: new}
         return msgspec.structs.replace(
             self,
             columns=tuple(msgspec.structs.replace(x, name=names.get(x.name, x.name)) for x in self.columns),
             partition_key=names.get(self.partition_key, self.partition_key),
             primary_key=tuple(names.get(name, name) for name in self.primary_key),
+            constraints=tuple(with_columns_renamed(each, names) for each in self.constraints),
+            indexes=tuple(with_columns_renamed(each, names) for each in self.indexes),
         )
+
+    def with_references(self, referenced_by: tuple[Reference, ...]) -> TableSchema:
+        """Return the schema with these `referenced_by`, and with `has_rules` derived again."""
+        has_defaults = any(column.default or column.identity for column in self.columns)
+        has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
+        return msgspec.structs.replace(self, referenced_by=referenced_by, has_rules=has_rules)
 
     def with_ids(self, table_id: int) -> TableSchema:
         """Return the schema as the catalog stores it, with ids assigned and version 1."""
-        columns = tuple(
-            ColumnDef(column.name, column.type, column.nullable, index)
-            for index, column in enumerate(self.columns)
-        )
+        columns = tuple(msgspec.structs.replace(each, id=index) for index, each in enumerate(self.columns))
         return msgspec.structs.replace(self, columns=columns, id=table_id, version=1)
 
     def validate(self) -> None:
@@ -375,6 +439,24 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             raise SpecError(f"partition function version {self.partition.version} is not supported")
         if isinstance(self.partition, RangePartition):
             self._validate_range(self.partition)
+        self._validate_constraints()
+
+    def _validate_constraints(self) -> None:
+        if len(self.constraints) + len(self.indexes) > CONSTRAINTS_MAX:
+            raise SpecError(f"table {self.name!r} has more than {CONSTRAINTS_MAX} constraints and indexes")
+        for each in self.constraints:
+            if not isinstance(each, Constraint):
+                raise SpecError(f"{each!r:.200} is not a constraint; use Unique, Check or ForeignKey")
+            subject = f"constraint {each.name or type(each).__name__!r} of table {self.name!r}"
+            columns = list(map(self.column, each.columns))
+            if len(set(each.columns)) < len(columns) or not (columns or isinstance(each, Check)):
+                raise SpecError(f"{subject} must name one or more columns, each once")
+            if isinstance(each, ForeignKey) and not {each.on_delete, each.on_update} <= set(ACTIONS):
+                raise SpecError(f"the actions of {subject} must be among {', '.join(map(repr, ACTIONS))}")
+        names = self.constraint_names
+        for name in names:
+            if names.count(name) > 1:
+                raise SpecError(f"table {self.name!r} already has a constraint or index named {name!r}")
 
     def _validate_range(self, partition: RangePartition) -> None:
         kind = self.column(self.partition_key).type

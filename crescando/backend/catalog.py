@@ -6,7 +6,7 @@ shows the change. The session's next statement therefore binds against the new s
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any
@@ -30,6 +30,7 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    Redefine,
     RenameColumn,
 )
 from crescando.routing.rubberband.messages import ConfigMessage
@@ -98,6 +99,18 @@ class CatalogRequests(ConfigRequests):
 
     def rename_column(self, table: str, old: str, new: str) -> Future[None]:
         return self._alter(RenameColumn(table, old, new))
+
+    def redefine(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Future[Catalog]:
+        """Replace and drop table definitions at once; the result is the catalog afterwards."""
+        done: Future[Catalog] = Future()
+
+        def accept(catalog: Catalog, *, is_last: bool) -> bool:
+            resolve(done, catalog)
+            return True
+
+        message = Redefine(tuple(tables), tuple((each.id, each.version) for each in dropped))
+        self._change_catalog(message, done, accept)
+        return done
 
     def _alter(self, message: ColumnMessage) -> Future[None]:
         done: Future[None] = Future()

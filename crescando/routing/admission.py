@@ -22,6 +22,7 @@ from crescando.routing.control import (
     Follow,
     LoadMessage,
     Pin,
+    Redefine,
     RenameColumn,
     Suspect,
     Sync,
@@ -63,7 +64,7 @@ def check_control(
         case Expel(processes):
             if sender.role != "super" or sender in processes:
                 raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")
-        case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
+        case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body)

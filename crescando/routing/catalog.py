@@ -4,7 +4,7 @@ Invariants:
 
 - Table ids, and column ids within a table, are never reused, because a statement may have been bound against
   an older catalog.
-- Every change of a table's columns increments its version.
+- Every change of a table's definition increments its version.
 - Equal catalogs encode to equal bytes.
 - An invalid change raises `Refusal`.
 """
@@ -12,8 +12,10 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from crescando.errors import CrescandoError, UnknownTableError
 from crescando.routing.base import Refusal
@@ -23,9 +25,14 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    Redefine,
     RenameColumn,
 )
+from crescando.routing.references import linked, retargeted, with_names
 from crescando.schema import ColumnDef, RangePartition, TableSchema
+
+OUTDATED = "a table was altered or dropped by another statement; retry"
+"""The refusal of a `Redefine` that was prepared for other versions."""
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
@@ -61,35 +68,24 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         """
         match message:
             case CreateTable(schema):
-                return self._with_table(schema)
+                return self._changed([*self.tables, _canonical(schema.with_ids(self.next_table))])
             case DropTable(name):
-                return self._without_table(self._require(name))
+                dropped = self._require(name)
+                return self._changed([each for each in self.tables if each is not dropped])
             case AddColumn(name):
                 return self._with_column(self._require(name), message)
             case DropColumn(name):
                 return self._without_column(self._require(name), message)
             case RenameColumn(name):
                 return self._renamed(self._require(name), message)
+            case Redefine():
+                return self._redefined(message)
 
     def _require(self, name: str) -> TableSchema:
         try:
             return self.table(name)
         except UnknownTableError as error:
             raise Refusal(str(error)) from error
-
-    def _with_table(self, schema: TableSchema) -> Catalog:
-        if any(table.name == schema.name for table in self.tables):
-            raise Refusal(f"a table named {schema.name!r} already exists")
-        table = _checked(_canonical(schema.with_ids(self.next_table)))
-        return Catalog((*self.tables, table), (*self.next_columns, len(table.columns)), self.next_table + 1)
-
-    def _without_table(self, table: TableSchema) -> Catalog:
-        index = self.tables.index(table)
-        return Catalog(
-            self.tables[:index] + self.tables[index + 1 :],
-            self.next_columns[:index] + self.next_columns[index + 1 :],
-            self.next_table,
-        )
 
     def _with_column(self, table: TableSchema, message: AddColumn) -> Catalog:
         """Append a column under the table's next column id; it must be nullable."""
@@ -98,11 +94,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(
                 f"column {message.column.name!r} must be nullable, since existing rows have no value for it"
             )
-        index = self.tables.index(table)
-        column_id = self.next_columns[index]
-        column = msgspec.structs.replace(message.column, id=column_id)
-        changed = msgspec.structs.replace(table, columns=(*table.columns, column), version=table.version + 1)
-        return self._changed(index, _checked(changed), column_id + 1)
+        column = replace(message.column, id=self.next_columns[self.tables.index(table)])
+        return self._changed(self._replacing(replace(table, columns=(*table.columns, column))))
 
     def _without_column(self, table: TableSchema, message: DropColumn) -> Catalog:
         if message.column in table.key_columns:
@@ -114,23 +107,52 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(
                 f"{dropped.name!r} is the only column of table {table.name!r}; drop the table instead"
             )
-        index = self.tables.index(table)
-        columns = tuple(column for column in table.columns if column.id != dropped.id)
-        changed = msgspec.structs.replace(table, columns=columns, version=table.version + 1)
-        return self._changed(index, _checked(changed), self.next_columns[index])
+        changed = replace(
+            table,
+            columns=tuple(column for column in table.columns if column.id != dropped.id),
+            constraints=tuple(each for each in table.constraints if dropped.name not in each.columns),
+            indexes=tuple(each for each in table.indexes if dropped.name not in each.columns),
+        )
+        return self._changed(self._replacing(changed))
 
     def _renamed(self, table: TableSchema, message: RenameColumn) -> Catalog:
         old = _column(table, message.column)
         _check_unused(table, message.name)
-        index = self.tables.index(table)
-        changed = msgspec.structs.replace(table.renamed(old.name, message.name), version=table.version + 1)
-        return self._changed(index, _checked(changed), self.next_columns[index])
+        tables = self._replacing(table.renamed(old.name, message.name))
+        return self._changed(
+            [retargeted(x, table.name, table.name, {old.name: message.name}) for x in tables]
+        )
 
-    def _changed(self, index: int, table: TableSchema, next_column: int) -> Catalog:
+    def _redefined(self, message: Redefine) -> Catalog:
+        current = {(each.id, each.version): each for each in self.tables}
+        if not {*message.dropped, *((each.id, each.version) for each in message.tables)} <= current.keys():
+            raise Refusal(OUTDATED)
+        tables = [x for x in self._replacing(*message.tables) if (x.id, x.version) not in message.dropped]
+        for new in message.tables:
+            old = current[new.id, new.version]
+            if _layout(new) != _layout(old):
+                raise Refusal(f"the column types, keys and partitioning of table {old.name!r} cannot change")
+            if new.name != old.name:
+                tables = [retargeted(each, old.name, new.name, {}) for each in tables]
+        return self._changed(tables)
+
+    def _replacing(self, *changed: TableSchema) -> list[TableSchema]:
+        by_id = {each.id: each for each in changed}
+        return [by_id.get(each.id, each) for each in self.tables]
+
+    def _changed(self, tables: Sequence[TableSchema]) -> Catalog:
+        """Return the catalog with these tables, validated and linked, and new versions where they differ."""
+        old, names = {each.id: each for each in self.tables}, set[str]()
+        for table in tables:
+            if table.name in names:
+                raise Refusal(f"a table named {table.name!r} already exists")
+            names.add(table.name)
+        tables = linked([x if old.get(x.id) == x else with_names(_checked(x)) for x in tables], self.tables)
+        next_columns = dict(zip(old, self.next_columns, strict=True))
         return Catalog(
-            (*self.tables[:index], table, *self.tables[index + 1 :]),
-            (*self.next_columns[:index], next_column, *self.next_columns[index + 1 :]),
-            self.next_table,
+            tuple(x if old.get(x.id, x) == x else replace(x, version=x.version + 1) for x in tables),
+            tuple(max(next_columns.get(each.id, 0), each.columns[-1].id + 1) for each in tables),
+            max([self.next_table, *(each.id + 1 for each in tables)]),
         )
 
 
@@ -139,6 +161,12 @@ EMPTY_CATALOG = Catalog()
 
 def _id_of(table: TableSchema) -> int:
     return table.id
+
+
+def _layout(table: TableSchema) -> object:
+    """Return what the stored rows depend on."""
+    columns = [(column.id, column.name, column.type) for column in table.columns]
+    return columns, table.primary_key, table.partition_key, table.partition, bool(table.view)
 
 
 def _column(table: TableSchema, name: str) -> ColumnDef:
@@ -167,7 +195,7 @@ def _canonical(schema: TableSchema) -> TableSchema:
     if not isinstance(partition, RangePartition):
         return schema
     low, high = _canonical_bound(partition.low), _canonical_bound(partition.high)
-    return msgspec.structs.replace(schema, partition=RangePartition(low, high, partition.version))
+    return replace(schema, partition=RangePartition(low, high, partition.version))
 
 
 def _canonical_bound(bound: int | float | str) -> int | float | str:

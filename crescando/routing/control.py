@@ -98,6 +98,22 @@ class RenameColumn(msgspec.Struct, frozen=True, array_like=True, tag="rename_col
     name: str
 
 
+class Redefine(msgspec.Struct, frozen=True, array_like=True, tag="redefine"):
+    """Replace and drop table definitions at once, unless one of those tables has changed.
+
+    Attributes
+    ----------
+    tables : tuple of TableSchema
+        New definitions, each with the id and version of the one that it replaces. The columns' ids and
+        types, the keys and the partitioning must be the same; foreign keys follow a new table name.
+    dropped : tuple of (int, int)
+        The id and version of each table to drop.
+    """
+
+    tables: tuple[TableSchema, ...] = ()
+    dropped: tuple[tuple[int, int], ...] = ()
+
+
 class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
     """Begin a ring change: expand, contract, replace or rebalance (RB13 §6.4).
 
@@ -290,7 +306,7 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
 
 
 ColumnMessage = AddColumn | DropColumn | RenameColumn
-CatalogMessage = CreateTable | DropTable | ColumnMessage
+CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine
 LoadMessage = (
     BeginLoad
     | RenewLoad

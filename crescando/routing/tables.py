@@ -44,6 +44,7 @@ from crescando.routing.control import (
     Pin,
     PublishLoad,
     Ready,
+    Redefine,
     RenameColumn,
     SealLoad,
     Suspect,
@@ -406,7 +407,7 @@ class TableConfig:
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():
                 return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
-            case DropTable() | AddColumn() | DropColumn() | RenameColumn():
+            case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
                 catalog = self.catalog.after(body)
                 if is_strict:
                     self._check_ddl(catalog)

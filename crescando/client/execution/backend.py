@@ -116,6 +116,12 @@ class Backend(Protocol):
         """Rename a column; as `add_column`."""
         ...
 
+    def redefine(
+        self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()
+    ) -> Future[Mapping[str, TableSchema]]:
+        """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
+        ...
+
     def catalog(self) -> Mapping[str, TableSchema]:
         """Return the cached catalog. A change replaces the object, so callers can compare identities."""
         ...

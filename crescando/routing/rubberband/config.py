@@ -43,6 +43,7 @@ from crescando.routing.control import (
     Pin,
     PublishLoad,
     Ready,
+    Redefine,
     RenameColumn,
     SealLoad,
     Suspect,
@@ -512,7 +513,7 @@ class Rubberband:
                 membership = membership.expelled(processes)
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
-            case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
+            case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
                 catalog = self.catalog.after(body)
                 loads = self.loads.without_tables(catalog.tables)
                 return self._share_cover(replace(self, catalog=catalog, loads=loads)), frozenset()
