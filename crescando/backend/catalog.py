@@ -103,13 +103,17 @@ class CatalogRequests(ConfigRequests):
     def redefine(self, tables: Sequence[TableSchema], dropped: Sequence[TableSchema] = ()) -> Future[Catalog]:
         """Replace and drop table definitions at once; the result is the catalog afterwards."""
         done: Future[Catalog] = Future()
-
-        def accept(catalog: Catalog, *, is_last: bool) -> bool:
-            resolve(done, catalog)
-            return True
-
+        replaced = {(each.id, each.version): each for each in tables}
         message = Redefine(tuple(tables), tuple((each.id, each.version) for each in dropped))
-        self._change_catalog(message, done, accept)
+
+        def is_redefined(catalog: Catalog, *, is_last: bool) -> bool:
+            versions = {(each.id, each.version): each for each in catalog.values()}
+            is_outdated = any(replaced.get(key, each) != each for key, each in versions.items())
+            if is_last or not (is_outdated or versions.keys() & message.dropped):
+                resolve(done, catalog)
+            return done.done()
+
+        self._change_catalog(message, done, is_redefined)
         return done
 
     def _alter(self, message: ColumnMessage) -> Future[None]:
