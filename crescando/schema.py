@@ -35,13 +35,16 @@ COLUMNS_MAX = 4_096
 CONSTRAINTS_MAX = 256
 """The maximum number of constraints and indexes of a table."""
 
+TABLE_NAME_MAX = 1_024
+"""The maximum number of characters in a table name."""
+
 PARTITION_VERSION = 1
 """The supported version of the partition functions."""
 
 DIGITS_MAX = 18
 """The maximum precision of a decimal, chosen so that every value fits int64."""
 
-_COLUMN_NAME = re.compile(r"[^\x00\ud800-\udfff]+")
+_NAME = re.compile(r"[^\x00\ud800-\udfff]+")
 """Arrow's C interface ends a name at NUL, and a lone surrogate has no UTF-8 form."""
 
 
@@ -185,8 +188,18 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
 
 def check_column_name(name: object) -> None:
     """Raise `SpecError` unless `name` is a valid column name."""
-    if not isinstance(name, str) or not _COLUMN_NAME.fullmatch(name):
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
         raise SpecError(f"column name {name!r} is not a non-empty Unicode string without NUL; rename it")
+
+
+def check_table_name(name: object) -> None:
+    """Raise `SpecError` unless `name` is a valid table name."""
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        raise SpecError(f"table name {name!r:.200} is not a non-empty Unicode string without NUL; rename it")
+    if len(name) > TABLE_NAME_MAX:
+        raise SpecError(
+            f"table name {name[:40]!r}... has {len(name):,} characters; shorten it to {TABLE_NAME_MAX:,}"
+        )
 
 
 class HashPartition(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
@@ -280,7 +293,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     Parameters
     ----------
     name : str
-        The table name, which must be a Python identifier.
+        Any Unicode string of 1 to 1,024 characters without NUL.
     columns : tuple of ColumnDef
         Between 1 and 4,096 columns.
     partition_key : str
@@ -403,8 +416,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         UnknownColumnError
             If a key names a column that does not exist.
         """
-        if not self.name.isidentifier():
-            raise SpecError(f"table name {self.name!r} is not an identifier")
+        check_table_name(self.name)
         if not self.columns:
             raise SpecError(f"table {self.name!r} has no columns")
         if len(self.columns) > COLUMNS_MAX:
