@@ -149,6 +149,17 @@ class Identity(Struct, frozen=True, array_like=True):
     is_always: bool = False
 
 
+class ViewSource(Struct, frozen=True, array_like=True):
+    """A table or view that a view's query names, with the `columns` that it uses and their type names.
+
+    The query sees only these columns, so one that is added later changes neither ``*`` nor any name.
+    """
+
+    table: str
+    columns: tuple[str, ...]
+    types: tuple[str, ...]
+
+
 def quoted(name: str) -> str:
     """Return a name in double quotes, as it appears in a `Check` or an `Index`."""
     return '"' + name.replace('"', '""') + '"'

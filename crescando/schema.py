@@ -7,6 +7,7 @@ functions are implemented in ``crescando.engine.statement.partition``.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Iterable
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -20,6 +21,7 @@ from crescando.constraints import (
     Identity,
     Index,
     Reference,
+    ViewSource,
     with_columns_renamed,
 )
 from crescando.errors import PluginError, SpecError, UnknownColumnError
@@ -320,6 +322,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         Assigned by the catalog: the client that is validating or rewriting the table. Writes wait for it.
     has_rules : bool
         Assigned by the catalog: whether a write must observe more than the column types and the primary key.
+    view_sources : tuple of ViewSource
+        What the query of a view depends on.
     """
 
     name: str
@@ -336,6 +340,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     referenced_by: tuple[Reference, ...] = ()
     locked_by: ProcessId | None = None
     has_rules: bool = False
+    view_sources: tuple[ViewSource, ...] = ()
 
     @property
     def column_names(self) -> tuple[str, ...]:
@@ -481,3 +486,17 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             raise SpecError(f"range bounds {partition!r} do not fit the type {kind.value}")
         if not partition.low < partition.high:  # type: ignore[operator]
             raise SpecError(f"range bounds must be ascending, not {partition!r}")
+
+
+def dependent_views(
+    tables: Iterable[TableSchema], table: str, columns: Collection[str] | None = None
+) -> list[TableSchema]:
+    """Return the views that use a table, or one of its `columns`, directly or through other views."""
+    users: dict[str, list[tuple[TableSchema, ViewSource]]] = {}
+    for view in tables:
+        for source in view.view_sources:
+            users.setdefault(source.table, []).append((view, source))
+    found = [view for view, x in users.pop(table, ()) if columns is None or set(columns) & set(x.columns)]
+    for each in found:
+        found += [view for view, _ in users.pop(each.name, ())]
+    return list({each.name: each for each in found}.values())

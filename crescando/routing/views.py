@@ -1,0 +1,47 @@
+"""The catalog's rules for views, which refer to their tables and columns by name."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.constraints import ViewSource
+from crescando.routing.base import Refusal
+from crescando.schema import TableSchema
+
+
+def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> set[str]:
+    """Check that a change leaves every view its sources, and return the tables that need a new version.
+
+    Those are the tables below each view that is replaced or dropped. A plan that has merged the view is valid
+    for one version of them, so its next read makes the session plan again.
+
+    A source that was not among `before` may be missing, so that a restore can create views in any order.
+    """
+    new, old = {each.name: each for each in tables}, {each.name: each for each in before}
+    for view in tables:
+        for source in view.view_sources:
+            if source.table in old and old[source.table] != new.get(source.table):
+                _check_source(view, source, old[source.table], new.get(source.table))
+    pending = [each for each in before if each.view and new.get(each.name) != each]
+    below: set[str] = set()
+    for each in pending:
+        names = {source.table for source in each.view_sources if source.table in old} - below
+        below |= names
+        pending += [old[name] for name in names]
+    return {name for name in below if not old[name].view}
+
+
+def _check_source(view: TableSchema, source: ViewSource, old: TableSchema, new: TableSchema | None) -> None:
+    subject, fix = f"{'view' if old.view else 'table'} {old.name!r}", "drop that view first"
+    if new is None:
+        raise Refusal(
+            f"{subject} cannot be dropped or renamed, because view {view.name!r} uses it; {fix}, "
+            "or use DROP ... CASCADE"
+        )
+    types = {column.name: column.type.value for column in new.columns}
+    for name, kind in zip(source.columns, source.types, strict=False):
+        if name in old.column_names and types.get(name) != kind:
+            change = "change its type" if name in types else "be dropped or renamed"
+            raise Refusal(
+                f"column {name!r} of {subject} cannot {change}, because view {view.name!r} uses it; {fix}"
+            )
