@@ -1,0 +1,39 @@
+"""The errors that report violated constraints. Values are physical, in the order of the constraint's columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from crescando.constraints import Check, Constraint, ForeignKey, Unique
+from crescando.engine.expressions.python_values import python_value
+from crescando.errors import ConstraintError
+from crescando.schema import TableSchema
+
+_KINDS = {Unique: "unique", Check: "check", ForeignKey: "foreign key"}
+
+
+def violation(
+    schema: TableSchema, constraint: Constraint, values: Sequence[Any], cause: str
+) -> ConstraintError:
+    """Return the error for a constraint of the table `schema`."""
+    kinds = [schema.column(name).type for name in constraint.columns]
+    key = tuple(map(python_value, kinds, values))
+    return ConstraintError(
+        _KINDS[type(constraint)], schema.name, constraint.name, constraint.columns, key, cause
+    )
+
+
+def duplicate(schema: TableSchema, constraint: Unique, values: Sequence[Any]) -> ConstraintError:
+    """Return the error for values that would occur twice."""
+    return violation(schema, constraint, values, "already exists")
+
+
+def dangling(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> ConstraintError:
+    """Return the error for a new row whose referenced row does not exist."""
+    return violation(schema, key, values, f"is not present in table {key.table!r}")
+
+
+def orphaned(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> ConstraintError:
+    """Return the error for a referenced row that would be deleted or changed."""
+    return violation(schema, key, values, f"still references a row of table {key.table!r}")
