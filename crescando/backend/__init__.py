@@ -5,6 +5,7 @@ Entry point: `loop_backend.LoopBackend`. Its methods are grouped by job, one bas
 - `driver`: data operations and their results, and the scheduling that all other requests share.
 - `config`: configuration messages and lookups, including feeds and pins.
 - `catalog`: the cached catalog, and DDL.
+- `sequences`: the values of identity columns.
 - `loads`: the control messages of atomic loads.
 - `out_of_band`: requests to individual processes, which bypass the log.
 - `snapshots`: the pins that transactions read.

@@ -9,17 +9,19 @@ from contextlib import suppress
 from functools import partial
 
 from crescando.backend.loads import LoadRequests
+from crescando.backend.sequences import SequenceRequests
 from crescando.backend.snapshots import SnapshotRequests
 from crescando.client.futures.promise import resolve
 from crescando.errors import ClosedError
 from crescando.routing.control import Leave
 
 
-class LoopBackend(LoadRequests, SnapshotRequests):
+class LoopBackend(LoadRequests, SnapshotRequests, SequenceRequests):
     """One client process on a store's event loop. The base classes provide one kind of request each."""
 
     def close(self, timeout_s: float) -> None:
         """Refuse new work, wait for the rest, and leave the cluster. Work that is still unfinished fails."""
+        self._return_spare_values()
         with self._loop.lock:
             if self._closed:
                 return

@@ -21,6 +21,7 @@ from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ClusterStatus, ProcessStatus
 from crescando.backend.loop_backend import LoopBackend
+from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.store import Store, checked_atomic
@@ -125,6 +126,7 @@ class Cluster(Administration):
         for me in (*names.routers, *names.standby_routers):
             self._routers.start(me)
         self._read_refusal = self._processes.refusal(ReadRounds)
+        self._reserves = Reserves()
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
 
@@ -151,7 +153,7 @@ class Cluster(Administration):
             raise self._disk_error
         core = self._assembly.client(self._loop.call(make), self.routers())
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
-        backend.read_refusal = self._read_refusal
+        backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
         self._backends[core.me] = backend
         return backend
 

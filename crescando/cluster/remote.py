@@ -22,6 +22,7 @@ from crescando.administration.replicas import READ_REPLICA_S, live_replicas, rea
 from crescando.administration.status import ProcessStatus
 from crescando.backend.loop_backend import LoopBackend
 from crescando.backend.reconnecting import ReconnectingBackend
+from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
@@ -121,6 +122,7 @@ class RemoteCluster(Administration):
         super().__init__(self.connect, timeout_s=timeout_s)
         self.on_shutdown: Callable[[], object] | None = None
         self._entries = tuple(entries)
+        self._reserves = Reserves()
         self._backends: dict[object, LoopBackend] = {}
         self._nodes: list[ProcessId] = []
         self._addresses = AddressBook()
@@ -260,7 +262,7 @@ class RemoteCluster(Administration):
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
         backend.read_refusal = self._description.read_refusal
-        backend.timeout_s = self._timeout_s
+        backend.timeout_s, backend.reserves = self._timeout_s, self._reserves
         return backend
 
     def _make_core(self, kind: type[C]) -> C:

@@ -114,6 +114,26 @@ class Redefine(msgspec.Struct, frozen=True, array_like=True, tag="redefine"):
     dropped: tuple[tuple[int, int], ...] = ()
 
 
+class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"):
+    """Set the last reserved value of an identity column; see `sequences`.
+
+    Attributes
+    ----------
+    table, column : int
+        Catalog ids.
+    expected : (int, int) or None
+        If given, the counter's current value and stamp, or zeros if it does not exist. Any others are refused.
+    version : int
+        Unless 0, the table's current version. Any other is refused.
+    """
+
+    table: int
+    column: int
+    last: int
+    expected: tuple[int, int] | None = None
+    version: int = 0
+
+
 class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
     """Begin a ring change: expand, contract, replace or rebalance (RB13 §6.4).
 
@@ -204,17 +224,22 @@ class Winner(NamedTuple):
     n_rows: int
 
 
-class CommitLoad(msgspec.Struct, frozen=True, array_like=True, tag="commit_load"):
-    """Commit the winners' rows and end the load. Inserts with the rule ``fail`` use `SealLoad` instead."""
+class CommitLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="commit_load"):
+    """Commit the winners' rows and end the load. Inserts with the rule ``fail`` use `SealLoad` instead.
+
+    `lock` is the version of the table while the committer has locked it, or 0 without a lock; an older
+    release sends None.
+    """
 
     load: LoadId
     table: int
     job: str
     epoch: int
     winners: tuple[Winner, ...]
+    lock: int | None = None
 
 
-class SealLoad(msgspec.Struct, frozen=True, array_like=True, tag="seal_load"):
+class SealLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="seal_load"):
     """For the rule ``fail``: reserve the winners' keys, and report those that already exist."""
 
     load: LoadId
@@ -222,15 +247,17 @@ class SealLoad(msgspec.Struct, frozen=True, array_like=True, tag="seal_load"):
     job: str
     epoch: int
     winners: tuple[Winner, ...]
+    lock: int | None = None
 
 
-class PublishLoad(msgspec.Struct, frozen=True, array_like=True, tag="publish_load"):
+class PublishLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="publish_load"):
     """Commit the rows of a sealed load and end it."""
 
     load: LoadId
     table: int
     job: str
     epoch: int
+    lock: int | None = None
 
 
 class AbortLoad(msgspec.Struct, frozen=True, array_like=True, tag="abort_load"):
@@ -306,7 +333,7 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
 
 
 ColumnMessage = AddColumn | DropColumn | RenameColumn
-CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine
+CatalogMessage = CreateTable | DropTable | ColumnMessage | Redefine | SetCounter
 LoadMessage = (
     BeginLoad
     | RenewLoad

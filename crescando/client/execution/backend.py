@@ -122,6 +122,24 @@ class Backend(Protocol):
         """Replace and drop table definitions at once; refused if one is no longer at its `version`."""
         ...
 
+    def take_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
+    ) -> Promise[range]:
+        """Move an identity column's counter past the supplied value `beyond`, and reserve `n` values.
+
+        The promise is already done if the store's reserve suffices. It fails with `SchemaChanged` if the
+        column is gone or, with `is_exact`, if the table is found to have a newer version.
+        """
+        ...
+
+    def last_values(self) -> Future[dict[tuple[int, int], int]]:
+        """Fetch the counters of identity columns, by table and column id, less this store's spare values."""
+        ...
+
+    def set_last_value(self, table: int, column: int, last: int) -> Future[None]:
+        """Make an identity column continue after `last`."""
+        ...
+
     def catalog(self) -> Mapping[str, TableSchema]:
         """Return the cached catalog. A change replaces the object, so callers can compare identities."""
         ...

@@ -1,0 +1,278 @@
+"""Reserve the values of identity columns from their counters in the catalog.
+
+A counter advances by compare-and-set, outside any transaction, so a value is never issued twice and inserts
+do not conflict. A store that uses a column often reserves spare values, about as many as it has just used,
+and shares them among its sessions. It returns those that are left after `RESERVE_S`, or when the session that
+reserved them closes. That succeeds unless another store has advanced the counter, and so avoids most gaps.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, cast
+
+from crescando.backend.catalog import CatalogRequests
+from crescando.client.data.constant import INTEGER_RANGE
+from crescando.client.futures.promise import Promise, then
+from crescando.constraints import Identity
+from crescando.errors import ClosedError, RefusedError, StatementError
+from crescando.protocol.requests import SchemaChanged
+from crescando.roles.client.core import Client
+from crescando.routing.control import SetCounter
+from crescando.routing.sequences import find
+from crescando.routing.store import StoreConfig
+from crescando.runtime.loop import LoopThread
+from crescando.schema import ColumnDef, TableSchema
+from crescando.transport.base import Transport
+
+RESERVE_S = 1.0
+"""How long a reserve is used, and thus how long a store may overlook what another does to the counter."""
+
+CALLS_MIN = 32
+"""Requests within two periods from which spare values are reserved."""
+
+SPARE_MAX = 1 << 17
+
+
+@dataclass(slots=True)
+class _Want:
+    """One call of `take_values`."""
+
+    session: SequenceRequests
+    schema: TableSchema
+    column: ColumnDef
+    identity: Identity
+    n: int
+    beyond: int | None
+    is_exact: bool
+    done: Promise[range]
+
+    def values(self, issued: int) -> range:
+        """Return the values that follow `issued` and `beyond`."""
+        step = self.identity.step
+        n_skipped = 0 if self.beyond is None else max(0, (self.beyond - issued) // step)
+        first = issued + (n_skipped + 1) * step
+        return range(first, first + self.n * step, step)
+
+    def room(self, value: int) -> int:
+        """Return how many values of the column's type follow `value`; negative if it is out of range."""
+        step = self.identity.step
+        return (INTEGER_RANGE[self.column.type][step > 0] - value) // step
+
+
+@dataclass(slots=True)
+class _Reserve:
+    """A store's knowledge of one counter. The values after `issued`, up to `last`, are its own."""
+
+    key: tuple[int, int]
+    stamp: int = 0
+    issued: int = 0
+    last: int = 0
+    version: int = 0
+    """The table version for which the values may be issued; 0 once they have expired."""
+    session: SequenceRequests | None = None
+    waiting: list[_Want] | None = None
+    """A list while a message about the counter is in flight."""
+    has_timer: bool = False
+    calls: list[int] = field(default_factory=lambda: [0, 0])
+    used: list[int] = field(default_factory=lambda: [0, 0])
+    """The requests and values of this period and the previous one."""
+
+    @property
+    def expected(self) -> tuple[int, int]:
+        """The counter as `SetCounter` compares it."""
+        return (self.last, self.stamp) if self.stamp else (0, 0)
+
+    def take(self, want: _Want) -> range | None:
+        """Issue values, if the reserve has enough."""
+        values = want.values(self.issued)
+        end = values.stop - values.step
+        if self.version != want.schema.version or (self.last - end) * values.step < 0:
+            return None
+        self.calls[0] += 1
+        self.used[0] += (end - self.issued) // values.step
+        self.issued = end
+        return values
+
+    def proposal(self, want: _Want) -> SetCounter | None:
+        """Return the message that extends the reserve for a request; None if the column is exhausted."""
+        identity = want.identity
+        if not self.stamp:
+            self.issued = self.last = identity.start - identity.step
+        end = want.values(self.issued).stop - identity.step
+        if (room := want.room(end)) < 0 and want.n:
+            return None
+        spare = min(sum(self.used), SPARE_MAX, room // 16) if sum(self.calls) >= CALLS_MIN else 0
+        version = want.schema.version if want.is_exact else 0
+        return SetCounter(*self.key, end + max(0, spare) * identity.step, self.expected, version)
+
+
+class Reserves:
+    """The reserves that the sessions of one store share, by table and column id."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.by_key: dict[tuple[int, int], _Reserve] = {}
+
+
+class SequenceRequests(CatalogRequests):
+    """The backend's methods for identity columns; `Backend` specifies the public ones."""
+
+    def __init__(
+        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
+    ) -> None:
+        self.reserves = Reserves()
+        super().__init__(core, loop, transport, ended)
+
+    def take_values(
+        self, schema: TableSchema, column: ColumnDef, n: int, beyond: int | None, *, is_exact: bool
+    ) -> Promise[range]:
+        assert column.identity is not None
+        want = _Want(self, schema, column, column.identity, n, beyond, is_exact, Promise())
+        self._serve(want)
+        return want.done
+
+    def last_values(self) -> Future[dict[tuple[int, int], int]]:
+        def exact(state: tuple[int, StoreConfig]) -> dict[tuple[int, int], int]:
+            found = {}
+            with self.reserves.lock:
+                for table, column, last, stamp in state[1].catalog.counters:
+                    own = self.reserves.by_key.get((table, column))
+                    found[table, column] = own.issued if own and own.expected == (last, stamp) else last
+            return found
+
+        return then(self.layout(), exact)
+
+    def set_last_value(self, table: int, column: int, last: int) -> Future[None]:
+        def expire(_: None) -> None:
+            with self.reserves.lock:
+                if reserve := self.reserves.by_key.get((table, column)):
+                    reserve.version = 0
+
+        return then(self.order(SetCounter(table, column, last)), expire)
+
+    def _serve(self, want: _Want) -> None:
+        key = want.schema.id, want.column.id
+        with self.reserves.lock:
+            reserve = self.reserves.by_key.get(key) or self.reserves.by_key.setdefault(key, _Reserve(key))
+            if reserve.waiting is not None:
+                reserve.waiting.append(want)
+                return
+            if (values := reserve.take(want)) is None:
+                message = reserve.proposal(want)
+                reserve.waiting, reserve.version = [], 0
+        if values is not None:
+            want.done.set_result(values)
+        elif message is None:
+            # The counter may have been restarted since it was last seen.
+            name, kind = f"{want.column.name!r} of table {want.schema.name!r}", want.column.type.value
+            error = StatementError(
+                f"identity column {name} has no more values of type {kind}; widen its type or restart it"
+            )
+            self._look_up(reserve, want, error)
+        else:
+            _when_done(partial(self.order, message), partial(self._on_set, reserve, want, message))
+
+    def _on_set(self, reserve: _Reserve, want: _Want, message: SetCounter, reply: Future[None]) -> None:
+        error = reply.exception()
+        if isinstance(error, RefusedError):
+            self._look_up(reserve, want, error)
+            return
+        if error is not None:
+            self._resume(reserve, want, error)
+            return
+        with self.reserves.lock:
+            reserve.stamp, reserve.last, reserve.session = reserve.stamp + 1, message.last, self
+            reserve.version = want.schema.version
+            values = reserve.take(want)
+            needs_timer, reserve.has_timer = not reserve.has_timer, True
+        if needs_timer:
+            self._start_period(reserve)
+        assert values is not None
+        self._resume(reserve, want, values)
+
+    def _look_up(self, reserve: _Reserve, want: _Want, error: BaseException) -> None:
+        """Fetch the counter and try again if it has changed; otherwise `error` stands."""
+
+        def on_config(reply: Future[tuple[int, StoreConfig]]) -> None:
+            if (failure := reply.exception()) is not None:
+                self._resume(reserve, want, failure)
+                return
+            catalog = reply.result()[1].catalog
+            table, counter = catalog.by_id(want.schema.id), find(catalog.counters, *reserve.key)
+            column = None if table is None else table.column_by_id(want.column.id)
+            stamp, last = (0, 0) if counter is None else (counter.stamp, counter.last)
+            with self.reserves.lock:
+                if is_changed := (last, stamp) != reserve.expected:
+                    reserve.stamp, reserve.issued, reserve.last = stamp, last, last
+            is_newer = want.is_exact and table is not None and table.version != want.schema.version
+            if column is None or column.identity is None or is_newer:
+                self._resume(reserve, want, SchemaChanged(f"table {want.schema.name!r} has changed"))
+            else:
+                self._resume(reserve, want, None if is_changed else error)
+
+        _when_done(self.layout, on_config)
+
+    def _resume(self, reserve: _Reserve, want: _Want | None, outcome: range | BaseException | None) -> None:
+        """End an exchange about a counter, and serve those that waited; without an outcome, `want` too."""
+        with self.reserves.lock:
+            waiting, reserve.waiting = reserve.waiting or [], None
+        if want is not None:
+            if outcome is None:
+                waiting.insert(0, want)
+            elif isinstance(outcome, range):
+                want.done.set_result(outcome)
+            else:
+                want.done.set_exception(cast("Exception", outcome))
+        for each in waiting:
+            each.session._serve(each)
+
+    def _start_period(self, reserve: _Reserve) -> None:
+        def end() -> None:
+            with self.reserves.lock:
+                is_active = reserve.has_timer = reserve.calls[0] > 0
+                reserve.calls, reserve.used = [0, reserve.calls[0]], [0, reserve.used[0]]
+            (reserve.session or self)._return_spare(reserve)
+            if is_active:
+                self._start_period(reserve)
+
+        with suppress(ClosedError):
+            self.call_later(RESERVE_S, end)
+
+    def _return_spare(self, reserve: _Reserve) -> None:
+        with self.reserves.lock:
+            reserve.version = 0
+            if reserve.waiting is not None or reserve.issued == reserve.last:
+                return
+            reserve.waiting = []
+
+        def on_reply(reply: Future[None]) -> None:
+            with self.reserves.lock:
+                if reply.exception() is None:
+                    reserve.stamp, reserve.last = reserve.stamp + 1, reserve.issued
+                else:
+                    reserve.issued = reserve.last
+            self._resume(reserve, None, None)
+
+        _when_done(partial(self.order, SetCounter(*reserve.key, reserve.issued, reserve.expected)), on_reply)
+
+    def _return_spare_values(self) -> None:
+        """Return what this session has reserved, before it closes."""
+        for reserve in list(self.reserves.by_key.values()):
+            if reserve.session is self:
+                self._return_spare(reserve)
+
+
+def _when_done(start: Callable[[], Future[Any]], callback: Callable[[Future[Any]], None]) -> None:
+    """Start a request and call back with its future, which has failed if the session is closed."""
+    try:
+        reply = start()
+    except ClosedError as error:
+        reply = Future()
+        reply.set_exception(error)
+    reply.add_done_callback(callback)

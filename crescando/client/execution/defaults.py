@@ -1,0 +1,162 @@
+"""The values of omitted columns: defaults, which the client evaluates, and identity values."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from functools import lru_cache
+
+import numpy as np
+
+from crescando.client.data.columns import column_from_list, null_column, take
+from crescando.client.data.constant import INTEGER_RANGE
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.expressions.parser import parse_where
+from crescando.client.futures.waiting import Steps
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column
+from crescando.errors import CrescandoError, NotSupportedError, SpecError, TypeMismatchError
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+_ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
+
+_SQLITE_NOW = re.compile(r"(?i)[\s(]*date(time)?\s*\(\s*'now'\s*\)[\s)]*")
+
+
+def check_default(column: ColumnDef) -> None:
+    """Raise `SpecError` unless a column's default or identity yields values of its type."""
+    identity, subject = column.identity, f"column {column.name!r}"
+    if identity is None:
+        try:
+            if column.default:
+                _default(column, current_time())
+        except CrescandoError as error:
+            raise SpecError(f"the default of {subject}, {column.default:.200}, is invalid: {error}") from None
+        return
+    if column.default:
+        raise SpecError(f"{subject} has both a default and an identity; remove one")
+    if not column.type.is_integer:
+        raise SpecError(f"identity {subject} must have an integer type, not {column.type.value}")
+    low, high = INTEGER_RANGE[column.type]
+    if not identity.step or not all(
+        type(x) is int and low <= x <= high for x in (identity.start, identity.step)
+    ):
+        raise SpecError(
+            f"the start and step of identity {subject} must fit {column.type.value}, and the step cannot be 0"
+        )
+
+
+def default_expression(column: ColumnDef) -> Expr:
+    """Return the expression that ``SET column = DEFAULT`` assigns."""
+    if column.identity is not None:
+        raise NotSupportedError(f"identity column {column.name!r} cannot be set to DEFAULT; insert a new row")
+    return _parsed(column.default, column.type)[0]
+
+
+def default_column(column: ColumnDef, n: int, now: dt.datetime | None = None) -> Column:
+    """Return `n` copies of a column's default at the time `now`, or NULLs, which must then be allowed."""
+    one = _default(column, now or current_time())
+    return take(one, np.zeros(n, np.int64)) if one.valid is None else null_column(column, n)
+
+
+def _default(column: ColumnDef, now: dt.datetime) -> Column:
+    expression, constant = _parsed(column.default, column.type)
+    return _evaluated(expression, column.type, now) if constant is None else constant
+
+
+@lru_cache(maxsize=4096)
+def _parsed(default: str, kind: DataType) -> tuple[Expr, Column | None]:
+    """Return a default as an expression of type `kind` and, unless it depends on the time, its value."""
+    if found := _SQLITE_NOW.fullmatch(default):
+        default = "date_trunc('second', now())" if found[1] else "current_date"
+    expression = parse_where(default or "NULL")
+    if _reads_clock(expression):
+        return expression.cast(kind), None
+    try:
+        value = _evaluated(expression, kind, None)
+    except TypeMismatchError:
+        # Schemas often quote numbers and write booleans as integers.
+        value = _evaluated(expression.cast(kind), kind, None)
+    return Literal(python_values(value)[0]), value
+
+
+def _reads_clock(expression: Expr) -> bool:
+    if isinstance(expression, ColumnName | Placeholder):
+        raise SpecError("it cannot refer to columns or parameters; write strings in single quotes")
+    if isinstance(expression, InList):
+        return _reads_clock(expression.term)
+    if not isinstance(expression, Call):
+        return False
+    return True in [
+        *map(_reads_clock, expression.args),
+        expression.op in ("current_timestamp", "current_date"),
+    ]
+
+
+def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None) -> Column:
+    if isinstance(expression, Literal):
+        return column_from_list([expression.value], ColumnDef("default", kind))
+    computed = RowEvaluator([""], _ONE_ROW, "DEFAULT", {NOW.key: now}).compute(expression)
+    return column_from_list(python_values(computed), ColumnDef("default", kind))
+
+
+def with_identity(
+    backend: Backend, schema: TableSchema, column: ColumnDef, values: Column, *, is_exact: bool = False
+) -> Steps[Column]:
+    """Return the values of an identity column with a new one for each NULL; the counter passes the others.
+
+    See `Backend.take_values` for `is_exact`.
+    """
+    assert column.identity is not None
+    valid = values.valid
+    supplied = values.values if valid is None else values.values[valid]
+    beyond = int(supplied.max() if column.identity.step > 0 else supplied.min()) if len(supplied) else None
+    if not len(values):
+        return values
+    reserved = backend.take_values(schema, column, len(values) - len(supplied), beyond, is_exact=is_exact)
+    yield reserved
+    new = reserved.result()
+    if valid is None:
+        return values
+    filled = values.values.copy()
+    if new:
+        filled[~valid] = new.start + np.arange(len(new)) * new.step
+    return Column(column.type, filled)
+
+
+def generated_column(backend: Backend, schema: TableSchema, column: ColumnDef, n: int) -> Steps[Column]:
+    """Return `n` new values of an identity column."""
+    return with_identity(backend, schema, column, placeholders(column, n))
+
+
+def placeholders(column: ColumnDef, n: int) -> Column:
+    """Return `n` NULLs, even if the column is NOT NULL."""
+    return Column(column.type, np.zeros(n, PHYSICAL[column.type]), np.zeros(n, np.bool_))
+
+
+def next_value(backend: Backend, schema: TableSchema, column: ColumnDef) -> Steps[int]:
+    """Return the value with which an identity column continues."""
+    assert column.identity is not None
+    yield (fetched := backend.last_values())
+    last = fetched.result().get((schema.id, column.id))
+    return column.identity.start if last is None else last + column.identity.step
+
+
+def restart(
+    backend: Backend, schema: TableSchema, column: ColumnDef, value: int | None = None
+) -> Steps[None]:
+    """Make an identity column continue with `value`, by default its start."""
+    if column.identity is None:
+        raise SpecError(f"column {column.name!r} of table {schema.name!r} is not an identity column")
+    last = (column.identity.start if value is None else value) - column.identity.step
+    low, high = INTEGER_RANGE[column.type]
+    if not (low <= last <= high or (low <= last + column.identity.step <= high and abs(last) < 1 << 63)):
+        raise SpecError(
+            f"identity column {column.name!r} is {column.type.value} and cannot restart at {value}"
+        )
+    yield (done := backend.set_last_value(schema.id, column.id, last))
+    done.result()

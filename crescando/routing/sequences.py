@@ -1,0 +1,58 @@
+"""The counters of identity columns, which the catalog holds beside the schemas.
+
+Advancing a counter therefore changes no table's version and invalidates no plan. A column has no counter
+until its first value is reserved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from crescando.routing.base import Refusal
+from crescando.routing.control import SetCounter
+from crescando.schema import TableSchema
+
+
+class Counter(NamedTuple):
+    """The last value reserved for a column, by catalog ids. `stamp` counts its changes."""
+
+    table: int
+    column: int
+    last: int
+    stamp: int = 1
+
+
+def after_set(
+    counters: tuple[Counter, ...], message: SetCounter, table: TableSchema | None
+) -> tuple[Counter, ...]:
+    """Return the counters, sorted, after a message for `table`; raise `Refusal` if it is outdated."""
+    key = message.table, message.column
+    column = None if table is None else table.column_by_id(message.column)
+    if (
+        table is None
+        or column is None
+        or column.identity is None
+        or message.version not in (0, table.version)
+    ):
+        raise Refusal("the table of the identity column was altered or dropped; retry")
+    if not -(1 << 63) <= message.last < 1 << 63:
+        raise Refusal(f"the counter of column {column.name!r} must fit int64")
+    old = find(counters, *key)
+    last, stamp = (0, 0) if old is None else (old.last, old.stamp)
+    if message.expected not in (None, (last, stamp)):
+        raise Refusal(f"the counter of column {column.name!r} was changed by another client; retry")
+    return tuple(
+        sorted([*(each for each in counters if each is not old), Counter(*key, message.last, stamp + 1)])
+    )
+
+
+def find(counters: Iterable[Counter], table: int, column: int) -> Counter | None:
+    """Return the counter of a column, if it has one."""
+    return next((each for each in counters if each.table == table and each.column == column), None)
+
+
+def surviving(counters: tuple[Counter, ...], tables: Iterable[TableSchema]) -> tuple[Counter, ...]:
+    """Return the counters whose columns still are identity columns of `tables`."""
+    columns = {(table.id, column.id) for table in tables for column in table.columns if column.identity}
+    return tuple(each for each in counters if (each.table, each.column) in columns)
