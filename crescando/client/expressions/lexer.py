@@ -34,16 +34,24 @@ COMPARISONS = frozenset({"=", "==", "<>", "!=", "<", "<=", ">", ">="})
 
 SPACE = r"(?:[\s\ufeff]++|--[^\r\n]*+|/\*(?:[^*]++|\*(?!/))*+\*/)"
 STRING = r"'(?:[^']++|'')*+'"
-QUOTED = r'"(?:[^"]++|"")++"'
+ESCAPED = r"[Ee]'(?:[^'\\]++|\\[\s\S]|'')*+'"
+DOLLAR_TAG = r"\$(?:[^\W\d]\w*+)?\$"
+# A subscript or a list of constants is an error, not a name.
+BRACKETED = r"""(?<![\w)\]"])\[(?![-+0-9\s,.:]*+\]|\s*+['?])[^\][\r\n]++\]"""
+QUOTED = rf'(?:"(?:[^"]++|"")++"|`(?:[^`]++|``)++`|{BRACKETED})'
 NUMBER = r"(?>(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?![\w.])"
 TYPED = rf"(?i:x|(?:date|timestamp|timestamptz)\s*+){STRING}"
 PARAMETER = r"(?:[?$][1-9][0-9]{0,6}|\?|:[^\W\d]\w*+)(?![0-9])"
 
 _TOKEN = re.compile(
-    rf"{SPACE}*+(?:(?P<string>{STRING})|(?P<quoted>{QUOTED})|(?P<number>{NUMBER})|(?P<typed>{TYPED})"
+    rf"{SPACE}*+(?:(?P<string>[Nn]?{STRING}|{ESCAPED}|(?P<tag>{DOLLAR_TAG})[\s\S]*?(?P=tag))"
+    rf"|(?P<quoted>{QUOTED})|(?P<number>{NUMBER})|(?P<typed>{TYPED})"
     rf"|(?P<parameter>{PARAMETER})|(?P<word>[^\W\d]\w*)|(?P<end>(?:;{SPACE}*+)*+\Z)"
-    r"|(?P<operator>(?!/\*|//|<<|>>|->)(?:<>|<=|>=|==|!=|\|\||::|[-+*/%=<>(),.]))|(?P<other>/\*|//|<<|>>|->|.))"
+    r"|(?P<operator>(?!/\*|//|<<|>>|->)(?:<>|<=|>=|==|!=|\|\||::|[-+*/%=<>(),.]))"
+    rf"|(?P<other>/\*|//|<<|>>|->|{DOLLAR_TAG}|.))"
 )
+_ESCAPE = re.compile(rb"''|\\([0-7]{1,3}|x[0-9A-Fa-f]{1,2}|u[0-9A-Fa-f]{4}|U[0-9A-Fa-f]{8}|.)", re.DOTALL)
+_CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
 
 _WORDS = {"null": None, "true": True, "false": False}
 _PROBLEMS = {
@@ -51,8 +59,8 @@ _PROBLEMS = {
     "'": "the string literal has no closing quote",
     '"': "the quoted name is empty or has no closing quote",
     "/*": "the comment has no closing */",
-    "`": 'backticks are not supported; quote names as "name"',
-    "[": 'brackets are not supported; quote names as "name", and write lists as (a, b)',
+    "`": "the quoted name is empty or has no closing backtick",
+    "[": "arrays and subscripts are not supported; write a list as (a, b)",
     **dict.fromkeys("$@:?", "write a parameter as ?, :name or $1"),
     **dict.fromkeys("0123456789", "the number is malformed"),
     **{op: f"the operator {op} is not supported" for op in ("<<", ">>", "->", "^", "#")},
@@ -107,7 +115,10 @@ class Lexer:
                 return
             token = Token(kind, found[kind], found.start(kind))
             if kind == "other":
-                raise SqlError(_PROBLEMS.get(token.text, f"unexpected {token.text!r}"), text, token.start)
+                if not self._keeps(token):
+                    raise syntax_error(text, token)
+            elif kind == "string" and token.text[0] in "Ee":
+                self._value(token.text, token.start)  # Reports an invalid escape with its position.
             if len(self.tokens) >= self.tokens_max:
                 raise self._too_many_tokens(token)
             self.tokens.append(token)
@@ -115,6 +126,10 @@ class Lexer:
                 self.values[token.start] = self._value(token.text, token.start)
             depth += (token.text == "(") - (token.text == ")")
             at = self._read_constants(token, depth, found.end())
+
+    def _keeps(self, token: Token) -> bool:
+        """Return whether a token of the kind ``other`` is left for the parser to report."""
+        return False
 
     def _too_many_tokens(self, token: Token) -> SqlError:
         """Return the error for the first token above `tokens_max`."""
@@ -133,6 +148,8 @@ class Lexer:
         try:
             if text[0] == "'":
                 return text[1:-1].replace("''", "'")
+            if text[0] in "NnEe" and text[1] == "'":
+                return unquoted(Token("string", text, at))
             if text[0] in "?:$":
                 return self._parameter(text)
             if text[-1] == "'":
@@ -179,11 +196,40 @@ def unquoted(token: Token) -> str:
     """Return a token's string without its quotes."""
     if token.kind not in ("string", "quoted"):
         return token.text
-    return token.text[1:-1].replace(2 * token.text[0], token.text[0])
+    text = token.text[1:] if token.text[0] in "Nn" else token.text
+    if text[0] in "Ee":
+        return unescaped(text[2:-1], is_quoted=True)
+    if text[0] == "$":
+        width = text.index("$", 1) + 1
+        return text[width:-width]
+    return text[1:-1].replace(2 * text[-1], text[-1])
+
+
+def unescaped(body: str, *, is_quoted: bool = False) -> str:
+    """Resolve the backslash escapes of PostgreSQL, and with `is_quoted` doubled quotes too."""
+
+    def replacement(found: re.Match[bytes]) -> bytes:
+        code = found[1]
+        if code is None:
+            return b"'" if is_quoted else found[0]
+        if code[:1] in b"01234567":
+            return bytes([int(code, 8)])
+        if len(code) == 1:
+            return _CONTROLS.get(code, code)
+        return bytes([int(code[1:], 16)]) if code[:1] == b"x" else chr(int(code[1:], 16)).encode()
+
+    try:
+        return _ESCAPE.sub(replacement, body.encode()).decode()
+    except (ValueError, OverflowError):
+        raise StatementError("the escapes in the string do not form valid Unicode") from None
 
 
 def syntax_error(text: str, token: Token, hint: str = "") -> SqlError:
     """Return the error for an unexpected token."""
+    if token.kind == "other":
+        is_tag = len(token.text) > 1 and token.text[0] == "$"
+        problem = f"the string has no closing {token.text[:40]}" if is_tag else f"unexpected {token.text!r}"
+        return SqlError(_PROBLEMS.get(token.text, problem), text, token.start)
     where = "at the end of the statement" if token.kind == "end" else f"at or near {token.text[:40]!r}"
     return SqlError(f"syntax error {where}" + (hint and f": {hint}"), text, token.start)
 

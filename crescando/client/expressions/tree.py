@@ -67,7 +67,7 @@ class Parsed:
     """The positions or names of the parameters."""
     is_explain: bool = False
     ddl: list[Token] | None = None
-    """The tokens of CREATE, DROP or ALTER, up to the AS of a query."""
+    """The tokens of a DDL or utility statement, up to the AS of CREATE TABLE AS."""
     locks: bool = False
     """Whether it had FOR UPDATE or FOR SHARE, which are removed from the tree."""
 

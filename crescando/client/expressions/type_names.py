@@ -1,4 +1,4 @@
-"""Maps SQL type names to `DataType` and back. Lengths, as in VARCHAR(20), are accepted and ignored."""
+"""Maps SQL type names to `DataType` and back. Lengths, as in VARCHAR(20), are recorded but not enforced."""
 
 from __future__ import annotations
 
@@ -10,24 +10,34 @@ _SPELLINGS = {
     "bool": "boolean",
     "int8": "tinyint",
     "int16": "smallint int2",
-    "int32": "integer int int4",
+    "int32": "integer int int4 mediumint",
     "int64": "bigint",
     "decimal": "decimal numeric dec",
     "float32": "real float4",
     "float64": "double float float8",
-    "string": "text varchar char character nchar nvarchar clob uuid",
+    "string": "text varchar char character bpchar nchar nvarchar ntext clob uuid mediumtext longtext",
     "date": "date",
     "timestamp": "timestamp timestamptz",
     "timestamp_ntz": "timestamp_ntz datetime",
-    "bytes": "blob bytea binary varbinary",
+    "bytes": "blob bytea binary varbinary mediumblob longblob",
 }
 """The SQL spellings of each type, the usual one first. A type's own name is accepted too."""
 
 _TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
+_DECLARED = {
+    **{word: word for word in ("varchar", "char", "nchar", "nvarchar", "uuid")},
+    **dict.fromkeys(("character", "bpchar"), "char"),
+}
+"""The spellings that are recorded even without a length."""
 
 
 def read_type(cursor: TokenCursor) -> DataType:
     """Consume a type name with its arguments."""
+    return read_declared_type(cursor)[0]
+
+
+def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
+    """Like `read_type`, but also return the value of `ColumnDef.declared`."""
     token = cursor.peek()
     word = token.text.lower()
     if token.kind != "word":
@@ -35,7 +45,11 @@ def read_type(cursor: TokenCursor) -> DataType:
     if word not in _TYPES:
         known = ", ".join(_SPELLINGS)
         raise cursor.unsupported(f"the type {word.upper()}", f"the types are {known}")
-    if not any(map(cursor.accept, ("double precision", "character varying", "char varying"))):
+    if cursor.accept("character varying") or cursor.accept("char varying"):
+        word = "varchar"
+    elif cursor.accept("blob sub_type text"):
+        word = "text"
+    elif not cursor.accept("double precision"):
         cursor.take()
     name, sizes = _TYPES[word], list[int]()
     while cursor.accept(",") if sizes else not cursor.accept("( )") and cursor.accept("("):
@@ -48,10 +62,14 @@ def read_type(cursor: TokenCursor) -> DataType:
         name = "timestamp_ntz"
     if len(sizes) > (2 if name == "decimal" else 1):
         raise SqlError(f"the type {word.upper()} has too many arguments", cursor.text, token.start)
+    declared = _DECLARED.get(word, "")
+    if sizes and name in ("string", "bytes"):
+        declared = f"{declared or word}({sizes[0]})"
     try:
-        return DataType.decimal(*(sizes or (DIGITS_MAX, 3))) if name == "decimal" else DataType(name)
+        kind = DataType.decimal(*(sizes or (DIGITS_MAX, 3))) if name == "decimal" else DataType(name)
     except SpecError as error:
         raise SqlError(str(error), cursor.text, token.start) from None
+    return kind, declared
 
 
 def type_name(kind: DataType) -> str:

@@ -22,8 +22,8 @@ _PART = re.compile(
     rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
     r"|(?P<start>(?:where|set|join)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
     r"|(?P<nested>select\b)|(?P<source>from\b)"
-    r"|(?P<refused>(?:filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
-    rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{STRING}|"[^"]*+"',
+    r"|(?P<refused>(?:filter|over|case)\b|e'|--|/\*|[?$]|(?<!:):(?!:))"
+    rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{STRING}|"[^"]*+"|`[^`]*+`|\[[^\][]*+\]',
     re.IGNORECASE,
 )
 

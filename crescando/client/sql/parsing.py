@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Token, TokenCursor
-from crescando.client.expressions.tree import UNRESERVED, Parsed, TreeBuilder
+from crescando.client.expressions.lexer import Token, TokenCursor, syntax_error, unquoted
+from crescando.client.expressions.tree import UNRESERVED, Node, Parsed, TreeBuilder
 from crescando.client.sql.tokens import Scanner, is_complete, split_statements
 from crescando.errors import SqlError
 
-__all__ = ["Parsed", "is_complete", "parse", "quote_name", "split_statements"]
+__all__ = ["SCHEMAS", "Parsed", "is_complete", "parse", "quote_name", "split_statements"]
 
 # fmt: off
 _OTHER_STATEMENTS = {
     **dict.fromkeys((
-        "analyze", "attach", "call", "checkpoint", "comment", "detach", "execute", "export",
-        "grant", "import", "install", "load", "lock", "pragma", "prepare", "reindex", "reset", "revoke",
-        "set", "use", "vacuum",
+        "attach", "call", "checkpoint", "detach", "do", "execute", "export", "grant", "import", "install",
+        "load", "lock", "prepare", "reset", "revoke", "use",
     ), ""),
     **dict.fromkeys(
         ("begin", "start", "commit", "end", "rollback", "savepoint", "release"),
@@ -25,9 +26,12 @@ _OTHER_STATEMENTS = {
     "show": "use store.tables(), or .tables in the shell",
     "copy": "use crescando load or crescando export",
     "merge": "use INSERT ... ON CONFLICT",
-    "truncate": "use DELETE FROM",
 }
+_DDL = ("create", "drop", "alter", "truncate", "comment", "analyze", "vacuum", "reindex", "set", "pragma")
 # fmt: on
+
+SCHEMAS = ("public", "main")
+"""The names of the only schema, in PostgreSQL and in SQLite."""
 
 
 def parse(text: str) -> Parsed:
@@ -46,14 +50,17 @@ def parse(text: str) -> Parsed:
         raise SqlError("the statement is empty")
     is_explain = cursor.accept("explain query plan") or cursor.accept("explain")
     option = cursor.peek(cursor.peek().text == "(")
-    if is_explain and option.is_word("analyze", "verbose", "format", "create", "drop", "alter"):
+    if is_explain and option.is_word("verbose", "format", *_DDL):
         raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
     first = cursor.peek().text.lower()
     if first in _OTHER_STATEMENTS:
         raise cursor.unsupported(first.upper(), _OTHER_STATEMENTS[first])
-    if first in ("create", "drop", "alter"):
-        if not cursor.accept("create table") or not _skip_to_query(cursor):
+    if first in _DDL:
+        is_table = cursor.accept("create table") or cursor.accept("create unlogged table")
+        if not is_table or not _skip_to_query(cursor):
             return Parsed(text, None, keys, ddl=scanner.tokens)
+        if stray := next((each for each in scanner.tokens if each.kind == "other"), None):
+            raise syntax_error(text, stray)
         ddl = [*scanner.tokens[: cursor.at - 1], Token("end", "", cursor.peek(-1).start)]
         first = cursor.peek().text.lower()
     writes = () if ddl else ("insert", "replace", "update", "delete")
@@ -66,12 +73,30 @@ def parse(text: str) -> Parsed:
     tree, locks = TreeBuilder(scanner, tokens, is_statement=True).tree(), False
     for node in list(tree.walk()) if any(token.is_word("for") for token in tokens) else ():
         locks |= bool(node.args.pop("locks", None))
+    if any(unquoted(a).lower() in SCHEMAS for a, b in pairwise(tokens) if b.text == "."):
+        _remove_schemas(tree)
     return Parsed(text, tree, keys, is_explain, ddl, locks)
+
+
+def _remove_schemas(tree: Node) -> None:
+    nodes = list(tree.walk())
+    for node in nodes:
+        if node.key not in ("table", "column") or node.db.lower() not in SCHEMAS or node.catalog:
+            continue
+        # Without its schema, the name could refer to a WITH query; such a name remains, and is refused.
+        is_hidden = node.key == "table" and any(
+            each.key == "cte"
+            and each.alias.lower() == node.name.lower()
+            and (each.parent.args.get("recursive") or not any(inner is node for inner in each.walk()))
+            for each in nodes
+        )
+        if not is_hidden:
+            node.set("db", None)
 
 
 def quote_name(name: str) -> str:
     """Return a table or column name as SQL, in double quotes unless it is a plain word."""
-    is_keyword = name.lower() in (*RESERVED, *UNRESERVED, "constraint", "if", "column")
+    is_keyword = name.lower() in (*RESERVED, *UNRESERVED, "constraint", "if", "column", "only")
     is_plain = name.isascii() and name.isidentifier() and not is_keyword
     return name if is_plain else '"' + name.replace('"', '""') + '"'
 
@@ -80,6 +105,8 @@ def _skip_to_query(cursor: TokenCursor) -> bool:
     depth = 0
     while (token := cursor.take()).kind != "end":
         depth += (token.text == "(") - (token.text == ")")
+        if token.text == ";":
+            return False
         if depth == 0 and token.is_word("as"):
             return True
     return False

@@ -7,6 +7,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from crescando.client.expressions.lexer import (
+    BRACKETED,
+    DOLLAR_TAG,
+    ESCAPED,
     NUMBER,
     PARAMETER,
     SPACE,
@@ -18,7 +21,7 @@ from crescando.client.expressions.lexer import (
 )
 from crescando.errors import SqlError
 
-__all__ = ["LENGTH_MAX", "TOKENS_MAX", "Scanner", "TokenCursor", "is_complete", "split_statements"]
+__all__ = ["LENGTH_MAX", "OPAQUE", "TOKENS_MAX", "Scanner", "TokenCursor", "is_complete", "split_statements"]
 
 LENGTH_MAX = 16 << 20
 """Characters of one statement; more raise `SqlError`."""
@@ -26,13 +29,30 @@ LENGTH_MAX = 16 << 20
 TOKENS_MAX = 100_000
 """Tokens of one statement; more raise `SqlError`. INSERT rows of constants and parameters do not count."""
 
-_CELL = re.compile(rf"[-+]?{NUMBER}|{STRING}|{PARAMETER}|(?i:null|true|false)|{TYPED}")
+_CELL = re.compile(rf"[-+]?{NUMBER}|[Nn]?{STRING}|{ESCAPED}|{PARAMETER}|(?i:null|true|false)|{TYPED}")
 _ROW = re.compile(rf"\s*+(,?)\s*+\(\s*+(?:{_CELL.pattern})(?:\s*+,\s*+(?:{_CELL.pattern}))*+\s*+\)")
-_SCRIPT = re.compile(rf"""{SPACE}*+(;|'[^']*+'?|"[^"]*+"?|/\*.*|[^;'"/-]++|.|\Z)""", re.DOTALL)
+
+OPAQUE = (
+    rf"""(?<!\w){ESCAPED}|'[^']*+'?|"[^"]*+"?|`[^`]*+`?|{BRACKETED}"""
+    rf"|(?<!\w)(?P<tag>{DOLLAR_TAG})[\s\S]*?(?:(?P=tag)|\Z)"
+)
+"""Matches a string or a quoted name in a script; one that is not closed extends to the end."""
+
+_SCRIPT = re.compile(rf"""{SPACE}*+(;|{OPAQUE}|/\*.*|(?:[^;'"`[$/Ee-]++|[Ee](?!'))++|.|\Z)""", re.DOTALL)
+_ROUTINE = re.compile(
+    r"create\s++(?:(?:or\s++replace|temp|temporary|constraint|definer\s*+=\s*+\S++)\s++)*+"
+    r"(?:trigger|procedure|function|rule)\b",
+    re.IGNORECASE,
+)
+_BLOCK = re.compile(
+    r"(?P<open>\(|(?<![\w.])(?:begin|case)\b)"
+    r"|(?P<close>\)|(?<![\w.])end\b(?!\s++(?:if|loop|while|repeat)\b)(?:\s++case\b)?)",
+    re.IGNORECASE,
+)
 
 
 def split_statements(script: str) -> list[str]:
-    """Split a script at semicolons outside quotes and comments, omitting empty statements."""
+    """Split a script at semicolons outside quotes, comments and routine bodies, omitting empty statements."""
     return [statement for statement, _ in _statements(script) if statement]
 
 
@@ -43,13 +63,18 @@ def is_complete(script: str) -> bool:
 
 
 def _statements(script: str) -> Iterator[tuple[str, bool]]:
-    start = None
+    start, is_routine, depth = None, False, 0
     for found in _SCRIPT.finditer(script):
-        if found[1] == ";":
+        if found[1] == ";" and depth <= 0:
             yield "" if start is None else script[start : found.start()].rstrip(), True
-            start = None
+            start, is_routine, depth = None, False, 0
         elif start is None and found[1]:
             start = found.start(1)
+            is_routine = bool(_ROUTINE.match(script, start))
+        # The body of a trigger or procedure has semicolons between BEGIN and END.
+        if is_routine and not re.match(OPAQUE, found[1]):
+            marks = _BLOCK.finditer(script, found.start(1), found.end())
+            depth += sum(1 if mark["open"] else -1 for mark in marks)
     if start is not None:
         yield script[start:].rstrip(), False
 
@@ -71,6 +96,11 @@ class Scanner(Lexer):
             for token in self.tokens:
                 if token.kind == "quoted" and "\0" in token.text:
                     raise SqlError("the quoted name contains NUL", text, token.start)
+
+    def _keeps(self, token: Token) -> bool:
+        # A trigger or function is refused by name, whatever the syntax of its body.
+        is_unclosed = token.text in ("'", '"', "`", "/*") or (len(token.text) > 1 and token.text[0] == "$")
+        return not is_unclosed and bool(self.tokens) and self.tokens[0].is_word("create", "drop", "alter")
 
     def _too_many_tokens(self, token: Token) -> SqlError:
         problem = f"the statement has more than {TOKENS_MAX:,} tokens; pass a long list as IN ?"

@@ -1,0 +1,168 @@
+"""CREATE TABLE."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from msgspec import structs
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.data.constant import to_stored
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import ColumnName, resolve
+from crescando.client.expressions.lexer import number, unquoted
+from crescando.client.sql.ddl import changes
+from crescando.client.sql.ddl.columns import Column, read_column
+from crescando.client.sql.ddl.constraints import is_table_constraint, read_table_constraint
+from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.insert import InsertPlan
+from crescando.client.sql.parsing import parse
+from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan
+from crescando.client.sql.running import StatementRun
+from crescando.client.sql.select import plan_query
+from crescando.constraints import Unique, quoted
+from crescando.errors import CrescandoError, RefusedError, RowsRejectedError
+from crescando.schema import ColumnDef, HashPartition, RangePartition, TableSchema
+
+_MYSQL_OPTIONS = ("engine", "charset", "character set", "row_format", "comment")
+
+
+class CreateTable(SqlPlan):
+    """With AS, it runs the query, creates the table and then inserts the rows."""
+
+    is_write = True
+
+    def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
+        super().__init__(context)
+        self._context = context
+        self._may_exist = cursor.accept("if not exists")
+        self._table = cursor.object_name()
+        self._columns: list[Column] = []
+        self._changes: list[changes.Change] = []
+        self._partition_key: ColumnName | None = None
+        self._bounds: list[Any] = []
+        if cursor.peek().text == "(":
+            cursor.enclosed(lambda: self._element(cursor))
+        elif cursor.peek().is_word("partition", "like") and not cursor.peek(1).is_word("by"):
+            raise cursor.unexpected()
+        elif context.parsed.tree is None:
+            raise cursor.error("expected a list of columns, or AS SELECT")
+        while self._accept_option(cursor):
+            cursor.accept(",")
+
+    def _element(self, cursor: DdlCursor) -> None:
+        if cursor.peek().is_word("like"):
+            raise cursor.unsupported("LIKE", "list the columns")
+        if is_table_constraint(cursor):
+            self._changes.append(read_table_constraint(cursor))
+        else:
+            self._columns.append(read_column(cursor))
+            self._changes += self._columns[-1].constraints
+
+    def _accept_option(self, cursor: DdlCursor) -> bool:
+        cursor.accept("default")
+        if self._partition_key is None and cursor.accept("partition by"):
+            self._partition(cursor)
+        elif cursor.accept_any(*_MYSQL_OPTIONS):
+            cursor.accept("=")
+            if cursor.peek().kind not in ("word", "string"):
+                raise cursor.error("expected the option's value")
+            cursor.take()
+        elif cursor.accept("auto_increment"):
+            cursor.accept("=")
+            start = cursor.integer()
+            self._changes.append(lambda schema, _: _starting_at(schema, start))
+        else:
+            is_ignored = cursor.accept_any("without rowid", "without oids", "strict", "using heap")
+            return bool(is_ignored) or cursor.accept_storage_option() or cursor.accept_collation()
+        return True
+
+    def _partition(self, cursor: DdlCursor) -> None:
+        is_range = cursor.accept("range")
+        if not is_range and not cursor.accept("hash"):
+            raise cursor.unsupported(f"PARTITION BY {cursor.peek().text.upper()}", "use HASH or RANGE")
+        cursor.expect("(")
+        self._partition_key = cursor.name()
+        cursor.expect(")")
+        for word in ("from", "to") if is_range else ():
+            cursor.expect(word)
+            sign = "-" * cursor.accept("-")
+            if cursor.peek().kind != "number" and (sign or cursor.peek().kind != "string"):
+                raise cursor.error("expected a number or a string")
+            token = cursor.take()
+            bound = unquoted(token) if token.kind == "string" else number(sign + token.text)
+            self._bounds.append(float(bound) if isinstance(bound, float) else bound)
+
+    def _schema(self, name: str, answer: Answer | None, catalog: Catalog) -> TableSchema:
+        schema = TableSchema(name, (), "")
+        for column in self._columns:
+            schema = column.added_to(schema)
+        if answer is not None and not self._columns:
+            schema = TableSchema(name, tuple(map(ColumnDef, answer.names, answer.types)), "")
+        schema.validate()
+        if self._partition_key is not None:
+            key = changes.find_column(schema, self._partition_key)
+            bounds: list[Any] = [to_stored(x, key.type) if isinstance(x, str) else x for x in self._bounds]
+            schema = structs.replace(
+                changes.with_column_changed(schema, self._partition_key, nullable=False),
+                partition_key=key.name,
+                partition=RangePartition(*bounds) if bounds else HashPartition(),
+            )
+        schema = changes.applied(self._changes, schema, catalog)
+        # As in PostgreSQL, UNIQUE on the primary key adds nothing; here it would slow every write.
+        implied = Unique(schema.primary_key)
+        schema = structs.replace(schema, constraints=tuple(x for x in schema.constraints if x != implied))
+        schema.validate()
+        return schema
+
+    def run(self, run: StatementRun, params: Params) -> None:
+        self.values(params)
+        run.dispatcher.before_ddl(None)
+        context = replace(self._context, catalog=run.catalog())
+        name, answer = resolve(self._table, tuple(context.catalog)), None
+        if name in context.catalog:
+            if self._may_exist:
+                return
+            raise RefusedError(f"a table named {name!r} already exists")
+        if context.parsed.tree is not None:
+            answer = plan_query(context, context.parsed.tree).run(run, params)
+        run.check()
+        creation = run.dispatcher.backend.create_table(self._schema(name, answer, context.catalog))
+        try:
+            # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
+            (run if answer is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
+        except RefusedError:
+            if self._may_exist and name in run.catalog():
+                return
+            raise
+        if answer is not None:
+            _fill(run, name, answer)
+
+
+def _starting_at(schema: TableSchema, start: int) -> TableSchema:
+    for column in schema.columns:
+        if column.identity is not None:
+            identity = structs.replace(column.identity, start=start)
+            schema = changes.with_identity(schema, ColumnName(column.name), identity)
+    return schema
+
+
+def _fill(run: StatementRun, table: str, answer: Answer) -> None:
+    """Insert the rows of CREATE TABLE AS; drop the table if that fails."""
+    try:
+        parsed = parse(f"INSERT INTO {quoted(table)} SELECT NULL")
+        insert = InsertPlan(
+            PlanContext(run.dispatcher.home, parsed, run.dispatcher.backend.catalog()), parsed.tree
+        )
+        insert.write(run, ParamValues(dict.fromkeys(insert.subqueries.plans, answer)))
+    except BaseException as error:
+        with suppress(CrescandoError):
+            StatementRun(run.dispatcher, run.dispatcher.timeout_s).wait(
+                run.dispatcher.backend.drop_table(table)
+            )
+            if isinstance(error, RowsRejectedError):
+                error = RefusedError(f"table {table!r} was not created: {error.cause} {error.key!r}")
+        raise error from None

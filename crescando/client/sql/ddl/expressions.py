@@ -1,0 +1,105 @@
+"""Converts the expressions of DEFAULT, CHECK and indexes to the SQL that the catalog stores.
+
+Dumps use spellings that have a standard equivalent, such as ``datetime('now')`` and ``= ANY (ARRAY[...])``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from crescando.client.expressions.expression import ColumnName, Identifier, resolve
+from crescando.client.expressions.lexer import NESTING_MAX, STRING, Token, unquoted
+from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.tokens import Scanner
+from crescando.constraints import Identity, quoted
+from crescando.schema import TableSchema
+
+_CAST = r"(?:::[a-z_ ]++(?:\([0-9, ]*+\))?)"
+_NOW = r"(?:now\(\)|current_timestamp)"
+_CLOCKS = {
+    "current_date": re.compile(rf"date\('now'\)|\('now'{_CAST}\)::date|curdate\(\)"),
+    "current_timestamp": re.compile(
+        r"(?:current_timestamp|localtimestamp)(?:\([0-6]?\))?|(?:transaction|statement|clock)_timestamp\(\)"
+        rf"|datetime\('now'\)|timezone\('utc'{_CAST}?, ?{_NOW}\)|{_NOW} at time zone 'utc'{_CAST}?"
+    ),
+}
+_NEXTVAL = re.compile(rf"(?:pg_catalog\.)?nextval\(\(?{STRING}{_CAST}?\)?{_CAST}?\)")
+_NULL = re.compile(rf"null{_CAST}*")
+_LIKES = {"~~": "LIKE", "!~~": "NOT LIKE", "~~*": "ILIKE", "!~~*": "NOT ILIKE"}
+
+
+def default_of(cursor: DdlCursor, tokens: list[Token]) -> str | Identity:
+    """Return the SQL of a default, which is empty for NULL; or the identity that replaces a sequence."""
+    sql = cursor.sql(_without_parentheses(tokens))
+    folded = sql.lower()
+    if _NEXTVAL.fullmatch(folded):
+        return Identity()
+    if _NULL.fullmatch(folded):
+        return ""
+    return next((name.upper() for name, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)
+
+
+def check_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
+    """Return the SQL of a predicate, with IN and LIKE in place of the forms that pg_dump writes for them."""
+    tokens, result, at = _without_parentheses(tokens), list[Token](), 0
+    while at < len(tokens):
+        token = tokens[at]
+        like = next((x for x in reversed(_LIKES) if cursor.text.startswith(x, token.start)), "")
+        if like:
+            result.append(Token("word", _LIKES[like], token.start))
+            at += len(like)
+        elif (listed := _array_comparison(tokens, at)) is not None:
+            result += listed
+            at = _closing(tokens, at + 2) + 1
+        else:
+            result.append(token)
+            at += 1
+    # The offsets of the new tokens do not show where spaces are needed.
+    return cursor.sql(result) if result == tokens else " ".join(cursor.sql([each]) for each in result)
+
+
+def with_names_quoted(sql: str, schema: TableSchema) -> str:
+    """Put the exact names of the columns in an index's expression in double quotes."""
+    tokens, parts, copied = Scanner(sql).tokens, [], 0
+    for at, token in enumerate(tokens[:-1]):
+        is_other = tokens[at + 1].text == "(" or tokens[at - 1].text.lower() in ("::", "as", "collate")
+        if token.kind not in ("word", "quoted") or is_other:
+            continue
+        name = (Identifier if token.kind == "word" else ColumnName)(unquoted(token))
+        if (found := resolve(name, schema.column_names)) in schema.column_names or token.kind == "quoted":
+            parts += sql[copied : token.start], quoted(schema.column(found).name)
+            copied = token.start + len(token.text)
+    return "".join([*parts, sql[copied:]])
+
+
+def _array_comparison(tokens: list[Token], at: int) -> list[Token] | None:
+    """Return ``IN (a, b)`` if ``= ANY ((ARRAY[a, b])::type[])`` begins here; likewise for ``<> ALL``."""
+    words = [each.text.lower() for each in tokens[at : at + 6]]
+    operator = {("=", "any"): "IN", ("<>", "all"): "NOT IN"}.get(tuple(words[:2]))
+    if operator is None or words[2:5] not in (["(", "array", "["], ["(", "(", "array"]):
+        return None
+    opening = at + words.index("array") + 1
+    items, start = tokens[opening + 1 : _closing(tokens, opening)], tokens[at].start
+    return [
+        Token("word", operator, start),
+        Token("operator", "(", start),
+        *items,
+        Token("operator", ")", start),
+    ]
+
+
+def _closing(tokens: Sequence[Token], opening: int) -> int:
+    depth = 0
+    for at in range(opening, len(tokens)):
+        depth += (tokens[at].text in ("(", "[")) - (tokens[at].text in (")", "]"))
+        if depth == 0:
+            return at
+    return len(tokens)
+
+
+def _without_parentheses(tokens: list[Token]) -> list[Token]:
+    for _ in range(NESTING_MAX):
+        if len(tokens) > 2 and tokens[0].text == "(" and _closing(tokens, 0) == len(tokens) - 1:
+            tokens = tokens[1:-1]
+    return tokens
