@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from crescando.schema import TableSchema
+
 CUT = -3
 """Replaces the shape index of a call whose parameters are a `FeedCut`."""
 
@@ -27,6 +29,11 @@ class Changed(msgspec.Struct, frozen=True, array_like=True, tag="changed"):
     """Signals a change since the client's last cut. It is only a hint, and may be lost."""
 
     table: int
+
+
+def row_layout(schema: TableSchema) -> tuple[object, ...]:
+    """Return what the rows of a feed depend on. A feed continues across versions for which it is equal."""
+    return schema.id, [(column.id, column.name, column.type.value) for column in schema.columns]
 
 
 encode_cut = msgspec.msgpack.Encoder().encode

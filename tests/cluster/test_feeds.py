@@ -8,10 +8,12 @@ from collections import Counter
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 import crescando
 from crescando import errors
 from crescando.client.feeds import subscription
+from crescando.constraints import Index
 from crescando.engine.scan.write import capture
 from crescando.spec import ClusterSpec, StorageLimits
 from tests.scale import scaled
@@ -221,6 +223,37 @@ def test_capture_ends_with_the_last_lease(store):
     time.sleep(1.6)
     store.sql("DELETE FROM t")
     assert store.table("t").subscribe(after=token).poll(WAIT_S).is_snapshot
+
+
+def redefine(store, **changes):
+    backend = store.session("other")._dispatcher.backend
+    backend.refresh_catalog().result()
+    backend.redefine([replace(backend.catalog()["t"], **changes)]).result()
+
+
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_a_new_version_with_the_same_columns_continues_feeds_and_tokens(engine):
+    with crescando.open(engine=engine) as store:
+        mirror = Mirror(filled(store), "n > 0", keep="all")
+        mirror.catch_up()
+        token = mirror.feed.token
+        for n in range(3):
+            store.sql("UPDATE t SET n = n + 1")
+            redefine(store, indexes=(Index(f"i{n}", ('"n"',)),))
+        mirror.catch_up()
+        assert [batch.is_snapshot for batch in mirror.batches] == [True, False, False, False]
+        resumed = store.session("late").table("t").subscribe("n > 0", after=token).poll(WAIT_S)
+        assert (resumed.is_snapshot, resumed.upserts.rows()) == (False, [(1, 4, "a"), (2, 5, None)])
+
+
+def test_a_column_change_that_is_undone_still_leads_to_a_snapshot(store):
+    with store.table("t").subscribe() as feed:
+        token = next(feed).token
+    store.sql("DELETE FROM t WHERE id = 1")
+    store.sql("ALTER TABLE t ADD COLUMN more INT")
+    store.sql("ALTER TABLE t DROP COLUMN more")
+    batch = store.table("t").subscribe(after=token).poll(WAIT_S)
+    assert (batch.is_snapshot, batch.upserts.rows()) == (True, [(2, 2, None)])
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from crescando.engine.changes import key_numbers
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
+from crescando.protocol.feeds import row_layout
 from crescando.protocol.requests import Request, ResultPage
 from crescando.schema import DataType, TableSchema
 from crescando.types import Position
@@ -123,12 +124,13 @@ class Subscription:
         return self.keeps_all or not self.schema.primary_key
 
     def update_prefix(self) -> None:
-        """Compute the token prefix, which identifies the table, its schema and the predicate."""
-        described = self.request.shape.encode() + msgspec.msgpack.encode(self.request.parameters)
+        """Compute the token prefix, which identifies the table, its columns and the predicate."""
+        described = msgspec.structs.replace(self.request.shape, schema_version=0).encode()
+        described += msgspec.msgpack.encode((row_layout(self.schema), self.request.parameters))
         self._prefix = blake2b(described, digest_size=8).hexdigest()
 
     def resume(self, token: str) -> None:
-        """Resume after a token. A token of another table, schema or predicate leads to a snapshot."""
+        """Resume after a token. A token for another table, columns or predicate leads to a snapshot."""
         try:
             prefix, lease, position = token.split(":")
             resumed = int(position), bytes.fromhex(lease)

@@ -30,7 +30,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
-from crescando.protocol.feeds import FeedCut, encode_cut
+from crescando.protocol.feeds import FeedCut, encode_cut, row_layout
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
@@ -154,6 +154,8 @@ class Tap:
         catalog = self._dispatcher.backend.catalog()
         if (schema := catalog.get(self._table)) is None:
             raise UnknownTableError(self._table, tuple(catalog))
+        if schema.view:
+            raise StatementError(f"{self._table!r} is a view, which has no feed; subscribe to its tables")
         yield from self._renew(schema, members, is_full)
         self._rebind([each for each in members if each.request.schema is not schema], schema)
         yield from self._snapshots([x for x in members if x.wants_snapshot and not (x.lease or x.error)])
@@ -187,10 +189,11 @@ class Tap:
         for each in members:
             if each.schema == schema:
                 continue
-            with self.lock:
-                each.resync()
-            if not each.wants_snapshot:
-                continue  # Its unread batches still have the old schema.
+            if row_layout(each.schema) != row_layout(schema):
+                with self.lock:
+                    each.resync()
+                if not each.wants_snapshot:
+                    continue  # Its unread batches still have the old columns.
             try:
                 each.request, self._groups = each.bind(schema), None
                 each.update_prefix()
@@ -224,10 +227,13 @@ class Tap:
         try:
             outcome: ReadOutcome = pending.result()
         except SchemaChanged:
-            self._renew_at_s = 0.0
-            with self.lock:
-                for each in members:
-                    each.resync()
+            yield self._dispatcher.backend.refresh_catalog()
+            # Under a newer schema, the next round decides whether the changes are still usable.
+            if self._dispatcher.backend.catalog().get(self._table) == schema:
+                self._renew_at_s = 0.0
+                with self.lock:
+                    for each in members:
+                        each.resync()
             raise
         began_s, self._expects_signal = time.monotonic(), True
         parts = [Events(page.columns) for page in outcome.pages if len(page)]

@@ -234,7 +234,8 @@ class Storage:
         if self.follower.is_joined:
             self.transfers.begin(self.config)
             self.staging.begin(self.config)
-        self.feeds.schemas.update((schema.id, schema) for schema in self.tables)
+        for schema in self.tables:
+            self.feeds.alter(schema.id, schema, -1)
         for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
 
@@ -544,7 +545,7 @@ class Storage:
         after = {table.id: table for table in self.tables}
         for table in sorted(before.keys() | after.keys()):
             if before.get(table) != after.get(table):
-                self.waiting.put(TableChange(before.get(table), after.get(table)), at, 0)
+                self.waiting.put(TableChange(before.get(table), after.get(table), at), at, 0)
             if previous is not None and table not in before and isinstance(self.config, TableConfig):
                 submit_config(self.multicast, self.me, self.config.confirmation(table))
         self.transfers.on_config(self.config, at, self._now_s)

@@ -19,7 +19,7 @@ import numpy as np
 from crescando.engine.base import CapabilityError, Engine, Failed, Results, Rows, TransferChunk
 from crescando.engine.changes import ChangeCapture, Events
 from crescando.engine.statement.shape import Column
-from crescando.protocol.feeds import FeedCut
+from crescando.protocol.feeds import FeedCut, row_layout
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.change_log import ChangeLog, Floors
 from crescando.routing.control import Follow
@@ -116,6 +116,8 @@ class Feeds:
         self.signals: list[tuple[ProcessId, int]] = []
         self.n_readers = self.lag = 0
         self._limits = limits
+        # The version and log position at which each table last changed its `row_layout`.
+        self._layout_since: dict[int, tuple[int, int]] = {}
         self._now_s = self._measure_at_s = 0.0
         self._position = -1
         self._refusal = ""
@@ -153,8 +155,8 @@ class Feeds:
         """Log the changes that an engine has captured."""
         for captured in cast("ChangeCapture", engine).take_changes():
             each = self.followed.get(captured.table)
-            if each is None or each.log.schema.version != captured.version:
-                continue  # A shadow engine replays writes that precede a schema change.
+            if each is None or not self._is_current(captured.table, captured.version):
+                continue  # A shadow engine replays writes that precede a change of the columns.
             if captured.events is None:
                 each.log.clear(captured.position)
             else:
@@ -188,22 +190,31 @@ class Feeds:
             each.log.clear(step.position)
             self._signal(each)
 
-    def alter(self, table: int, schema: TableSchema | None) -> None:
-        """Note that a table was created, altered or dropped. Cuts for an old schema then fail."""
-        each = self.followed.get(table)
+    def alter(self, table: int, schema: TableSchema | None, position: int) -> None:
+        """Note that a table was created, altered or dropped. A change of its columns discards its events."""
+        each, old = self.followed.get(table), self.schemas.pop(table, None)
         if each is not None:
-            each.log.clear(-1)
-            each.log.schema = schema or each.log.schema
             self._signal(each)
         if schema is None:
-            self.schemas.pop(table, None)
             self.followed.pop(table, None)
-        else:
-            self.schemas[table] = schema
+            self._layout_since.pop(table, None)
+            return
+        self.schemas[table] = schema
+        if each is not None:
+            each.log.schema = schema
+        if old is None or row_layout(old) != row_layout(schema):
+            self._layout_since[table] = schema.version, position
+            if each is not None:
+                each.log.clear(position)
+
+    def _is_current(self, table: int, version: int) -> bool:
+        """Return whether the rows of a schema version have the table's present columns."""
+        return self._layout_since[table][0] <= version <= self.schemas[table].version
 
     def _follow(self, table: int, start: int) -> _Followed:
         if table not in self.followed:
             self.followed[table] = _Followed(ChangeLog(self.schemas[table], start))
+            self.followed[table].log.clear(self._layout_since[table][1])
         return self.followed[table]
 
     def _answer(self, step: ReadCut) -> Iterator[Results]:
@@ -211,7 +222,7 @@ class Feeds:
         if (
             each is None
             or each.leases.get(cut.lease, -1.0) < self._now_s
-            or each.log.schema.version != cut.version
+            or not self._is_current(step.table, cut.version)
             or not max((at for _, at in each.log.floors(step.scope)), default=-1) <= cut.after < step.position
         ):
             kind, reason = ("unsupported", self._refusal) if self._refusal else ("schema", GAP)
@@ -258,7 +269,7 @@ class Feeds:
             each.add_lease(lease, self._now_s + left_s, self._now_s)
         each.keeps_all_until_s = max(each.keeps_all_until_s, self._now_s + history.keeps_all_s)
         each.log.set_floors(history.floors)
-        if chunk.columns and chunk.version == each.log.schema.version:
+        if chunk.columns and self._is_current(chunk.table, chunk.version):
             self._append(each, Events(chunk.columns))
         self.capture(engine)
 

@@ -46,6 +46,7 @@ class TableChange:
 
     before: TableSchema | None
     after: TableSchema | None
+    position: int = -1
 
     def apply(self, engine: Engine) -> None:
         """Create, drop or alter the table."""
@@ -305,7 +306,7 @@ class TransferWorker:
             case TableChange():
                 step.apply(engine)
                 if schema := step.after or step.before:
-                    self.feeds.alter(schema.id, step.after)
+                    self.feeds.alter(schema.id, step.after, step.position)
                 self._record(_ReplayEntry(step))
             case SetRanges():
                 self._set_ranges(step, engine)
