@@ -22,6 +22,9 @@ class CloseReason(NamedTuple):
     is_permanent: bool = False
 
 
+REFUSED = "refused by the peer"
+"""Precedes the reason with which a peer has refused the handshake."""
+
 PEER_CLOSED = CloseReason("the peer closed the connection")
 
 CLOSED_IN_HANDSHAKE = CloseReason(

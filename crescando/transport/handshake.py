@@ -17,8 +17,11 @@ from crescando.registry import Plugin
 from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
-PROTOCOL = 2
+PROTOCOL = 3
 """Version of the message protocol; peers with different versions refuse each other."""
+
+OTHER_PROTOCOL = "received protocol version"
+"""The start of that refusal's reason, in every release."""
 
 CLUSTER = "crescando"
 """The default cluster name."""
@@ -191,8 +194,8 @@ def decode_handshake(kind: type[W], body: bytes) -> W:
             version = _VERSION_DECODER.decode(body).protocol
             if version != PROTOCOL:
                 raise RemoteProtocolError(
-                    f"received protocol version {version}, expected {PROTOCOL}; run the same crescando "
-                    "version on both sides"
+                    f"{OTHER_PROTOCOL} {version}, expected {PROTOCOL}; run the same crescando version on "
+                    "both sides"
                 )
         message = _DECODERS[kind].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:

@@ -28,7 +28,7 @@ from crescando.registry import Plugin
 from crescando.transport.admission import HALF_OPEN_DIVISOR, ConnectionLimiter, HalfOpenLimiter, files_max
 from crescando.transport.audit import Audit
 from crescando.transport.base import Codec, Decode, Endpoint, NetworkTransport
-from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, CloseReason, error_message
+from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, REFUSED, CloseReason, error_message
 from crescando.transport.connection import StreamConnection
 from crescando.transport.credentials import PROTOCOL_NAME, Credentials
 from crescando.transport.framing import Body, FrameKind
@@ -535,7 +535,7 @@ class SocketTransport(NetworkTransport):
             self._dials[link.dialled].link = link.pair = None
         reason = refusal.reason[:REASON_CHARACTERS_MAX]
         shown = reason if reason.isprintable() else ascii(reason)
-        link.connection.close(f"refused by the peer: {shown}", is_permanent=refusal.is_permanent)
+        link.connection.close(f"{REFUSED}: {shown}", is_permanent=refusal.is_permanent)
 
     def _on_confirm(self, link: SocketLink, pair: Pair) -> None:
         del self._welcomed[pair]

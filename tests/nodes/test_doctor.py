@@ -51,6 +51,20 @@ def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
     assert "8 of 9" in rest.text
 
 
+def test_a_node_of_another_protocol_is_reported_instead_of_its_port(file: ClusterFile, monkeypatch) -> None:
+    # As the released versions word it.
+    refusal = "refused by the peer: received protocol version 3, expected 2; run the same crescando version"
+    replies = {seat.node: "no response" for seat in file.seats} | {"s2": refusal}
+    monkeypatch.setattr(health, "describe_all", lambda *_: replies)
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", file.seat("s2").port))
+        taken.listen()
+        (fault,) = [finding for finding in run_checks(file, client="admin") if finding.grade == "fault"]
+    assert fault.what == "versions"
+    assert fault.text.startswith("s2 at")
+    assert "version 3, expected 2" in fault.text
+
+
 def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
     path = tmp_path / "cluster.toml"
     path.write_text(

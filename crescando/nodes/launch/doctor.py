@@ -31,7 +31,9 @@ from crescando.nodes.launch.run_directory import RUN_ROOT
 from crescando.nodes.monitor.endpoints import missing_package
 from crescando.nodes.monitor.health import Health, NodeHealth, fetch_health
 from crescando.nodes.monitor.inspection import VERSION
+from crescando.transport.causes import REFUSED
 from crescando.transport.credentials import FileCredentials
+from crescando.transport.handshake import OTHER_PROTOCOL
 from crescando.warming import VARIABLE, compiling
 
 Grade = Literal["good", "warning", "fault"]
@@ -238,7 +240,11 @@ def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
     if paths := tuple(sorted({*set_aside_here(file), *reported})):
         yield CheckResult("stored data", "warning", describe_set_aside(paths), HINT)
     if health is None or not any(node.described for node in health.nodes):
-        yield from _check_ports(file)
+        # A node that refuses this client is running, so its port is rightly in use.
+        refusing = [node for node in (health.nodes if health else ()) if REFUSED in node.fault]
+        yield from (_node_fault(file, node) for node in refusing)
+        if not refusing:
+            yield from _check_ports(file)
         return
     for problem in health.problems:
         grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
@@ -247,8 +253,7 @@ def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
         if node.is_removed:
             yield CheckResult("nodes", "good", f"{node.entry.node} was removed from the cluster")
         elif node.fault:
-            where = f"{node.entry.node} at {node.entry.address}"
-            yield CheckResult("nodes", "fault", f"{where} {node.fault}", _node_hint(file, node))
+            yield _node_fault(file, node)
     yield from _check_versions_and_clocks(health)
     if health.config is not None and health.config.failed:
         failed = ", ".join(map(str, sorted(health.config.failed)))
@@ -272,7 +277,21 @@ def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
     return tuple(paths)
 
 
+def _node_fault(file: ClusterFile, node: NodeHealth) -> CheckResult:
+    where = f"{node.entry.node} at {node.entry.address}"
+    if OTHER_PROTOCOL in node.fault:
+        return CheckResult(
+            "versions",
+            "fault",
+            f"{where} runs a release of crescando with another protocol ({node.fault.partition(': ')[2]})",
+            f"install the same release on every host (this one has {VERSION}); see the upgrade guide",
+        )
+    return CheckResult("nodes", "fault", f"{where} {node.fault}", _node_hint(file, node))
+
+
 def _node_hint(file: ClusterFile, node: NodeHealth) -> str:
+    if REFUSED in node.fault:
+        return "check that this host has the cluster file and the certificates of the running cluster"
     if node.described is None:
         own = RUN_ROOT / file.name / f"{node.entry.node}.log"
         log = f"check {own}" if own.exists() else "check its log"
