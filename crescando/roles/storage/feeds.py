@@ -202,7 +202,9 @@ class Feeds:
         self.schemas[table] = schema
         if each is not None:
             each.log.schema = schema
-        if old is None or row_layout(old) != row_layout(schema):
+        if old is None:  # A joining process receives the earlier events with its ranges.
+            self._layout_since[table] = schema.version, -1
+        elif row_layout(old) != row_layout(schema):
             self._layout_since[table] = schema.version, position
             if each is not None:
                 each.log.clear(position)
