@@ -49,6 +49,9 @@ AT_COMMIT = -2
 NAMELESS = "~"
 """The prefix of generated job names, which are never reused."""
 
+HIDDEN = "crescando$copy$"
+"""The prefix of the name of a hidden table, which is filled to replace a table. That table's id follows."""
+
 
 class LoadId(NamedTuple):
     """The unique identifier of a load: the sender and number of the message that began it."""

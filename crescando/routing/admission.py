@@ -67,7 +67,7 @@ def check_control(
         case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
-            catalog.after(body)
+            catalog.after(body, sender)
         case Pin():
             _check_pin(sender, body, catalog)
         case Sync():

@@ -5,6 +5,8 @@ Invariants:
 - Table ids, and column ids within a table, are never reused, because a statement may have been bound against
   an older catalog.
 - Every change of a table's definition increments its version.
+- A locked table keeps its version until its owner's `Redefine` unlocks or drops it, or the owner is gone.
+- A hidden table exists only while the table that it is to replace is locked, and has the same column ids.
 - Equal catalogs encode to equal bytes.
 - An invalid change raises `Refusal`.
 """
@@ -12,12 +14,14 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
+from itertools import count, pairwise
 
 import msgspec
 from msgspec.structs import replace
 
-from crescando.errors import CrescandoError, UnknownTableError
+from crescando.errors import LOCKED, OUTDATED, CrescandoError, RefusedError, UnknownTableError
+from crescando.references import is_stored_alike, linked, retargeted, with_names
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AddColumn,
@@ -28,11 +32,10 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
 )
-from crescando.routing.references import linked, retargeted, with_names
+from crescando.routing.loads import Loads
+from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, RangePartition, TableSchema
-
-OUTDATED = "a table was altered or dropped by another statement; retry"
-"""The refusal of a `Redefine` that was prepared for other versions."""
+from crescando.types import HIDDEN, ProcessId
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
@@ -61,25 +64,76 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             return Refusal(f"table was dropped (id {table_id})")
         return Refusal(f"no table has the id {table_id}")
 
-    def after(self, message: CatalogMessage) -> Catalog:
+    def original(self, table: TableSchema) -> TableSchema:
+        """Return the table that a hidden one is to replace; any other table is its own original."""
+        if not table.name.startswith(HIDDEN):
+            return table
+        return next((each for each in self.tables if _copy_name(each) == table.name), table)
+
+    def visible(self, table: TableSchema) -> TableSchema:
+        """Return a table as plug-ins see it: a hidden one has the name of its original."""
+        return replace(table, name=self.original(table).name)
+
+    def successors(self, after: Catalog) -> dict[int, int]:
+        """Map the id of each table that its hidden copy has replaced in `after` to the id of that copy."""
+        copies = (each for each in self.tables if each.name.startswith(HIDDEN))
+        return {
+            self.original(copy).id: copy.id
+            for copy in copies
+            if (now := after.by_id(copy.id)) and now.name != copy.name
+        }
+
+    def after(self, message: CatalogMessage, sender: ProcessId | None = None) -> Catalog:
         """Return the catalog after a DDL message.
 
-        Raises `Refusal` if a name is taken or unknown, or the resulting schema is invalid.
+        Raises `Refusal` if a name is taken or unknown, a table is locked, or the resulting schema is invalid.
         """
+        released: set[int] = set()
         match message:
             case CreateTable(schema):
-                return self._changed([*self.tables, _canonical(schema.with_ids(self.next_table))])
+                tables = [*self.tables, self._created(schema, sender)]
             case DropTable(name):
                 dropped = self._require(name)
-                return self._changed([each for each in self.tables if each is not dropped])
+                tables = [each for each in self.tables if each is not dropped]
             case AddColumn(name):
-                return self._with_column(self._require(name), message)
+                tables = self._with_column(self._require(name), message)
             case DropColumn(name):
-                return self._without_column(self._require(name), message)
+                tables = self._without_column(self._require(name), message)
             case RenameColumn(name):
-                return self._renamed(self._require(name), message)
+                tables = self._renamed(self._require(name), message)
             case Redefine():
-                return self._redefined(message)
+                tables = self._redefined(message, sender)
+                released = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
+        after = self._changed(tables)
+        for each in self.tables:
+            if each.locked_by and each.id not in released and after.by_id(each.id) != each:
+                raise _locked(each)
+        return after
+
+    def among(self, members: Container[ProcessId]) -> Catalog:
+        """Return the catalog without the locks and hidden tables of processes that are not members."""
+        tables = [
+            replace(each, locked_by=None) if each.locked_by and each.locked_by not in members else each
+            for each in self.tables
+        ]
+        return self if tuple(_without_abandoned(tables)) == self.tables else self._changed(tables)
+
+    def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
+        schema = _canonical(replace(schema, locked_by=None))
+        if not schema.name.startswith(HIDDEN):
+            return schema.with_ids(self.next_table)
+        original = self.original(schema)
+        if original.locked_by is None or original.locked_by != sender:
+            raise _reserved(schema)
+        return replace(self._numbered(schema, original), id=self.next_table, version=1)
+
+    def _numbered(self, new: TableSchema, old: TableSchema) -> TableSchema:
+        """Assign ids to the columns that a definition adds to the table `old`."""
+        unused = count(self.next_columns[self.tables.index(old)])
+        columns = tuple(x if old.column_by_id(x.id) else replace(x, id=next(unused)) for x in new.columns)
+        if any(left.id >= right.id for left, right in pairwise(columns)):
+            raise Refusal(f"the columns of table {old.name!r} cannot be reordered; new ones come last")
+        return replace(new, columns=columns)
 
     def _require(self, name: str) -> TableSchema:
         try:
@@ -87,7 +141,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         except UnknownTableError as error:
             raise Refusal(str(error)) from error
 
-    def _with_column(self, table: TableSchema, message: AddColumn) -> Catalog:
+    def _with_column(self, table: TableSchema, message: AddColumn) -> list[TableSchema]:
         """Append a column under the table's next column id; it must be nullable."""
         _check_unused(table, message.column.name)
         if not message.column.nullable:
@@ -95,9 +149,9 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 f"column {message.column.name!r} must be nullable, since existing rows have no value for it"
             )
         column = replace(message.column, id=self.next_columns[self.tables.index(table)])
-        return self._changed(self._replacing(replace(table, columns=(*table.columns, column))))
+        return self._replacing(replace(table, columns=(*table.columns, column)))
 
-    def _without_column(self, table: TableSchema, message: DropColumn) -> Catalog:
+    def _without_column(self, table: TableSchema, message: DropColumn) -> list[TableSchema]:
         if message.column in table.key_columns:
             raise Refusal(
                 f"column {message.column!r} is part of a key of table {table.name!r} and cannot be dropped"
@@ -113,28 +167,40 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             constraints=tuple(each for each in table.constraints if dropped.name not in each.columns),
             indexes=tuple(each for each in table.indexes if dropped.name not in each.columns),
         )
-        return self._changed(self._replacing(changed))
+        return self._replacing(changed)
 
-    def _renamed(self, table: TableSchema, message: RenameColumn) -> Catalog:
+    def _renamed(self, table: TableSchema, message: RenameColumn) -> list[TableSchema]:
         old = _column(table, message.column)
         _check_unused(table, message.name)
-        tables = self._replacing(table.renamed(old.name, message.name))
-        return self._changed(
-            [retargeted(x, table.name, table.name, {old.name: message.name}) for x in tables]
-        )
+        new = table.renamed(old.name, message.name)
+        return retargeted(self._replacing(new), table, new)
 
-    def _redefined(self, message: Redefine) -> Catalog:
+    def _redefined(self, message: Redefine, sender: ProcessId | None) -> list[TableSchema]:
         current = {(each.id, each.version): each for each in self.tables}
-        if not {*message.dropped, *((each.id, each.version) for each in message.tables)} <= current.keys():
-            raise Refusal(OUTDATED)
-        tables = [x for x in self._replacing(*message.tables) if (x.id, x.version) not in message.dropped]
+        for key in (*message.dropped, *((each.id, each.version) for each in message.tables)):
+            if key not in current:
+                raise Refusal(OUTDATED)
+            if self.original(current[key]).locked_by not in (None, sender):
+                raise _locked(self.original(current[key]))
+        changes = []
         for new in message.tables:
             old = current[new.id, new.version]
-            if _layout(new) != _layout(old):
+            original = self.original(old)
+            if new.locked_by and old.locked_by:
+                raise _locked(old)
+            if new.name.startswith(HIDDEN):
+                raise _reserved(new)
+            if original is not old and (original.id, original.version) not in message.dropped:
+                raise Refusal(f"the copy of table {original.name!r} can only replace that table")
+            new = _canonical(_checked(self._numbered(new, old)))
+            if not is_stored_alike(old, new):
                 raise Refusal(f"the column types, keys and partitioning of table {old.name!r} cannot change")
-            if new.name != old.name:
-                tables = [retargeted(each, old.name, new.name, {}) for each in tables]
-        return self._changed(tables)
+            changes.append((original, replace(new, locked_by=sender if new.locked_by else None)))
+        replaced = self._replacing(*(new for _, new in changes))
+        tables = [each for each in replaced if (each.id, each.version) not in message.dropped]
+        for original, new in changes:
+            tables = retargeted(tables, original, new)
+        return tables
 
     def _replacing(self, *changed: TableSchema) -> list[TableSchema]:
         by_id = {each.id: each for each in changed}
@@ -147,10 +213,15 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             if table.name in names:
                 raise Refusal(f"a table named {table.name!r} already exists")
             names.add(table.name)
-        tables = linked([x if old.get(x.id) == x else with_names(_checked(x)) for x in tables], self.tables)
+        tables = [x if old.get(x.id) == x else with_names(_checked(x)) for x in _without_abandoned(tables)]
+        try:
+            tables = linked(tables, self.tables)
+        except RefusedError as error:
+            raise Refusal(error.reason) from error
+        below_views = check_views(tables, self.tables)
         next_columns = dict(zip(old, self.next_columns, strict=True))
         return Catalog(
-            tuple(x if old.get(x.id, x) == x else replace(x, version=x.version + 1) for x in tables),
+            tuple(x if old.get(x.id, x) == x and x.name not in below_views else replace(x, version=x.version + 1) for x in tables),
             tuple(max(next_columns.get(each.id, 0), each.columns[-1].id + 1) for each in tables),
             max([self.next_table, *(each.id + 1 for each in tables)]),
         )
@@ -159,14 +230,34 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 EMPTY_CATALOG = Catalog()
 
 
+def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
+    """Return the loads after a catalog change. Committed jobs stay with a table that is rewritten."""
+    if successors := before.successors(after):
+        jobs = tuple((successors.get(table, table), job, epoch) for table, job, epoch in loads.jobs)
+        loads = replace(loads, jobs=jobs)
+    return loads.without_tables(after.tables)
+
+
 def _id_of(table: TableSchema) -> int:
     return table.id
 
 
-def _layout(table: TableSchema) -> object:
-    """Return what the stored rows depend on."""
-    columns = [(column.id, column.name, column.type) for column in table.columns]
-    return columns, table.primary_key, table.partition_key, table.partition, bool(table.view)
+def _copy_name(table: TableSchema) -> str:
+    return f"{HIDDEN}{table.id}"
+
+
+def _without_abandoned(tables: Sequence[TableSchema]) -> list[TableSchema]:
+    """Omit the hidden tables whose original is no longer locked."""
+    in_use = {_copy_name(each) for each in tables if each.locked_by}
+    return [each for each in tables if each.name in in_use or not each.name.startswith(HIDDEN)]
+
+
+def _locked(table: TableSchema) -> Refusal:
+    return Refusal(f"{LOCKED}: {table.name!r}, by {table.locked_by}; retry when that has ended")
+
+
+def _reserved(table: TableSchema) -> Refusal:
+    return Refusal(f"table name {table.name!r} begins with the reserved prefix {HIDDEN!r}; choose another")
 
 
 def _column(table: TableSchema, name: str) -> ColumnDef:

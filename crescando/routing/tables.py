@@ -25,7 +25,7 @@ from crescando.registry import Plugin
 from crescando.routing.admission import check_control, check_join
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
-from crescando.routing.catalog import EMPTY_CATALOG, Catalog
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
     AddColumn,
     BeginLoad,
@@ -58,7 +58,7 @@ from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
 from crescando.routing.membership import AppMembership
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
-from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
+from crescando.types import FULL_RING, HIDDEN, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 T = TypeVar("T")
 
@@ -406,15 +406,16 @@ class TableConfig:
             case Trust(accused):
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():
-                return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
+                return self._with(catalog=self.catalog.after(body, sender))._with_newest_placed(is_strict)
             case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
-                catalog = self.catalog.after(body)
+                after = self._with_catalog(self.catalog.after(body, sender))
                 if is_strict:
-                    self._check_ddl(catalog)
-                tables = {each.id: self._tables[each.id] for each in catalog.tables}
-                loads = self.loads.without_tables(catalog.tables)
+                    self._check_ddl(after.catalog)
+                    after._check_references()
+                names = {each.id: each.name for each in self.tables}
+                renamed = [each for each in after.tables if each.name != names[each.id]]
                 # A pending process may have lost its last table.
-                return self._with(catalog=catalog, tables=tables, loads=loads)._settled(members)
+                return after._routed(renamed, is_strict)._settled(members)
             case ConfirmHolders():
                 return self._confirmed(body)
             case Command():
@@ -441,6 +442,14 @@ class TableConfig:
             changes["tables"] = tuple(sorted(tables.items()))
         return replace(self, _state=msgspec.structs.replace(self._state, **changes))
 
+    def _with_catalog(self, catalog: Catalog) -> Self:
+        """Return the Config with a catalog that has no new tables."""
+        if catalog is self.catalog:
+            return self
+        tables = {each.id: self._tables[each.id] for each in catalog.tables}
+        loads = loads_after(self.loads, self.catalog, catalog)
+        return self._with(catalog=catalog, tables=tables, loads=loads)
+
     def _is_last_replica(self, process: ProcessId, members: AppMembership) -> bool:
         groups = (self._state.founders, *(table.holders for table in self._tables.values()))
         return any(members.storages.intersection(group) == {process} for group in groups)
@@ -450,13 +459,17 @@ class TableConfig:
         for accused in members.convicted():
             if not self._is_last_replica(accused, members):
                 return self._settled(members.without(accused))
-        after = self._with(membership=members, headroom=self._state.headroom.among(members.storages))
+        after = self._with_catalog(self.catalog.among(members))
+        after = after._with(membership=members, headroom=self._state.headroom.among(members.storages))
         is_same = (after.failed, after.pending) == (self.failed, self.pending)
-        return after if is_same else after._routed(self.tables)
+        return after if is_same else after._routed(after.tables)
 
     def _with_newest_placed(self, is_strict: bool) -> Self:
         """Let the plug-in choose the newest table's holders among the responding founders."""
         schema = self.tables[-1]
+        original = self.catalog.original(schema)
+        if original is not schema:
+            return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
         live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
         try:
             table = _Table(self._targets("create", schema.name, live))
@@ -464,7 +477,22 @@ class TableConfig:
             if is_strict:
                 raise
             table = _Table((), refusal.reason)
-        return self._with(tables=self._tables | {schema.id: table})._routed([schema], is_strict)
+        after = self._with(tables=self._tables | {schema.id: table})._routed([schema], is_strict)
+        if is_strict:
+            after._check_references()
+        return after
+
+    def _check_references(self) -> None:
+        """Refuse foreign keys between tables on different nodes, since transactions enforce them."""
+        for parent in self.tables:
+            for reference in parent.referenced_by:
+                child = self.catalog.table(reference.table)
+                if self._tables[child.id].holders != self._tables[parent.id].holders:
+                    raise Refusal(
+                        f"foreign key {reference.key.name!r} cannot be enforced, because {self.plugin} "
+                        f"stores {child.name!r} and {parent.name!r} on different nodes; store them on the "
+                        "same nodes, or declare it NOT ENFORCED"
+                    )
 
     def _confirmed(self, report: ConfirmHolders) -> Self:
         """Mark a table as faulty if a storage process computed different holders for it."""
@@ -489,15 +517,18 @@ class TableConfig:
                 if self._is_last_replica(process, members):
                     raise Refusal(f"{self.plugin} cannot expel {process}, which holds a last replica")
                 members = members.without(process)
-        return self._with(rules=saved)._settled(members)._routed(self.tables, is_strict)
+        after = self._with(rules=saved)._settled(members)
+        return after._routed(after.tables, is_strict)
 
     # Calls of the plug-in.
 
     def _check_ddl(self, after: Catalog) -> None:
+        successors = self.catalog.successors(after)
         for schema in self.tables:
-            changed = after.by_id(schema.id)
+            changed = after.by_id(successors.get(schema.id, schema.id))
+            is_same = changed is not None and _declared(changed) == _declared(schema)
             # Dropping is the only remedy for a faulty table.
-            if changed != schema and not self._tables[schema.id].fault:
+            if not (is_same or schema.name.startswith(HIDDEN) or self._tables[schema.id].fault):
                 action = "drop" if changed is None else "alter"
                 self._call("check_ddl", methodcaller("check_ddl", action, schema.name))
 
@@ -520,7 +551,7 @@ class TableConfig:
 
         tables = dict(self._tables)
         for schema in schemas:
-            old = tables[schema.id]
+            old, schema = tables[schema.id], self.catalog.visible(schema)
             read, write = old.fault or outcome("read", schema), old.fault or outcome("write", schema)
             tables[schema.id] = _Table(old.holders, old.fault, read, write)
         return self._with(tables=tables)
@@ -613,6 +644,11 @@ class TableConfig:
                 )
             tables[schema.id] = _Table(tuple(founders[x] for x in nodes), saved.faults.get(schema.id, ""))
         return self._with(rules=rules, catalog=catalog, loads=loads, tables=tables)._routed(catalog.tables)
+
+
+def _declared(table: TableSchema) -> TableSchema:
+    """Return a schema without the fields that locks and the DDL of other tables change."""
+    return msgspec.structs.replace(table, version=0, referenced_by=(), locked_by=None, has_rules=False)
 
 
 def _nodes(processes: Iterable[ProcessId]) -> tuple[str, ...]:

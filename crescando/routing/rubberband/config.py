@@ -25,7 +25,7 @@ from crescando.errors import RemoteProtocolError, SpecError
 from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
-from crescando.routing.catalog import EMPTY_CATALOG, Catalog
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
     AddColumn,
     Command,
@@ -478,7 +478,7 @@ class Rubberband:
         if (
             isinstance(body, CreateTable)
             and self.placement
-            and (problem := rule_of(self.placement).table_refusal(body.schema))
+            and (problem := rule_of(self.placement).table_refusal(self.catalog.visible(body.schema)))
         ):
             raise Refusal(problem)
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
@@ -514,9 +514,8 @@ class Rubberband:
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
             case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
-                catalog = self.catalog.after(body)
-                loads = self.loads.without_tables(catalog.tables)
-                return self._share_cover(replace(self, catalog=catalog, loads=loads)), frozenset()
+                after = self._with_catalog(self.catalog.after(body, message.sender))
+                return self._share_cover(after), frozenset()
             case ReportHeadroom():
                 after = replace(self, headroom=self.headroom.after(message.sender, body))
                 return (self if after == self else self._share_cover(after)), frozenset()
@@ -553,7 +552,7 @@ class Rubberband:
         headroom = self.headroom.among(membership.storages)
         labels = tuple(each for each in self.labels if each[0] in membership or each[0] in ring.processes)
         after = replace(
-            self,
+            self._with_catalog(self.catalog.among(membership)),
             ring=ring,
             membership=membership,
             layout=layout,
@@ -562,6 +561,11 @@ class Rubberband:
             labels=labels,
         )
         return (self if after == self else self._share_cover(after)), suspected
+
+    def _with_catalog(self, catalog: Catalog) -> Self:
+        if catalog is self.catalog:
+            return self
+        return replace(self, catalog=catalog, loads=loads_after(self.loads, self.catalog, catalog))
 
     def _share_cover(self, after: Self) -> Self:
         """Let the next Config reuse this one's routing tables if they are still valid."""

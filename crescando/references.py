@@ -1,17 +1,18 @@
-"""The parts of a catalog that span tables: constraint names, and the links that foreign keys make.
+"""The rules of a catalog that clients share: constraint names, foreign key links and storage layouts.
 
 Every DDL message ends in `linked`, so a referenced table always lists the foreign keys that point to it.
+Clients call the same functions to check a change before they read any rows for it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import count
 
 from msgspec.structs import replace
 
-from crescando.constraints import Check, ForeignKey, Reference, Unique
-from crescando.routing.base import Refusal
+from crescando.constraints import Check, Constraint, ForeignKey, Reference, Unique
+from crescando.errors import RefusedError
 from crescando.schema import DataType, TableSchema
 
 _SUFFIXES = {Unique: "key", Check: "check", ForeignKey: "fkey"}
@@ -31,21 +32,33 @@ def with_names(table: TableSchema) -> TableSchema:
     return replace(table, constraints=tuple(constraints))
 
 
-def retargeted(table: TableSchema, old: str, new: str, columns: Mapping[str, str]) -> TableSchema:
-    """Return a table after the table `old`, which it may reference, or some of its columns were renamed."""
-    constraints = tuple(
-        replace(each, table=new, references=tuple(columns.get(name, name) for name in each.references))
-        if isinstance(each, ForeignKey) and each.table == old
-        else each
-        for each in table.constraints
-    )
-    return replace(table, constraints=constraints)
+def is_stored_alike(old: TableSchema, new: TableSchema) -> bool:
+    """Return whether rows stay as they are under a new definition, apart from added and dropped columns."""
+
+    def layout(table: TableSchema) -> object:
+        keys = [name and table.column(name).id for name in (table.partition_key, *table.primary_key)]
+        return keys, table.partition, bool(table.view)
+
+    types = {column.id: column.type for column in old.columns}
+    return layout(old) == layout(new) and all(types.get(x.id, x.type) is x.type for x in new.columns)
+
+
+def retargeted(tables: Iterable[TableSchema], old: TableSchema, new: TableSchema) -> list[TableSchema]:
+    """Return tables whose foreign keys follow the names that changed between two definitions of a table."""
+    names = {x.name: after.name for x in old.columns if (after := new.column_by_id(x.id))}
+
+    def followed(key: Constraint) -> Constraint:
+        if not isinstance(key, ForeignKey) or key.table != old.name:
+            return key
+        return replace(key, table=new.name, references=tuple(names.get(x, x) for x in key.references))
+
+    return [replace(each, constraints=tuple(map(followed, each.constraints))) for each in tables]
 
 
 def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list[TableSchema]:
     """Resolve all foreign keys, and set the fields that follow from them.
 
-    Raises `Refusal` if an enforced one has no unique target, or its target was among `before` and is gone.
+    Raises `RefusedError` if an enforced one has no unique target, or its target in `before` is gone.
     """
     by_name, existed = {each.name: each for each in tables}, {each.name for each in before}
     references: dict[str, list[Reference]] = {}
@@ -61,7 +74,7 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
                     _check_target(table, key, target)
                     references.setdefault(target.name, []).append(Reference(table.name, key))
             elif key.is_enforced and key.table in existed:
-                raise Refusal(
+                raise RefusedError(
                     f"table {key.table!r} cannot be dropped, because foreign key {key.name!r} of table "
                     f"{table.name!r} references it; drop that first, or use DROP TABLE ... CASCADE"
                 )
@@ -74,20 +87,20 @@ def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> N
     keys = [target.primary_key, *(each.columns for each in target.enforced if isinstance(each, Unique))]
     if not key.references or sorted(key.references) not in map(sorted, keys):
         columns = ", ".join(key.references) or "the referenced columns"
-        raise Refusal(
+        raise RefusedError(
             f"{subject} needs a primary key or an enforced unique constraint on ({columns}) of table "
             f"{target.name!r}; declare one, or drop the foreign key first"
         )
     if len(key.references) != len(key.columns):
-        raise Refusal(f"{subject} must have as many columns as it references: ({', '.join(key.references)})")
+        raise RefusedError(f"{subject} must have one column for each of ({', '.join(key.references)})")
     for own, other in zip(map(table.column, key.columns), map(target.column, key.references), strict=True):
-        if not _are_stored_alike(own.type, other.type):
-            raise Refusal(
+        if not _are_comparable(own.type, other.type):
+            raise RefusedError(
                 f"{subject} cannot link column {own.name!r} ({own.type.value}) to {other.name!r} "
                 f"({other.type.value}) of table {target.name!r}; use the same type for both"
             )
 
 
-def _are_stored_alike(first: DataType, second: DataType) -> bool:
+def _are_comparable(first: DataType, second: DataType) -> bool:
     """Return whether equal values of two types have equal physical values."""
     return first is second or (first.is_exact and second.is_exact and first.scale == second.scale)

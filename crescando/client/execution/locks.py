@@ -1,0 +1,165 @@
+"""Table locks, which stop the writes and the DDL of all sessions while rows are validated or copied.
+
+A lock is the field `locked_by` in the catalog. A locked table keeps its version, so that version identifies
+one acquisition: whatever its holder submits for that version is refused once the lock is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.futures.promise import resolve
+from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.errors import (
+    LOCKED,
+    OUTDATED,
+    ClosedError,
+    CrescandoError,
+    DeadlineError,
+    RefusedError,
+    UnknownTableError,
+)
+from crescando.schema import TableSchema
+from crescando.types import ProcessId
+
+PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.25
+"""The bounds of the doubling pause between two attempts."""
+
+UNLOCK_TIMEOUT_S = 5.0
+"""How long the end of a ``with`` block waits for the release, which proceeds regardless."""
+
+_SENDER = ProcessId("", "")
+"""The catalog substitutes the process that sent the request."""
+
+Locked = dict[str, TableSchema]
+
+
+def is_contention(error: BaseException | None) -> bool:
+    """Return whether DDL was refused only because of a lock or a concurrent change."""
+    return isinstance(error, RefusedError) and error.reason.startswith((LOCKED, OUTDATED))
+
+
+def table_of(catalog: Catalog, name: str) -> TableSchema:
+    """Return a table by name, or raise `UnknownTableError`."""
+    if name not in catalog:
+        raise UnknownTableError(name, tuple(catalog))
+    return catalog[name]
+
+
+def require_unlocked(schemas: Iterable[TableSchema]) -> None:
+    """Raise the refusal for a lock, even one of this session, which may belong to another thread."""
+    for each in schemas:
+        if each.locked_by:
+            raise RefusedError(f"{LOCKED}: {each.name!r}, by {each.locked_by}")
+
+
+def pauses(dispatcher: Dispatcher) -> Iterator[Future[None]]:
+    """Yield futures that complete after growing pauses."""
+    pause_s = PAUSE_S_MIN
+    while True:
+        over: Future[None] = Future()
+        dispatcher.backend.call_later(pause_s, partial(resolve, over, None))
+        yield over
+        pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+
+def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> Steps[Locked]:
+    """Lock exactly these versions of tables, or raise a refusal for which `is_contention` is true."""
+    wanted = {each.name: each for each in schemas}
+    require_unlocked(wanted.values())
+    expected = {name: replace(each, version=each.version + 1) for name, each in wanted.items()}
+    request = dispatcher.backend.redefine([replace(each, locked_by=_SENDER) for each in wanted.values()])
+
+    def abandon(request: Future[Catalog]) -> None:
+        if not isinstance(request.exception(), RefusedError):
+            release(dispatcher, expected)
+
+    try:
+        yield request
+        catalog = request.result()
+    except BaseException:
+        request.add_done_callback(abandon)
+        raise
+    held = {name: catalog[name] for name in wanted if name in catalog and catalog[name].locked_by}
+    if {name: each.version for name, each in held.items()} != {x.name: x.version for x in expected.values()}:
+        abandon(request)
+        raise RefusedError(OUTDATED)
+    return held
+
+
+def lock_steps(dispatcher: Dispatcher, names: Iterable[str] | Callable[[Catalog], Iterable[str]]) -> Steps[Locked]:
+    """Lock all tables at once, waiting while any is locked, and return their schemas as locked.
+
+    `names` may be a function of the catalog. Closing the generator releases a lock that is granted later.
+    """
+    waits, fixed = pauses(dispatcher), () if callable(names) else tuple(names)
+    while True:
+        lookup = dispatcher.backend.refresh_catalog()
+        yield lookup
+        catalog = lookup.result()
+        schemas = [table_of(catalog, name) for name in (names(catalog) if callable(names) else fixed)]
+        try:
+            return (yield from try_lock_steps(dispatcher, schemas))
+        except RefusedError as error:
+            if not is_contention(error):
+                raise
+        yield next(waits)
+
+
+def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Future[Catalog] | None:
+    """Begin to release a lock; return None if the session is closed, which releases it too."""
+
+    def repeat_if_lost(request: Future[Catalog]) -> None:
+        # The session may outlast an outage, and its lock with it.
+        if request.exception() is not None and not isinstance(request.exception(), RefusedError | ClosedError):
+            with suppress(ClosedError):
+                dispatcher.backend.call_later(PAUSE_S_MAX, again)
+
+    def again() -> None:
+        release(dispatcher, schemas)
+
+    try:
+        request = dispatcher.backend.redefine([replace(each, locked_by=None) for each in schemas.values()])
+    except ClosedError:
+        return None
+    request.add_done_callback(repeat_if_lost)
+    return request
+
+
+def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Steps[None]:
+    """Release a lock, unless it has ended already. This raises no error."""
+    versions = {each.id: each.version for each in dispatcher.backend.catalog().values()}
+    is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())
+    if is_held and (request := release(dispatcher, schemas)) is not None:
+        yield request
+
+
+@contextmanager
+def holding(dispatcher: Dispatcher, schemas: Locked) -> Iterator[Locked]:
+    """Release a lock at the end of a ``with`` block, unless a redefinition in the block has."""
+    try:
+        yield schemas
+    finally:
+        with suppress(CrescandoError):
+            wait(unlock_steps(dispatcher, schemas), UNLOCK_TIMEOUT_S, what="the release of a lock")
+
+
+@contextmanager
+def locked(dispatcher: Dispatcher, names: Iterable[str], timeout_s: float | None) -> Iterator[Locked]:
+    """Lock tables for a ``with`` block, which receives their schemas as locked. Reads continue."""
+    names, seconds = tuple(names), checked_timeout(timeout_s, dispatcher.timeout_s)
+    with closing(lock_steps(dispatcher, names)) as steps:
+        try:
+            schemas = wait(steps, seconds, what="the request for a lock")
+        except DeadlineError:
+            error = DeadlineError(f"could not lock {', '.join(map(repr, names))} within {seconds:g} s; retry")
+            error.applied = "no"
+            raise error from None
+    with holding(dispatcher, schemas):
+        yield schemas
