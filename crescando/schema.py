@@ -26,7 +26,7 @@ from crescando.constraints import (
 )
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
-from crescando.types import ProcessId
+from crescando.types import HIDDEN, ProcessId
 
 if TYPE_CHECKING:
     from numpy.typing import ArrayLike, NDArray
@@ -376,6 +376,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     def enforced(self) -> tuple[Constraint, ...]:
         """The constraints that are enforced."""
         return tuple(each for each in self.constraints if each.is_enforced)
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether this is the copy that a schema change fills to replace a table."""
+        return self.name.startswith(HIDDEN)
 
     @property
     def key_name(self) -> str:

@@ -24,6 +24,7 @@ from crescando.routing.control import (
     Pin,
     Redefine,
     RenameColumn,
+    SetCounter,
     Suspect,
     Sync,
     Trust,
@@ -64,7 +65,15 @@ def check_control(
         case Expel(processes):
             if sender.role != "super" or sender in processes:
                 raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")
-        case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
+        case (
+            CreateTable()
+            | DropTable()
+            | AddColumn()
+            | DropColumn()
+            | RenameColumn()
+            | Redefine()
+            | SetCounter()
+        ):
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body, sender)

@@ -31,19 +31,22 @@ from crescando.routing.control import (
     DropTable,
     Redefine,
     RenameColumn,
+    SetCounter,
 )
 from crescando.routing.loads import Loads
+from crescando.routing.sequences import Counter, after_set, surviving
 from crescando.routing.views import check_views
 from crescando.schema import ColumnDef, RangePartition, TableSchema
 from crescando.types import HIDDEN, ProcessId
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
-    """The tables by ascending id, the next column id of each table, and the next table id."""
+    """The tables by ascending id, the next column id of each table, the next table id, and the counters."""
 
     tables: tuple[TableSchema, ...] = ()
     next_columns: tuple[int, ...] = ()
     next_table: int = 0
+    counters: tuple[Counter, ...] = ()
 
     def by_id(self, table_id: int) -> TableSchema | None:
         index = bisect_left(self.tables, table_id, key=_id_of)
@@ -66,7 +69,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def original(self, table: TableSchema) -> TableSchema:
         """Return the table that a hidden one is to replace; any other table is its own original."""
-        if not table.name.startswith(HIDDEN):
+        if not table.is_hidden:
             return table
         return next((each for each in self.tables if _copy_name(each) == table.name), table)
 
@@ -74,14 +77,10 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         """Return a table as plug-ins see it: a hidden one has the name of its original."""
         return replace(table, name=self.original(table).name)
 
-    def successors(self, after: Catalog) -> dict[int, int]:
+    def successors(self, after: Sequence[TableSchema]) -> dict[int, int]:
         """Map the id of each table that its hidden copy has replaced in `after` to the id of that copy."""
-        copies = (each for each in self.tables if each.name.startswith(HIDDEN))
-        return {
-            self.original(copy).id: copy.id
-            for copy in copies
-            if (now := after.by_id(copy.id)) and now.name != copy.name
-        }
+        visible = {each.id for each in after if not each.is_hidden}
+        return {self.original(x).id: x.id for x in self.tables if x.is_hidden and x.id in visible}
 
     def after(self, message: CatalogMessage, sender: ProcessId | None = None) -> Catalog:
         """Return the catalog after a DDL message.
@@ -104,6 +103,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             case Redefine():
                 tables = self._redefined(message, sender)
                 released = {*(each.id for each in message.tables), *(key for key, _ in message.dropped)}
+            case SetCounter(table):
+                return replace(self, counters=after_set(self.counters, message, self.by_id(table)))
         after = self._changed(tables)
         for each in self.tables:
             if each.locked_by and each.id not in released and after.by_id(each.id) != each:
@@ -120,7 +121,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _created(self, schema: TableSchema, sender: ProcessId | None) -> TableSchema:
         schema = _canonical(replace(schema, locked_by=None))
-        if not schema.name.startswith(HIDDEN):
+        if not schema.is_hidden:
             return schema.with_ids(self.next_table)
         original = self.original(schema)
         if original.locked_by is None or original.locked_by != sender:
@@ -188,14 +189,19 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             original = self.original(old)
             if new.locked_by and old.locked_by:
                 raise _locked(old)
-            if new.name.startswith(HIDDEN):
+            if new.is_hidden and (new.name != old.name or new.locked_by):
                 raise _reserved(new)
-            if original is not old and (original.id, original.version) not in message.dropped:
+            if old.is_hidden and not new.is_hidden and (original.id, original.version) not in message.dropped:
                 raise Refusal(f"the copy of table {original.name!r} can only replace that table")
             new = _canonical(_checked(self._numbered(new, old)))
             if not is_stored_alike(old, new):
                 raise Refusal(f"the column types, keys and partitioning of table {old.name!r} cannot change")
-            changes.append((original, replace(new, locked_by=sender if new.locked_by else None)))
+            changes.append(
+                (
+                    old if new.is_hidden else original,
+                    replace(new, locked_by=sender if new.locked_by else None),
+                )
+            )
         replaced = self._replacing(*(new for _, new in changes))
         tables = [each for each in replaced if (each.id, each.version) not in message.dropped]
         for original, new in changes:
@@ -221,10 +227,22 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         below_views = check_views(tables, self.tables)
         next_columns = dict(zip(old, self.next_columns, strict=True))
         return Catalog(
-            tuple(x if old.get(x.id, x) == x and x.name not in below_views else replace(x, version=x.version + 1) for x in tables),
+            tuple(
+                x
+                if old.get(x.id, x) == x and x.name not in below_views
+                else replace(x, version=x.version + 1)
+                for x in tables
+            ),
             tuple(max(next_columns.get(each.id, 0), each.columns[-1].id + 1) for each in tables),
             max([self.next_table, *(each.id + 1 for each in tables)]),
+            surviving(self._inherited_counters(tables), tables),
         )
+
+    def _inherited_counters(self, tables: Sequence[TableSchema]) -> tuple[Counter, ...]:
+        """Return the counters; a copy that replaces a table takes over those that it has not set itself."""
+        successors = self.successors(tables)
+        moved = (x._replace(table=successors[x.table]) for x in self.counters if x.table in successors)
+        return tuple(sorted({(x.table, x.column): x for x in (*moved, *self.counters)}.values()))
 
 
 EMPTY_CATALOG = Catalog()
@@ -232,7 +250,7 @@ EMPTY_CATALOG = Catalog()
 
 def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
     """Return the loads after a catalog change. Committed jobs stay with a table that is rewritten."""
-    if successors := before.successors(after):
+    if successors := before.successors(after.tables):
         jobs = tuple((successors.get(table, table), job, epoch) for table, job, epoch in loads.jobs)
         loads = replace(loads, jobs=jobs)
     return loads.without_tables(after.tables)
@@ -249,7 +267,7 @@ def _copy_name(table: TableSchema) -> str:
 def _without_abandoned(tables: Sequence[TableSchema]) -> list[TableSchema]:
     """Omit the hidden tables whose original is no longer locked."""
     in_use = {_copy_name(each) for each in tables if each.locked_by}
-    return [each for each in tables if each.name in in_use or not each.name.startswith(HIDDEN)]
+    return [each for each in tables if each.name in in_use or not each.is_hidden]
 
 
 def _locked(table: TableSchema) -> Refusal:

@@ -47,6 +47,7 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
     SealLoad,
+    SetCounter,
     Suspect,
     Sync,
     Trust,
@@ -58,7 +59,7 @@ from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
 from crescando.routing.membership import AppMembership
 from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
 from crescando.schema import TableSchema
-from crescando.types import FULL_RING, HIDDEN, KeyRange, LoadId, MessageKind, ProcessId, Scope
+from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
 T = TypeVar("T")
 
@@ -265,6 +266,7 @@ class TableConfig:
         return tuple(
             ReplicaSet(FULL_RING, self.replicas(each.id), len(self._tables[each.id].holders), each.name)
             for each in self.tables
+            if not (each.view or each.is_hidden)
         )
 
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
@@ -407,6 +409,8 @@ class TableConfig:
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():
                 return self._with(catalog=self.catalog.after(body, sender))._with_newest_placed(is_strict)
+            case SetCounter():
+                return self._with(catalog=self.catalog.after(body))
             case DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
                 after = self._with_catalog(self.catalog.after(body, sender))
                 if is_strict:
@@ -472,7 +476,7 @@ class TableConfig:
             return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
         live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
         try:
-            table = _Table(self._targets("create", schema.name, live))
+            table = _Table(live if schema.view else self._targets("create", schema.name, live))
         except Refusal as refusal:
             if is_strict:
                 raise
@@ -523,12 +527,12 @@ class TableConfig:
     # Calls of the plug-in.
 
     def _check_ddl(self, after: Catalog) -> None:
-        successors = self.catalog.successors(after)
+        successors = self.catalog.successors(after.tables)
         for schema in self.tables:
             changed = after.by_id(successors.get(schema.id, schema.id))
             is_same = changed is not None and _declared(changed) == _declared(schema)
             # Dropping is the only remedy for a faulty table.
-            if not (is_same or schema.name.startswith(HIDDEN) or self._tables[schema.id].fault):
+            if not (is_same or schema.is_hidden or schema.view or self._tables[schema.id].fault):
                 action = "drop" if changed is None else "alter"
                 self._call("check_ddl", methodcaller("check_ddl", action, schema.name))
 
@@ -536,6 +540,8 @@ class TableConfig:
         """Recompute the destinations of tables; `is_strict` raises a defect instead of recording it."""
 
         def outcome(kind: AccessKind, schema: TableSchema) -> tuple[ProcessId, ...] | str:
+            if schema.view:
+                return f"{schema.name!r} is a view, which stores no rows"
             live = self.replicas(schema.id)
             responding = tuple(each for each in live if each not in self.pending)
             # Writing around a pending replica would make it diverge.

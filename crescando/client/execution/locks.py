@@ -93,7 +93,9 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> St
     return held
 
 
-def lock_steps(dispatcher: Dispatcher, names: Iterable[str] | Callable[[Catalog], Iterable[str]]) -> Steps[Locked]:
+def lock_steps(
+    dispatcher: Dispatcher, names: Iterable[str] | Callable[[Catalog], Iterable[str]]
+) -> Steps[Locked]:
     """Lock all tables at once, waiting while any is locked, and return their schemas as locked.
 
     `names` may be a function of the catalog. Closing the generator releases a lock that is granted later.
@@ -117,7 +119,9 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
 
     def repeat_if_lost(request: Future[Catalog]) -> None:
         # The session may outlast an outage, and its lock with it.
-        if request.exception() is not None and not isinstance(request.exception(), RefusedError | ClosedError):
+        if request.exception() is not None and not isinstance(
+            request.exception(), RefusedError | ClosedError
+        ):
             with suppress(ClosedError):
                 dispatcher.backend.call_later(PAUSE_S_MAX, again)
 

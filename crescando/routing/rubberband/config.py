@@ -46,6 +46,7 @@ from crescando.routing.control import (
     Redefine,
     RenameColumn,
     SealLoad,
+    SetCounter,
     Suspect,
     Sync,
     Trust,
@@ -513,7 +514,15 @@ class Rubberband:
                 membership = membership.expelled(processes)
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
-            case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn() | Redefine():
+            case (
+                CreateTable()
+                | DropTable()
+                | AddColumn()
+                | DropColumn()
+                | RenameColumn()
+                | Redefine()
+                | SetCounter()
+            ):
                 after = self._with_catalog(self.catalog.after(body, message.sender))
                 return self._share_cover(after), frozenset()
             case ReportHeadroom():
