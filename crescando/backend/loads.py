@@ -5,16 +5,22 @@ The rows and the commit are submitted as data operations, not here.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from concurrent.futures import Future
+from functools import partial
 from typing import cast
+
+from msgspec.structs import replace
 
 from crescando.backend.catalog import CatalogRequests
 from crescando.client.futures.promise import fail, resolve
-from crescando.errors import LOAD_GONE, LoadGoneError
+from crescando.errors import LOAD_GONE, LoadGoneError, RefusedError
+from crescando.load_rules import LOAD_OUTDATED
 from crescando.protocol.requests import LoadBegin
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
 from crescando.routing.store import StoreConfig
+from crescando.schema import TableSchema
 from crescando.types import LoadId
 
 
@@ -29,7 +35,7 @@ class LoadRequests(CatalogRequests):
 
         The id is this client and the number of its `BeginLoad` message. Once that is stable, the
         configuration is polled until it shows the load; if it never does, the future fails with
-        `LoadGoneError`.
+        `LoadGoneError`. The message is sent again if the table was only locked or unlocked in the meantime.
         """
         done: Future[tuple[LoadId, bool]] = Future()
         # A reconnecting session resends the message under a new id; the last counts.
@@ -45,13 +51,28 @@ class LoadRequests(CatalogRequests):
             return done.done()
 
         def on_decided(completion: Completion) -> None:
-            if completion.error is not None:
-                fail(done, completion.error)
-            else:
+            error = completion.error
+            if error is None:
                 self._poll_config(done, is_begun)
+            elif isinstance(error, RefusedError) and error.reason.endswith(LOAD_OUTDATED):
+                self._poll_catalog(done, partial(resend, error))
+            else:
+                fail(done, error)
+
+        def resend(refusal: RefusedError, catalog: Mapping[str, TableSchema], *, is_last: bool) -> bool:
+            nonlocal begin
+            table = next((each for each in catalog.values() if each.id == begin.table), None)
+            if table is not None and table.version == begin.version and not is_last:
+                return False
+            if table is None or table.version == begin.version or not _is_relocked(begin.schema, table):
+                fail(done, refusal)
+            else:
+                begin = replace(begin, version=table.version)
+                self._schedule_for_table(table, start, done)
+            return True
 
         def start() -> None:
-            message = BeginLoad(*(getattr(begin, name) for name in begin.__struct_fields__))
+            message = BeginLoad(*(getattr(begin, name) for name in BeginLoad.__struct_fields__))
             self._configure(message, on_decided, lambda number: loads.append(LoadId(self.core.me, number)))
 
         schema = next((each for each in self._tables.values() if each.id == begin.table), None)
@@ -73,3 +94,10 @@ class LoadRequests(CatalogRequests):
         """Return the cached key range boundaries, at which a writer splits its rows; empty if unknown."""
         config = self.core.config_cache.config
         return () if config is None else cast("StoreConfig", config).borders()
+
+
+def _is_relocked(old: TableSchema | None, new: TableSchema) -> bool:
+    """Return whether two versions of a table differ at most in their lock."""
+    return old is not None and old == replace(
+        new, version=old.version, locked_by=old.locked_by, has_rules=old.has_rules
+    )

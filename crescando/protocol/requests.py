@@ -225,6 +225,8 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
         The partition, attempt, chunk count and row count of each attempt to commit.
     staged : int
         The log position of the last chunk of those attempts.
+    lock : int
+        The table's version while this commit has locked it, or 0.
     """
 
     kind: Literal["commit", "seal", "publish"]
@@ -234,6 +236,7 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
     epoch: int
     winners: tuple[tuple[int, int, int, int], ...] = ()
     staged: int = -1
+    lock: int = 0
 
 
 class LoadBegin(msgspec.Struct, frozen=True, gc=False):
@@ -241,7 +244,8 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
 
     `table` and `columns` are catalog ids, and `version` is the schema version. `job` names the data and
     `epoch` numbers the loads of a recurring job, so that a repeat is detected. `write` is a `LoadWrite`
-    value, such as ``insert``, and `rule` a `LoadRule` value, which resolves key conflicts.
+    value, such as ``insert``, and `rule` a `LoadRule` value, which resolves key conflicts. `schema` is the
+    definition at that version; it is not sent.
     """
 
     table: int
@@ -252,6 +256,7 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
     rule: str
     columns: tuple[int, ...]
     lease_ms: int
+    schema: TableSchema | None = None
 
 
 LOAD_REPEAT = "the job has committed this epoch, or a later one, before"

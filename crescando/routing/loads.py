@@ -8,6 +8,8 @@ Invariants:
 
 - Only this value determines whether a load is open, so all processes agree at each log position.
 - Each job's highest committed epoch is recorded, so a repeated commit by any client has no effect.
+- A load that can violate a constraint is committed only under the locks that kept its validation true.
+- A load ends when the rules that its rows must observe change, so none is validated against outdated ones.
 - An invalid message raises `Refusal`.
 
 =========  ===============================================================================
@@ -31,6 +33,7 @@ from typing import Any, Literal
 import msgspec
 
 from crescando.errors import LOAD_GONE, LOAD_PARTLY
+from crescando.load_rules import LOAD_LOCKED, LOAD_OUTDATED, LoadRules, load_rules
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AbortLoad,
@@ -45,7 +48,7 @@ from crescando.routing.control import (
     SealLoad,
     Winner,
 )
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.types import AT_COMMIT, NAMELESS, LoadId, ProcessId
 
 WRITES = ("insert", "upsert", "update", "delete", "overwrite")
@@ -154,16 +157,15 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         committed = self.committed(table, job)
         return committed is not None and committed >= epoch
 
-    def without_tables(self, tables: tuple[TableSchema, ...]) -> Loads:
+    def without_tables(self, tables: tuple[TableSchema, ...], before: tuple[TableSchema, ...] = ()) -> Loads:
         """Return the state after a catalog change, without the loads and jobs of dropped tables.
 
-        Dropping a column also aborts the loads that write it.
+        Loads are also aborted if they lose a column, or if their rules differ from those in `before`.
         """
         left = {table.id: table for table in tables}
+        old = left | {table.id: table for table in before}
         after = Loads(
-            tuple(
-                x for x in self.open if x.table in left and all(map(left[x.table].column_by_id, x.columns))
-            ),
+            tuple(x for x in self.open if x.table in left and _survives(x, old[x.table], left[x.table])),
             tuple(job for job in self.jobs if job[0] in left),
         )
         return self if after == self else after
@@ -178,7 +180,9 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 self._check_begin(body, known.get(body.table))
             case CommitLoad() | SealLoad() | PublishLoad():
                 if not self.is_repeat(body.table, body.job, body.epoch):
-                    self._check_end(body, self._require_open(body.load))
+                    ended = self._require_open(body.load)
+                    _check_lock(body.lock, ended, known[ended.table], tables)
+                    self._check_end(body, ended)
             case ExpireLoad(load, renewals):
                 if self._require_open(load).renewals != renewals:
                     raise Refusal("the load's lease was renewed")
@@ -211,7 +215,9 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if table is None:
             raise Refusal(f"no table has the id {body.table}")
         if body.version != table.version:
-            raise Refusal(f"table {table.name!r} has changed since the load was prepared; begin it again")
+            raise Refusal(f"table {table.name!r} {LOAD_OUTDATED}")
+        if table.view:
+            raise Refusal(f"{table.name!r} is a view; load the rows into one of its tables")
         if body.write not in WRITES or body.rule not in RULES:
             raise Refusal(f"loads do not support write mode {body.write!r} with rule {body.rule!r}")
         if not 0 < len(body.job) <= NAME_MAX:
@@ -334,6 +340,60 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
 
 
 NO_LOADS = Loads()
+
+
+def _rules_of(load: Load, table: TableSchema) -> LoadRules:
+    names = [column.name for column in table.columns if column.id in load.columns]
+    return load_rules(table, load.write, load.rule, names)
+
+
+def _survives(load: Load, old: TableSchema, new: TableSchema) -> bool:
+    """Return whether a load can continue after its table's definition has changed from `old` to `new`."""
+    if not all(map(new.column_by_id, load.columns)):
+        return False
+    rules = _rules_of(load, old)
+    if rules != _rules_of(load, new):
+        return False
+    # Validation finds columns by name.
+    if rules and (old.name != new.name or any(_is_renamed(each, new) for each in old.columns)):
+        return False
+    # Keys stay reserved only under the lock: they would make the next validated load lose single rows.
+    if rules and load.is_sealed and old.locked_by != new.locked_by:
+        return False
+    return load.write == "delete" or (_defaults(old) == _defaults(new) and _required(new) <= _required(old))
+
+
+def _is_renamed(column: ColumnDef, table: TableSchema) -> bool:
+    return (table.column_by_id(column.id) or column).name != column.name
+
+
+def _defaults(table: TableSchema) -> list[object]:
+    return [(each.id, each.default, each.identity) for each in table.columns if each.default or each.identity]
+
+
+def _required(table: TableSchema) -> set[int]:
+    return {each.id for each in table.columns if not each.nullable}
+
+
+def _check_lock(lock: int | None, load: Load, table: TableSchema, tables: tuple[TableSchema, ...]) -> None:
+    """Raise `Refusal` unless a commit holds the locks that it needs, and no other lock is in its way.
+
+    Locking and unlocking change a table's version, so `lock` is a fencing token. Unlike the sender's name, it
+    proves that the lock was held throughout, and by this commit rather than another thread of the process.
+    """
+    if not lock and not table.has_rules:
+        return
+    if lock is None and table.locked_by is None:
+        raise Refusal(f"table {table.name!r} has constraints or defaults; upgrade the client to load it")
+    rules = _rules_of(load, table)
+    if not (lock or rules or table.locked_by):
+        return
+    if table.locked_by is None or lock != table.version:
+        raise Refusal(f"{LOAD_LOCKED} of table {table.name!r}")
+    related = rules.related
+    for other in tables:
+        if other.name in related and other.locked_by != table.locked_by:
+            raise Refusal(f"{LOAD_LOCKED} of table {other.name!r}")
 
 
 def _named(load: Load, end: CommitLoad | SealLoad | PublishLoad) -> Load:

@@ -1,0 +1,157 @@
+"""Vectorized set operations on rows of typed columns, and lookups of stored rows, for validating loads."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from crescando.client.binder.template import Prepared, Template
+from crescando.client.data.columns import concatenate, take
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.merge import merged_groups, rows_answer
+from crescando.client.expressions.expression import ColumnName, Expr, call, param
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.distinct import equality_keys, factorise
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.expressions.values import from_column
+from crescando.engine.statement.shape import Column, Kind
+from crescando.errors import ReadFailedError
+from crescando.schema import TableSchema
+
+LISTED_MAX = 16_384
+"""Up to this many values are looked up with an IN list. For more, storage returns the whole column."""
+
+LISTED_BYTES_MAX = 4 << 20
+
+SLICES_MAX = 4_096
+"""A read that exceeds the size limit of a result is split by hash, into at most this many."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """One or more columns of equal length, by name. Two sets of rows are compared column by column."""
+
+    columns: Mapping[str, Column]
+
+    @staticmethod
+    def empty(table: TableSchema, names: Sequence[str]) -> Rows:
+        """Return no rows with some of a table's columns."""
+        kinds = {name: table.column(name).type for name in names}
+        return Rows({name: Column(kind, np.zeros(0, PHYSICAL[kind])) for name, kind in kinds.items()})
+
+    @staticmethod
+    def join(parts: Sequence[Rows]) -> Rows:
+        """Concatenate rows; the first part determines the columns."""
+        return Rows({name: concatenate([x.columns[name] for x in parts]) for name in parts[0].columns})
+
+    def __len__(self) -> int:
+        return len(next(iter(self.columns.values())))
+
+    def only(self, names: Sequence[str]) -> Rows:
+        """Return these columns, in this order."""
+        return Rows({name: self.columns[name] for name in names})
+
+    def take(self, rows: I64) -> Rows:
+        """Return the rows with these numbers."""
+        return Rows({name: take(column, rows) for name, column in self.columns.items()})
+
+    def keep(self, kept: Mask) -> Rows:
+        """Return the rows that a mask selects."""
+        return self if kept.all() else self.take(kept.nonzero()[0])
+
+    def row(self, number: int) -> tuple[object, ...]:
+        """Return one row as Python values."""
+        return tuple(python_values(column)[0] for column in self.take(np.array([number])).columns.values())
+
+    def without_nulls(self) -> Rows:
+        """Return the rows without a NULL, which are those that UNIQUE and FOREIGN KEY apply to."""
+        masks = [column.valid for column in self.columns.values() if column.valid is not None]
+        return self.keep(np.all(masks, axis=0)) if masks else self
+
+    def groups(self) -> tuple[I64, I64]:
+        """Return the first row of each group of equal rows, and each row's group. NULL equals NULL."""
+        return factorise([key for x in self.columns.values() for key in equality_keys(from_column(x))])
+
+    def distinct(self) -> Rows:
+        """Return each row once."""
+        return self.take(self.groups()[0])
+
+    def find_in(self, other: Rows) -> I64:
+        """Return, for each row, the number of the first equal row of `other`, or -1."""
+        if not len(self) or not len(other):
+            return np.full(len(self), -1)
+        pairs = zip(other.columns.items(), self.columns.values(), strict=True)
+        first, groups = Rows({name: concatenate([theirs, own]) for (name, theirs), own in pairs}).groups()
+        found = first[groups[len(other) :]]
+        return np.where(found < len(other), found, -1)
+
+
+def stored_rows(
+    dispatcher: Dispatcher,
+    table: TableSchema,
+    names: Sequence[str],
+    matching: Rows | None = None,
+    *,
+    is_distinct: bool = False,
+) -> Steps[Rows]:
+    """Read columns of a table: all rows, or those whose first columns equal a row of `matching`.
+
+    `matching` must have no NULLs. With `is_distinct`, storage may omit repeated rows.
+    """
+    names = tuple(dict.fromkeys(names))
+    parts = [Rows.empty(table, names)]
+    if matching is not None and not len(matching):
+        return parts[0]
+    outputs = tuple((name, ColumnName(name)) for name in names)
+    narrowed, params = (None, []) if matching is None else _filter(names, matching)
+    slices = [(0, 1)]
+    while slices:
+        number, n_slices = slices.pop()
+        where = narrowed
+        if n_slices > 1:
+            hashed = abs(call("row_hash", 0, *(term for _, term in outputs)) % n_slices) == number
+            where = hashed if where is None else where & hashed
+        template = (
+            Template(Kind.READ, where, group_by=outputs) if is_distinct else Template(Kind.READ, where, outputs)
+        )
+        # Not through the dispatcher: while the lock is held, the session's writes wait and must be overtaken.
+        pending = Pending()
+        dispatcher.backend.submit_batch((Prepared(template, table).request(params),), (pending,))
+        yield pending.outcome
+        if isinstance(pending.exception(), ReadFailedError) and n_slices < SLICES_MAX:
+            slices += [(number + index * n_slices, 4 * n_slices) for index in range(4)]
+            continue
+        outcome = pending.result()
+        columns = merged_groups(outcome) if is_distinct else rows_answer()(outcome)._columns
+        part = Rows(dict(zip(names, columns, strict=True)))
+        if matching is not None:
+            part = part.keep(part.only(names[: len(matching.columns)]).find_in(matching) >= 0)
+        parts.append(part)
+    return Rows.join(parts)
+
+
+def _filter(names: Sequence[str], matching: Rows) -> tuple[Expr | None, list[object]]:
+    """Return a predicate, with its parameters, that holds for at least the matching rows."""
+    where: Expr | None = None
+    params: list[object] = []
+    for name, column in zip(names, matching.columns.values(), strict=False):
+        term, first = ColumnName(name), len(params)
+        if column.type.is_float:
+            continue  # NaN equals NaN in a constraint.
+        if len(column) <= LISTED_MAX and column.strings.n_bytes <= LISTED_BYTES_MAX:
+            condition = term.isin(param(first))
+            params.append(python_values(column))
+        elif not column.type.is_textual:
+            condition = term.between(param(first), param(first + 1))
+            params += python_values(take(column, np.array([column.values.argmin(), column.values.argmax()])))
+        else:
+            continue
+        where = condition if where is None else where & condition
+        if len(params) > 2:
+            break
+    return where, params

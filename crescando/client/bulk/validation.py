@@ -1,0 +1,325 @@
+"""Enforce a table's constraints on a bulk load.
+
+Workers check each row on its own, and put the values that must be compared with other rows into their
+receipts: the *evidence*. The driver locks the tables, derives from the evidence and the stored rows what the
+commit would write and remove, and checks that. Only the state after the whole load counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+import msgspec
+import numpy as np
+
+from crescando.client.bulk.rows import Rows, stored_rows
+from crescando.client.data.columns import null_column
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.expressions.expression import Expr
+from crescando.client.futures.waiting import Steps
+from crescando.constraints import Check, ForeignKey, Reference, Unique
+from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
+from crescando.errors import ConflictError, ConstraintError, ReadFailedError, StatementError
+from crescando.load_rules import load_rules
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+EVIDENCE_BYTES_MAX = 2 << 30
+"""The total size of a load's evidence, all of which the driver holds in memory."""
+
+EXISTED = "\0existed"
+"""A column of the evidence: whether the worker of an upsert found the row's key. No table has this name."""
+
+_COLUMNS = Shape(Kind.INSERT, 0, 0)
+"""Selects the encoding of parameters as columns."""
+
+
+class LoadPlan:
+    """What a load stages, and what its workers and its driver check. All derive it from the ticket.
+
+    Attributes
+    ----------
+    filled : tuple of str
+        The columns with a default or identity that are staged although the load does not name them.
+    preserved : tuple of str
+        The same for an upsert, where an existing row must keep its value.
+    staged : tuple of str
+        The columns of every chunk, in table order.
+    is_by_key : bool
+        Whether primary keys decide which staged rows are written, and which stored rows they replace.
+    groups : list of tuple of str
+        The columns of each part of the evidence. The first part has all rows, and may have no columns. The
+        others have the distinct values of one foreign key.
+    """
+
+    def __init__(self, table: TableSchema, write: str, rule: str, columns: Collection[str]) -> None:
+        self.table, self.write, self.rule = table, write, rule
+        self.is_whole_rows = write in ("insert", "overwrite")
+        self.defaulted = tuple(
+            x.name for x in table.columns if (x.default or x.identity) and write not in ("update", "delete")
+        )
+        self.filled = tuple(name for name in self.defaulted if name not in columns)
+        self.preserved = self.filled if write == "upsert" else ()
+        self.staged = tuple(name for name in table.column_names if name in columns or name in self.filled)
+        self.rules = rules = load_rules(table, write, rule, self.staged)
+        known = set(table.column_names if self.is_whole_rows else self.staged)
+        checks = [each for each in rules.constraints if isinstance(each, Check)]
+        self.worker_checks = [each for each in checks if known.issuperset(each.columns)]
+        self.driver_checks = [each for each in checks if each not in self.worker_checks]
+        self.uniques = [each for each in rules.constraints if isinstance(each, Unique)]
+        self.foreign_keys = [each for each in rules.constraints if isinstance(each, ForeignKey)]
+        self.required = [x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)]
+
+        needed = set(self.preserved).union(*(each.columns for each in (*self.uniques, *self.driver_checks)))
+        needed = needed.union(*(each.key.references for each in rules.references))
+        for key in (*self.foreign_keys, *(x.key for x in rules.references if x.table == table.name)):
+            if key.table == table.name:
+                needed.update(key.columns, key.references)
+        has_work = bool(needed or self.foreign_keys or (rules and self.required))
+        self.is_by_key = has_work and bool(table.primary_key) and (write, rule) != ("insert", "fail")
+        if self.is_by_key:
+            needed = needed.union(table.primary_key, *(each.columns for each in self.foreign_keys))
+        self.needed = tuple(name for name in table.column_names if name in needed)
+        self.groups = [tuple(name for name in self.needed if name in known) + (EXISTED,) * bool(self.preserved)]
+        self.groups += () if self.is_by_key else (each.columns for each in self.foreign_keys)
+
+    @property
+    def needs_lock(self) -> bool:
+        """Whether the commit locks the table and validates."""
+        return bool(self.rules or self.preserved)
+
+    @property
+    def needs_evidence(self) -> bool:
+        """Whether workers do more than convert rows, which one of an older release would omit."""
+        return bool(self.rules or self.defaulted)
+
+    def check_actions(self) -> None:
+        """Raise `StatementError` if the load could trigger a referential action."""
+        for reference in self.rules.references:
+            key, actions = reference.key, {}
+            if self.write == "overwrite" and reference.table == self.table.name:
+                continue
+            if self.write in ("delete", "overwrite"):
+                actions["DELETE"] = key.on_delete
+            if self.write != "delete" and set(key.references) != set(self.table.primary_key):
+                actions["UPDATE"] = key.on_update
+            for event, action in actions.items():
+                if action in ("cascade", "set null"):
+                    raise StatementError(
+                        f"a load with write={self.write!r} can remove values of table {self.table.name!r} that "
+                        f"foreign key {key.name!r} of table {reference.table!r} references, and loads do not "
+                        f"perform its ON {event} {action.upper()}; use a {event} statement, or load with "
+                        f"write='upsert' and only the key and unreferenced columns"
+                    )
+
+
+def check_size(table: TableSchema, n_bytes: int) -> None:
+    """Raise `StatementError` if a load's evidence is too large."""
+    if n_bytes > EVIDENCE_BYTES_MAX:
+        raise StatementError(
+            f"the keys and constrained columns of a load into table {table.name!r} exceed "
+            f"{EVIDENCE_BYTES_MAX >> 20:,} MiB; split the load, or add the constraints after it"
+        )
+
+
+class Evidence:
+    """Checks the rows of one part, and collects what the driver needs of them."""
+
+    def __init__(self, plan: LoadPlan) -> None:
+        self._plan = plan
+        self._checks = [(each, _violated(each)) for each in plan.worker_checks]
+        self._parts: list[list[Rows]] = [[] for _ in plan.groups]
+        self._n_bytes = 0
+
+    def add(self, staged: Rows) -> None:
+        """Raise `ConstraintError` if a row violates a CHECK constraint; otherwise record the rows."""
+        plan = self._plan
+        used = [name for names in (*plan.groups, *(x.columns for x in plan.worker_checks)) for name in names]
+        rows = _with_nulls(plan.table, staged, used)
+        for check, violated in self._checks:
+            _check_rows(plan.table, check, violated, rows)
+        added = [rows.only(plan.groups[0]), *(rows.only(x).without_nulls().distinct() for x in plan.groups[1:])]
+        n_bytes = sum(x.values.nbytes + x.strings.n_bytes for part in added for x in part.columns.values())
+        check_size(plan.table, self._n_bytes + n_bytes)
+        self._n_bytes += n_bytes
+        for parts, part in zip(self._parts, added, strict=True):
+            parts.append(part)
+
+    def encode(self) -> tuple[bytes, ...]:
+        """Return the evidence of a receipt; a part without rows or columns is empty."""
+        encoded = []
+        for index, parts in enumerate(self._parts):
+            if not parts or not parts[0].columns:
+                encoded.append(b"")
+                continue
+            rows = Rows.join(parts).distinct() if index else Rows.join(parts)
+            encoded.append(encode_parameters(_COLUMNS, tuple(rows.columns.values())))
+        return tuple(encoded)
+
+
+class Validation:
+    """The driver's validation of one load; `tables` are the locked tables, by name."""
+
+    def __init__(self, dispatcher: Dispatcher, plan: LoadPlan, tables: Mapping[str, TableSchema]) -> None:
+        self._dispatcher, self._plan, self._tables = dispatcher, plan, tables
+        self._table = tables[plan.table.name]
+        self._written = self._replaced = Rows.empty(plan.table, plan.needed)
+        """The needed columns of the rows that the commit writes, and of those that it changes or deletes."""
+
+    def steps(self, evidence: Sequence[tuple[bytes, ...]]) -> Steps[None]:
+        """Raise `ConstraintError` if the commit would violate a constraint. `evidence` is by partition."""
+        plan, table = self._plan, self._table
+        staged, *referencing = (
+            self._decode(names, [each[index] for each in evidence]) for index, names in enumerate(plan.groups)
+        )
+        self._written = staged
+        if plan.is_by_key:
+            yield from self._apply(staged)
+            referencing = [self._written.only(key.columns) for key in plan.foreign_keys]
+        for check in plan.driver_checks:
+            _check_rows(table, check, _violated(check), self._written)
+        for unique in plan.uniques:
+            yield from self._check_unique(unique)
+        for key, values in zip(plan.foreign_keys, referencing, strict=True):
+            yield from self._check_foreign_key(key, values.without_nulls().distinct())
+        for reference in plan.rules.references:
+            yield from self._check_reference(reference)
+
+    def _decode(self, names: Sequence[str], encoded: Iterable[bytes]) -> Rows:
+        empty = dict(Rows.empty(self._plan.table, [name for name in names if name != EXISTED]).columns)
+        if EXISTED in names:
+            empty[EXISTED] = Column(DataType.BOOL, np.zeros(0, np.bool_))
+        parts = [Rows(empty)]
+        for data in filter(None, encoded):
+            try:
+                parts.append(Rows(dict(zip(names, decode_parameters(_COLUMNS, data), strict=True))))
+            except (msgspec.MsgspecError, ValueError) as error:
+                raise StatementError(f"a receipt is damaged: {error}; pass it on unmodified") from None
+        return Rows.join(parts)
+
+    def _apply(self, staged: Rows) -> Steps[None]:
+        """Derive the written and replaced rows as the engine will; see `engine.scan.bulk.publish`."""
+        plan, key = self._plan, self._table.primary_key
+        first, groups = staged.only(key).groups()
+        if len(first) < len(staged):
+            if plan.rule != "keep":
+                np.maximum.at(first, groups, np.arange(len(staged)))
+            staged = staged.take(first)
+        if plan.write == "overwrite":
+            self._written = staged
+            return
+        names = key if plan.rule == "keep" else (*key, *plan.needed)
+        old = yield from stored_rows(self._dispatcher, self._table, names, staged.only(key))
+        found = staged.only(key).find_in(old.only(key))
+        new = staged.keep(found < 0)
+        if plan.rule == "keep":
+            self._written = new
+            return
+        self._replaced = old = old.take(found[found >= 0])
+        if plan.write == "delete":
+            self._written = Rows.empty(self._table, plan.needed)
+            return
+        self._written = changed = Rows({**old.columns, **staged.keep(found >= 0).columns})
+        if plan.preserved:
+            self._check_preserved(old, changed, new)
+        if plan.write == "update":
+            return
+        if plan.required and len(new):
+            name = plan.required[0].name
+            cause = f"in the new row with the key {new.only(key).row(0)!r}, because the load omits the column"
+            table = self._table.name
+            raise ConstraintError("not null", table, f"{table}_{name}_not_null", (name,), (None,), cause)
+        self._written = Rows.join([changed, _with_nulls(self._table, new, plan.needed)])
+
+    def _check_preserved(self, old: Rows, changed: Rows, new: Rows) -> None:
+        """Verify what the workers of an upsert assumed about the stored rows; see `LoadPlan.preserved`."""
+        names = (*self._table.primary_key, *self._plan.preserved)
+        is_stale = not changed.columns[EXISTED].values.all() or new.columns[EXISTED].values.any()
+        if is_stale or (changed.only(names).find_in(old.only(names)) < 0).any():
+            raise ConflictError(
+                f"rows of table {self._table.name!r} changed while an upsert was staged that omits columns "
+                f"with defaults ({', '.join(self._plan.preserved)}); nothing was loaded: run the load again, "
+                "or include those columns"
+            )
+
+    def _remaining(self, table: TableSchema, names: Sequence[str], values: Rows) -> Steps[Rows]:
+        """Return those of `values` that occur in stored rows which the commit leaves alone."""
+        is_own = table.id == self._table.id
+        if is_own and self._plan.write == "overwrite":
+            return Rows.empty(table, names)
+        if not (is_own and self._plan.is_by_key and len(self._replaced)):
+            # A table can have far more referencing rows than values.
+            is_distinct = any(isinstance(x, ForeignKey) and x.columns == names for x in table.constraints)
+            return (yield from stored_rows(self._dispatcher, table, names, values, is_distinct=is_distinct))
+        key = table.primary_key
+        rows = yield from stored_rows(self._dispatcher, table, (*names, *key), values)
+        return rows.keep(rows.only(key).find_in(self._replaced.only(key)) < 0).only(names)
+
+    def _check_unique(self, unique: Unique) -> Steps[None]:
+        values = self._written.only(unique.columns).without_nulls()
+        first, groups = values.groups()
+        if len(first) < len(values):
+            row = values.row(int((first[groups] != np.arange(len(values))).argmax()))
+            cause = "occurs more than once in the load"
+            raise ConstraintError("unique", self._table.name, unique.name, unique.columns, row, cause)
+        taken = yield from self._remaining(self._table, unique.columns, values)
+        if len(taken):
+            row = taken.row(0)
+            raise ConstraintError("unique", self._table.name, unique.name, unique.columns, row, "already exists")
+
+    def _check_foreign_key(self, key: ForeignKey, values: Rows) -> Steps[None]:
+        parent, cause = self._tables.get(key.table), f"is not present in table {key.table!r}"
+        if parent is None:
+            cause += ", which does not exist"
+        else:
+            if parent.id == self._table.id:
+                values = values.keep(values.find_in(self._written.only(key.references)) < 0)
+            present = yield from self._remaining(parent, key.references, values)
+            values = values.keep(values.find_in(present) < 0)
+        if len(values):
+            raise ConstraintError("foreign key", self._table.name, key.name, key.columns, values.row(0), cause)
+
+    def _check_reference(self, reference: Reference) -> Steps[None]:
+        key, child, old = reference.key, self._tables[reference.table], self._replaced
+        if self._plan.write == "overwrite":
+            if child.id == self._table.id:
+                return  # All its rows are new, and were checked as such.
+            old = yield from stored_rows(self._dispatcher, self._table, key.references)
+        # Referenced values are unique, so only a written row can take one over.
+        lost = old.only(key.references).without_nulls()
+        lost = lost.keep(lost.find_in(self._written.only(key.references)) < 0)
+        orphans = yield from self._remaining(child, key.columns, lost)
+        if child.id == self._table.id:
+            own = self._written.only(key.columns).without_nulls()
+            orphans = Rows.join([orphans, own.keep(own.find_in(lost) >= 0)])
+        if len(orphans):
+            cause = f"is still referenced, and the load removes it from table {self._table.name!r}"
+            raise ConstraintError("foreign key", child.name, key.name, key.columns, orphans.row(0), cause)
+
+
+def _with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:
+    """Add a column of NULLs for each of `names` that the rows lack."""
+    missing = {name: ColumnDef(name, table.column(name).type) for name in names if name not in rows.columns}
+    return Rows({**rows.columns, **{name: null_column(each, len(rows)) for name, each in missing.items()}})
+
+
+def _violated(check: Check) -> Expr:
+    from crescando.client.expressions.parser import parse_expression
+
+    return parse_expression(check.expression, ()).is_false()
+
+
+def _check_rows(table: TableSchema, check: Check, violated: Expr, rows: Rows) -> None:
+    if not len(rows):
+        return
+    rows = rows.only(check.columns) if check.columns else rows
+    evaluator = RowEvaluator(list(rows.columns), list(rows.columns.values()), check.expression, {})
+    try:
+        failed = evaluator.matching(violated)
+    except ReadFailedError as error:
+        cause = f"cannot be checked: {error}"
+        raise ConstraintError("check", table.name, check.name, check.columns, (), cause) from None
+    if len(failed):
+        row = rows.row(int(failed[0]))[: len(check.columns)]
+        cause = f"does not satisfy {check.expression}"
+        raise ConstraintError("check", table.name, check.name, check.columns, row, cause)
