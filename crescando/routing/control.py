@@ -122,7 +122,7 @@ class SetCounter(msgspec.Struct, frozen=True, array_like=True, tag="set_counter"
     table, column : int
         Catalog ids.
     expected : (int, int) or None
-        If given, the counter's current value and stamp, or zeros if it does not exist. Any others are refused.
+        If given, the counter's current value and stamp, or zeros if there is none. Any others are refused.
     version : int
         Unless 0, the table's current version. Any other is refused.
     """

@@ -12,7 +12,15 @@ from crescando.client.data.columns import column_from_list, null_column, take
 from crescando.client.data.constant import INTEGER_RANGE
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.clauses import RowEvaluator
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Identifier,
+    InList,
+    Literal,
+    Placeholder,
+)
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.parser import parse_where
 from crescando.client.futures.waiting import Steps
@@ -24,7 +32,12 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 
-_SQLITE_NOW = re.compile(r"(?i)[\s(]*date(time)?\s*\(\s*'now'\s*\)[\s)]*")
+_CLOCKS = ("current_timestamp", "current_date")
+
+_NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")
+
+_TRUTH = dict.fromkeys(("1", "t", "true", "y", "yes", "on"), True)
+_TRUTH |= dict.fromkeys(("0", "f", "false", "n", "no", "off"), False)
 
 
 def check_default(column: ColumnDef) -> None:
@@ -71,30 +84,34 @@ def _default(column: ColumnDef, now: dt.datetime) -> Column:
 @lru_cache(maxsize=4096)
 def _parsed(default: str, kind: DataType) -> tuple[Expr, Column | None]:
     """Return a default as an expression of type `kind` and, unless it depends on the time, its value."""
-    if found := _SQLITE_NOW.fullmatch(default):
-        default = "date_trunc('second', now())" if found[1] else "current_date"
+    if _NOW.fullmatch(default):
+        # SQLite schemas keep times in strings, in UTC and to the second.
+        default = "left(CAST(now() AS text), 19)" if kind is DataType.STRING else "now()"
     expression = parse_where(default or "NULL")
     if _reads_clock(expression):
         return expression.cast(kind), None
+    if isinstance(expression, Literal):
+        if kind is DataType.BOOL:
+            expression = Literal(_TRUTH.get(str(expression.value).lower(), expression.value))
+        elif kind is DataType.BYTES and isinstance(expression.value, str):
+            expression = Literal(expression.value.encode())
     try:
         value = _evaluated(expression, kind, None)
     except TypeMismatchError:
-        # Schemas often quote numbers and write booleans as integers.
-        value = _evaluated(expression.cast(kind), kind, None)
+        value = _evaluated(expression.cast(kind), kind, None)  # Schemas often quote numbers.
     return Literal(python_values(value)[0]), value
 
 
 def _reads_clock(expression: Expr) -> bool:
+    if isinstance(expression, Identifier) and expression.name.lower() in _CLOCKS:
+        return True
     if isinstance(expression, ColumnName | Placeholder):
         raise SpecError("it cannot refer to columns or parameters; write strings in single quotes")
     if isinstance(expression, InList):
         return _reads_clock(expression.term)
-    if not isinstance(expression, Call):
-        return False
-    return True in [
-        *map(_reads_clock, expression.args),
-        expression.op in ("current_timestamp", "current_date"),
-    ]
+    return isinstance(expression, Call) and any(
+        [expression.op in _CLOCKS, *map(_reads_clock, expression.args)]
+    )
 
 
 def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None) -> Column:
