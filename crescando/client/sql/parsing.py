@@ -70,12 +70,26 @@ def parse(text: str) -> Parsed:
     tokens = scanner.tokens[cursor.at :]
     if first == "replace":
         tokens[:0] = [Token("word", word, tokens[0].start) for word in ("insert", "or")]
+    overriding = _take_overriding(tokens) if first in ("insert", "with") else ""
     tree, locks = TreeBuilder(scanner, tokens, is_statement=True).tree(), False
+    if overriding:
+        tree.meta["overriding"] = overriding
     for node in list(tree.walk()) if any(token.is_word("for") for token in tokens) else ():
         locks |= bool(node.args.pop("locks", None))
     if any(unquoted(a).lower() in SCHEMAS for a, b in pairwise(tokens) if b.text == "."):
         _remove_schemas(tree)
     return Parsed(text, tree, keys, is_explain, ddl, locks)
+
+
+def _take_overriding(tokens: list[Token]) -> str:
+    """Remove ``OVERRIDING SYSTEM VALUE`` or ``OVERRIDING USER VALUE``, and return the middle word."""
+    for at, token in enumerate(tokens[:-2]):
+        if token.is_word("overriding") and tokens[at + 1].is_word("system", "user"):
+            kind = tokens[at + 1].text.lower()
+            if tokens[at + 2].is_word("value"):
+                del tokens[at : at + 3]
+                return kind
+    return ""
 
 
 def _remove_schemas(tree: Node) -> None:

@@ -13,7 +13,7 @@ from crescando.client.integrity.checks import canonical_check
 from crescando.client.sql.ddl import changes
 from crescando.client.sql.ddl.changes import Change
 from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.ddl.expressions import check_sql
+from crescando.client.sql.ddl.expressions import standard_sql
 from crescando.constraints import ACTIONS, Check, ForeignKey, Identity, Index, Unique, quoted
 from crescando.schema import TableSchema
 
@@ -57,7 +57,7 @@ def read_constraint(cursor: DdlCursor, name: str, column: ColumnName | None = No
         return lambda schema, _: changes.with_unique(schema, columns, unique)
     if cursor.accept("check"):
         cursor.expect("(")
-        sql = check_sql(cursor, cursor.expression())
+        sql = standard_sql(cursor, cursor.expression())
         cursor.expect(")")
         fields = read_attributes(cursor, "a check", "is_enforced", "is_valid")
         return lambda schema, _: changes.with_constraint(

@@ -95,12 +95,13 @@ class DdlCursor(TokenCursor):
         for before, token in pairwise([tokens[0], *tokens]):
             if token.kind == "other":
                 raise syntax_error(self.text, token)
-            parts.append(" " * (before.start + len(before.text) < token.start))
+            has_gap = before.start + len(before.text) < token.start or "keyword" in (before.kind, token.kind)
+            parts.append(" " * (has_gap and before.text != "(" and token.text != ")"))
             if token.kind == "string":
                 parts.append(string_literal(unquoted(token)))
             else:
                 parts.append(quoted(unquoted(token)) if token.kind == "quoted" else token.text)
-        return "".join(parts)
+        return "".join(parts).lstrip()
 
     def accept_storage_option(self) -> bool:
         """Consume an option that only affects how another database lays out a table or an index."""

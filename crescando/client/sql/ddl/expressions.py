@@ -40,14 +40,14 @@ def default_of(cursor: DdlCursor, tokens: list[Token]) -> str | Identity:
     return next((name.upper() for name, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)
 
 
-def check_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
-    """Return the SQL of a predicate, with IN and LIKE in place of the forms that pg_dump writes for them."""
+def standard_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
+    """Return the SQL of a predicate or query, with IN and LIKE in place of pg_dump's forms."""
     tokens, result, at = _without_parentheses(tokens), list[Token](), 0
     while at < len(tokens):
         token = tokens[at]
         like = next((x for x in reversed(_LIKES) if cursor.text.startswith(x, token.start)), "")
         if like:
-            result.append(Token("word", _LIKES[like], token.start))
+            result.append(Token("keyword", _LIKES[like], token.start))
             at += len(like)
         elif (listed := _array_comparison(tokens, at)) is not None:
             result += listed
@@ -55,8 +55,7 @@ def check_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
         else:
             result.append(token)
             at += 1
-    # The offsets of the new tokens do not show where spaces are needed.
-    return cursor.sql(result) if result == tokens else " ".join(cursor.sql([each]) for each in result)
+    return cursor.sql(result)
 
 
 def with_names_quoted(sql: str, schema: TableSchema) -> str:
@@ -82,7 +81,7 @@ def _array_comparison(tokens: list[Token], at: int) -> list[Token] | None:
     opening = at + words.index("array") + 1
     items, start = tokens[opening + 1 : _closing(tokens, opening)], tokens[at].start
     return [
-        Token("word", operator, start),
+        Token("keyword", operator, start),
         Token("operator", "(", start),
         *items,
         Token("operator", ")", start),
