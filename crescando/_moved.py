@@ -73,6 +73,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "composition.reconnecting": ("backend.reconnecting",),
     "demo.story": ("demo.runner",),
     "demo.verbs": ("demo.statements",),
+    "durability.convert": ("durability.entries", "durability.catalog"),
     "engine.aggregate": ("engine.expressions.aggregate",),
     "engine.answers": ("engine.scan.results",),
     "engine.arcs": ("engine.statement.owned_ranges",),

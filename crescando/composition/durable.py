@@ -10,7 +10,7 @@ from functools import partial
 
 from crescando.composition.assembly import Assembly, InitialProcesses
 from crescando.composition.components import Components
-from crescando.durability.convert import plugin_of, with_state
+from crescando.durability.catalog import plugin_of, with_state
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import Disk
 from crescando.durability.format import State

@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.data.arrow import arrow_table
 from crescando.client.store import Session
+from crescando.durability.catalog import schemas_of, table_of
 from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_chunks, read_manifest
-from crescando.durability.convert import schemas_of, table_of
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.disk import LocalDisk
 from crescando.durability.format import VERSION, Manifest, Marker, State

@@ -5,6 +5,7 @@ The manifest is written last and atomically, so an interrupted checkpoint leaves
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
@@ -15,13 +16,14 @@ from msgspec.structs import replace
 
 from crescando.client.data.arrow import arrow_table, column_from_arrow
 from crescando.durability import format as stored
-from crescando.durability.convert import begin_of, event_of, schemas_of
+from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import Disk, ReadableDisk, damaged
+from crescando.durability.entries import begin_of, event_of
 from crescando.engine.base import TransferChunk
 from crescando.engine.statement.load_steps import LoadRecords, OpenLoad
 from crescando.engine.statement.partition import carries_positions, ring_positions
 from crescando.engine.statement.shape import Column
-from crescando.schema import ColumnDef, DataType
+from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import Scope
 
 MANIFEST = "manifest.json"
@@ -38,6 +40,11 @@ class _Envelope(msgspec.Struct):
 def checkpoint_path(folder: str, number: int) -> str:
     """Return the directory of a checkpoint's files."""
     return f"{folder}/checkpoint-{number:06}"
+
+
+def _table_directory(schema: TableSchema) -> str:
+    """The id makes it unique on any file system; the rest is for readers, and at most 192 bytes long."""
+    return f"{schema.id}-" + re.sub(r"\W", "_", schema.name[:48])
 
 
 def write_manifest(disk: Disk, folder: str, manifest: stored.Manifest) -> None:
@@ -93,7 +100,7 @@ class CheckpointWriter:
             names.append(name)
         rows = arrow_table(names, columns)
         if self._file is None:
-            group = "staged" if chunk.load else f"{schema.id}-{schema.name[:48]}"
+            group = "staged" if chunk.load else _table_directory(schema)
             types = tuple(column.type.value for column in columns)
             self._file = stored.File(
                 f"{group}/{len(self._files):06}.parquet", chunk.table, chunk.load, types, 0, 0, 0

@@ -198,7 +198,7 @@ class DataDirectory:
             set_aside_segment(self.disk, segment)
         self._remove_replaced()
         replaced = recovery.generation if self.disk in recovery.sources else 0
-        self._write_marker(replace(self.marker, prepared=start, replaced=replaced))
+        self._write_marker(replace(self.marker, format=VERSION, prepared=start, replaced=replaced))
 
     def commit(self, store: str, generation: int, start: str = "") -> None:
         """Make a generation the current one, and delete or set aside the earlier ones."""

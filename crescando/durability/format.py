@@ -1,4 +1,4 @@
-"""The disk format: every structure that is stored. Fields added by format 2 have defaults.
+"""The disk format: every structure that is stored. Fields added after format 1 have defaults.
 
 These types refer to no engine, routing or wire type, so those can change without changing stored data.
 Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a reader for the old one
@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 2
+VERSION = 3
 
 MARKER = "store.json"
 
@@ -35,13 +35,75 @@ class Marker(Struct, frozen=True):
     """The generation that recovery has read from this disk; the only one that may be deleted."""
 
 
-class Field(Struct, frozen=True):
-    """A column of a table."""
+class Identity(Struct, frozen=True):
+    """How an identity column generates its values."""
+
+    start: int
+    step: int
+    is_always: bool
+
+
+class Field(Struct, frozen=True, omit_defaults=True):
+    """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it."""
 
     id: int
     name: str
     type: str
     nullable: bool
+    default: str = ""
+    identity: Identity | None = None
+    declared: str = ""
+
+
+class Unique(Struct, frozen=True, tag="unique"):
+    """A unique constraint or index."""
+
+    name: str
+    columns: tuple[str, ...]
+    is_enforced: bool
+    is_index: bool
+
+
+class Check(Struct, frozen=True, tag="check"):
+    """A check constraint, as SQL with quoted column names."""
+
+    name: str
+    expression: str
+    is_enforced: bool
+    is_valid: bool
+
+
+class ForeignKey(Struct, frozen=True, tag="foreign_key"):
+    """A foreign key; the actions are lower-case SQL, such as ``set null``."""
+
+    name: str
+    columns: tuple[str, ...]
+    table: str
+    references: tuple[str, ...]
+    on_delete: str
+    on_update: str
+    is_enforced: bool
+    is_valid: bool
+    is_deferred: bool
+
+
+Constraint = Unique | Check | ForeignKey
+
+
+class Index(Struct, frozen=True):
+    """A recorded index, with its keys and predicate as SQL."""
+
+    name: str
+    elements: tuple[str, ...]
+    where: str
+
+
+class ViewSource(Struct, frozen=True):
+    """A table or view that a view reads, with the names and types of the columns that it uses."""
+
+    table: str
+    columns: tuple[str, ...]
+    types: tuple[str, ...]
 
 
 class Plugin(Struct, frozen=True):
@@ -62,8 +124,11 @@ class Partitioning(Struct, frozen=True):
     plugin: Plugin | None = None
 
 
-class Table(Struct, frozen=True):
-    """A table definition."""
+class Table(Struct, frozen=True, omit_defaults=True):
+    """A table definition, or that of a view if `view` holds a query.
+
+    `is_locked` and `is_hidden` mark an unfinished validation or rewrite, which recovery abandons.
+    """
 
     id: int
     version: int
@@ -73,6 +138,22 @@ class Table(Struct, frozen=True):
     primary_key: tuple[str, ...]
     partition_key: str
     partitioning: Partitioning
+    primary_key_name: str = ""
+    constraints: tuple[Constraint, ...] = ()
+    indexes: tuple[Index, ...] = ()
+    view: str = ""
+    view_sources: tuple[ViewSource, ...] = ()
+    is_locked: bool = False
+    is_hidden: bool = False
+
+
+class Counter(Struct, frozen=True, array_like=True):
+    """The last value reserved for an identity column, and how often it has changed."""
+
+    table: int
+    column: int
+    last: int
+    stamp: int
 
 
 class State(Struct, frozen=True):
@@ -94,6 +175,7 @@ class State(Struct, frozen=True):
     routing: Plugin | None = None
     routing_state: str = ""
     holders: dict[int, tuple[str, ...]] = {}
+    counters: tuple[Counter, ...] = ()
 
 
 class Values(Struct, frozen=True, array_like=True):
@@ -170,7 +252,14 @@ class Change(Struct, frozen=True, array_like=True, tag=3):
     loads: tuple[LoadEvent, ...]
 
 
-Entry = Write | Chunk | Change
+class CounterChange(Struct, frozen=True, array_like=True, tag=4):
+    """New values of some counters. They change as often as rows do, so the whole `State` is not repeated."""
+
+    position: int
+    counters: tuple[Counter, ...]
+
+
+Entry = Write | Chunk | Change | CounterChange
 
 
 class Record(Struct, frozen=True, array_like=True):

@@ -13,9 +13,10 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from crescando.durability import format as stored
+from crescando.durability.catalog import directory_of, state_of, with_counters
 from crescando.durability.checkpoint import MANIFEST, CheckpointWriter, checkpoint_path, write_manifest
-from crescando.durability.convert import directory_of, event_of, state_of, statement_of, values_of
 from crescando.durability.disk import Disk
+from crescando.durability.entries import event_of, statement_of, values_of
 from crescando.durability.log import LogWriter, segment_path, segments
 from crescando.engine.base import Engine, Image, Results
 from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
@@ -24,6 +25,7 @@ from crescando.engine.statement.shape import Operation, Shape
 from crescando.roles.storage.bulk.migration_worker import writes_of
 from crescando.roles.storage.persistence import Checkpoint, JournalStatus, JournalStep, LogConfig, Trim
 from crescando.routing.store import StoreConfig
+from crescando.schema import TableSchema
 from crescando.scopes import merged
 from crescando.spec import Durability
 from crescando.types import ProcessId, Scope
@@ -41,6 +43,7 @@ class DiskJournal:
         self._log = LogWriter(disk, self._folder)
         self._manifest: stored.Manifest | None = None
         self._state = stored.State()
+        self._schemas: tuple[TableSchema, ...] = ()  # The catalog's tables, from which `_state` was made.
         self._keeps: Scope = ()  # The ranges whose writes this process receives.
         self._position = -1
         self._record = stored.Record([], [])
@@ -132,15 +135,21 @@ class DiskJournal:
         return stored.Write(operation.position, operation.step, known[0], operation.parameters, ())
 
     def _log_config(self, step: LogConfig) -> None:
-        state, keeps = state_of(step.config), step.config.wanted(self._me)
+        known = self._state.tables if step.config.tables is self._schemas else None
+        state, keeps = state_of(step.config, known), step.config.wanted(self._me)
         if self._manifest is None:  # This process has just joined and holds nothing.
             self._manifest = stored.Manifest(1, step.position, state, ())
             write_manifest(self._disk, self._folder, self._manifest)
         elif step.loads or (state, keeps) != (self._state, self._keeps):
+            old = set(self._state.counters)
+            changed = tuple(each for each in state.counters if each not in old)
             self._record.entries.append(
                 stored.Change(step.position, state, keeps, tuple(map(event_of, step.loads)))
+                if step.loads or (state, keeps) != (with_counters(self._state, changed), self._keeps)
+                else stored.CounterChange(step.position, changed)
             )
         self._state, self._keeps, self._position = state, keeps, step.position
+        self._schemas = step.config.tables
 
     def _flush(self) -> int:
         record = self._record

@@ -13,14 +13,16 @@ from dataclasses import dataclass
 from itertools import chain
 
 from crescando.durability import format as stored
+from crescando.durability.catalog import directory_of, schemas_of, scope_of, settled, with_counters
 from crescando.durability.checkpoint import MANIFEST, load_records, read_chunks, read_manifest
-from crescando.durability.convert import directory_of, schemas_of, scope_of, step_of
 from crescando.durability.disk import TEMP_SUFFIX, ReadableDisk, damaged
+from crescando.durability.entries import step_of
 from crescando.durability.log import LogReader, segment_path, segments
 from crescando.durability.replay import Stream, batches, entries_of, merge_logs, reclaiming
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
+from crescando.schema import TableSchema
 from crescando.scopes import common, merged, subtract
 from crescando.types import FULL_RING, ProcessId, Scope
 
@@ -65,6 +67,8 @@ class StoredReplica:
                 if isinstance(entry, stored.Change):
                     replica.state = entry.state
                     replica.scope = merged(common(replica.scope, scope_of(entry.keeps)))
+                elif isinstance(entry, stored.CounterChange):
+                    replica.state = with_counters(replica.state, entry.counters)
         if log.torn:
             _log.warning("%s", log.torn)
             # A crash while the log rolls over leaves an empty segment after the torn one.
@@ -99,7 +103,7 @@ class Recovery:
     position : int
         The highest recovered log position.
     state : State
-        The configuration at that position.
+        The configuration at that position, without the locks and hidden tables of unfinished DDL.
     missing : tuple of str
         The nodes that were members at that position and whose directories were not found.
 
@@ -116,7 +120,7 @@ class Recovery:
         self._replicas = [StoredReplica.read(*each) for each in folders if _has_data(*each)]
         latest = max(self._replicas, key=lambda replica: replica.position, default=None)
         self.position = -1 if latest is None else latest.position
-        self.state = stored.State() if latest is None else latest.state
+        self.state = stored.State() if latest is None else settled(latest.state)
         self._current = [replica for replica in self._replicas if replica.name in self.state.members]
         held = merged(each for replica in self._current for each in replica.scope)
         present = {replica.name for replica in self._current if replica.scope}
@@ -146,10 +150,12 @@ class Recovery:
                 continue
             missing = subtract(missing, part)
             target = engine if is_first else scratch()
-            _rebuild(target, replica, part, self._tail(replica))
+            _rebuild(target, replica, part, self._tail(replica), self.state)
             if is_first:
                 engine.set_ranges(ranges)
-                is_unchanged = not (replica.has_log or replica.manifest.loads or any(self._tail(replica)))
+                is_unchanged = replica.manifest.state.tables == self.state.tables and not (
+                    replica.has_log or replica.manifest.loads or any(self._tail(replica))
+                )
                 reusable = replica if is_unchanged and merged(ranges) == replica.scope else None
             else:
                 _copy(target, part, engine)
@@ -167,7 +173,7 @@ class Recovery:
             held = {table for table in tables if replica.name in self.state.holders[table]}
             if held:
                 tables, source = tables - held, scratch()
-                _rebuild(source, replica, (FULL_RING,), self._tail(replica))
+                _rebuild(source, replica, (FULL_RING,), self._tail(replica), self.state)
                 for table in sorted(self.state.holders.keys() - held):
                     source.drop_table(table)
                 _copy(source, (FULL_RING,), engine)
@@ -210,8 +216,8 @@ def _has_data(source: ReadableDisk, folder: str) -> bool:
     return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
 
 
-def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream) -> None:
-    """Load a replica's checkpoint, replay its log and then `tail`, and abort the uncommitted loads."""
+def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream, final: stored.State) -> None:
+    """Load a checkpoint, replay the log and `tail`, abort open loads, and adopt the tables of `final`."""
     manifest = replica.manifest
     engine.set_ranges(scope)
     tables = schemas_of(manifest.state)
@@ -225,10 +231,7 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream)
         if isinstance(step, stored.Change):
             engine.execute([step_of(event, step.position) for event in step.loads])
             loads.update(event.load for event in step.loads)
-            before, tables = tables, schemas_of(step.state)
-            for table in sorted(before.keys() | tables.keys()):
-                if before.get(table) != tables.get(table):
-                    TableChange(before.get(table), tables.get(table)).apply(engine)
+            tables = _change_tables(engine, tables, step.state)
             continue
         for failed in (each for result in engine.execute(step) for each in result.failed if each.number > 0):
             raise damaged(
@@ -239,3 +242,15 @@ def _rebuild(engine: Engine, replica: StoredReplica, scope: Scope, tail: Stream)
     # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
     engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
     engine.import_chunk(load_records(()))
+    _change_tables(engine, tables, final)
+
+
+def _change_tables(
+    engine: Engine, before: dict[int, TableSchema], state: stored.State
+) -> dict[int, TableSchema]:
+    """Create, alter and drop tables by id until they are those of a state, and return them."""
+    after = schemas_of(state)
+    for table in sorted(before.keys() | after.keys()):
+        if before.get(table) != after.get(table):
+            TableChange(before.get(table), after.get(table)).apply(engine)
+    return after

@@ -14,7 +14,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from crescando.durability import format as stored
-from crescando.durability.convert import Replayed, replayed, schemas_of
+from crescando.durability.catalog import schemas_of
+from crescando.durability.entries import Replayed, replayed
 from crescando.engine.base import Engine, ReclaimingEngine
 from crescando.engine.plan import make_plan
 from crescando.engine.statement.load_steps import LoadStep

@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.durability import format as stored
+from crescando.durability.catalog import directory_of
 from crescando.durability.checkpoint import CheckpointWriter
-from crescando.durability.convert import Replayed, directory_of
 from crescando.durability.disk import MemoryDisk, ReadableDisk
+from crescando.durability.entries import Replayed
 from crescando.durability.log import LogWriter
 from crescando.durability.recovery import Recovery, StoredReplica, generation_path
 from crescando.engine.base import Engine
-from crescando.types import FULL_RING, ProcessId, Scope
+from crescando.types import ProcessId, Scope
 
 
 def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held: Scope) -> MemoryDisk:
@@ -43,5 +44,4 @@ class Salvage(Recovery):
         return sorted(super()._preferred(me), key=lambda replica: -replica.position)
 
     def _tail(self, replica: StoredReplica) -> list[Replayed]:
-        # There is no log to complete a replica from, but it must have the newest tables.
-        return [stored.Change(self.position, self.state, (FULL_RING,), ())]
+        return []  # There are no logs.

@@ -8,8 +8,9 @@ import pytest
 
 import crescando
 from crescando.durability import replay
-from crescando.durability.convert import REPLAYER, schemas_of
+from crescando.durability.catalog import schemas_of
 from crescando.durability.disk import LocalDisk
+from crescando.durability.entries import REPLAYER
 from crescando.durability.log import LogReader
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.load_steps import LoadStep, Stage

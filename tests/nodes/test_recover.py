@@ -9,7 +9,7 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
-from crescando.durability.convert import table_of
+from crescando.durability.catalog import table_of
 from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump
 from crescando.engine.scan import ScanEngine

@@ -16,7 +16,7 @@ import msgspec
 
 from crescando.composition.assembly import Assembly
 from crescando.composition.durable import resume_assembly
-from crescando.durability.convert import state_of
+from crescando.durability.catalog import state_of
 from crescando.errors import CrescandoError, SpecError
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.discovery import NodeClient, as_client

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from crescando.composition.durable import resume_assembly
-from crescando.durability.convert import directory_of, state_of
+from crescando.durability.catalog import directory_of, state_of
 from crescando.durability.disk import MemoryDisk, ReadableDisk
 from crescando.durability.format import State
 from crescando.durability.salvage import Salvage, dump

@@ -1,12 +1,9 @@
-"""Convert configurations, schemas, statements and load steps to and from their stored form (`format`)."""
+"""Convert statements, rows and load steps to and from their stored form (`format`)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
-from functools import partial
 from typing import Any
-from urllib.parse import quote
 
 import numpy as np
 from numpy.typing import NDArray
@@ -37,127 +34,16 @@ from crescando.engine.statement.shape import (
     Shape,
     Term,
 )
-from crescando.errors import InvariantError, PluginError
-from crescando.registry import Plugin
-from crescando.routing.catalog import Catalog
-from crescando.routing.loads import Loads
-from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.store import StoreConfig
-from crescando.routing.tables import TableConfig
+from crescando.errors import InvariantError
 from crescando.schema import (
-    ColumnDef,
-    CustomPartition,
     DataType,
-    HashPartition,
-    Partition,
-    RangePartition,
-    TableSchema,
 )
-from crescando.types import KeyRange, ProcessId, Scope
+from crescando.types import ProcessId
 
 REPLAYER = ProcessId("client", "recovery")
 """The sender of replayed operations."""
 
 Replayed = Operation | LoadStep | stored.Change
-
-
-def directory_of(process: ProcessId) -> str:
-    """Return the name of a storage process's directory."""
-    return f"{quote(process.node, safe='')}.{process.incarnation}"
-
-
-def scope_of(ranges: stored.Ranges) -> Scope:
-    """Return stored ranges as key ranges."""
-    return tuple(KeyRange(*each) for each in ranges)
-
-
-def state_of(config: StoreConfig) -> stored.State:
-    """Return the part of a configuration that is stored."""
-    catalog = config.catalog
-    state = partial(
-        stored.State,
-        tuple(map(table_of, catalog.tables, catalog.next_columns)),
-        catalog.next_table,
-        config.loads.jobs,
-        tuple(sorted(map(directory_of, config.storages))),
-    )
-    if isinstance(config, Rubberband):
-        ring = config.ring
-        placed = tuple((process.node, at) for process, at in zip(ring.processes, ring.ids, strict=True))
-        return state(placed, ring.promised, placement=stored_plugin(config.placement))
-    assert isinstance(config, TableConfig)
-    return state(
-        routing=stored_plugin(config.plugin),
-        routing_state=config.saved_state().decode(),
-        holders={each.id: tuple(map(directory_of, config.replicas(each.id))) for each in config.tables},
-    )
-
-
-def with_state(genesis: StoreConfig, state: stored.State) -> StoreConfig:
-    """Return an initial configuration with the stored tables and committed jobs."""
-    next_columns = tuple(table.next_column for table in state.tables)
-    catalog = Catalog(tuple(schemas_of(state).values()), next_columns, state.next_table)
-    loads = Loads(jobs=state.jobs)
-    if isinstance(genesis, Rubberband):
-        return replace(genesis, catalog=catalog, loads=loads)
-    if not isinstance(genesis, TableConfig):
-        raise PluginError(f"{genesis.plugin} does not support a data directory; derive it from BaseConfig")
-    return genesis.restored(catalog, loads, state.routing_state.encode()) if state.routing else genesis
-
-
-def stored_plugin(plugin: Plugin | None) -> stored.Plugin | None:
-    """Return a plug-in's identity in its stored form."""
-    return None if plugin is None else stored.Plugin(plugin.kind, plugin.name, plugin.version, plugin.options)
-
-
-def plugin_of(plugin: stored.Plugin) -> Plugin:
-    """Return the plug-in that a stored identity names."""
-    return Plugin(plugin.kind, plugin.name, plugin.version, plugin.options)
-
-
-def table_of(schema: TableSchema, next_column: int) -> stored.Table:
-    """Return a table definition in its stored form."""
-    function = schema.partition
-    if isinstance(function, HashPartition):
-        partitioning = stored.Partitioning("hash", function.version, (function.salt,))
-    elif isinstance(function, CustomPartition):
-        partitioning = stored.Partitioning(
-            "plugin", function.version, (function.fingerprint,), stored_plugin(function.plugin)
-        )
-    else:
-        partitioning = stored.Partitioning("range", function.version, (function.low, function.high))
-    columns = tuple(stored.Field(c.id, c.name, c.type.value, c.nullable) for c in schema.columns)
-    return stored.Table(
-        schema.id,
-        schema.version,
-        schema.name,
-        columns,
-        next_column,
-        schema.primary_key,
-        schema.partition_key,
-        partitioning,
-    )
-
-
-def schemas_of(state: stored.State) -> dict[int, TableSchema]:
-    """Return the stored tables by id."""
-    schemas = {}
-    for table in state.tables:
-        partition = _partition(table.partitioning)
-        columns = tuple(ColumnDef(c.name, DataType(c.type), c.nullable, c.id) for c in table.columns)
-        schemas[table.id] = TableSchema(
-            table.name, columns, table.partition_key, table.primary_key, partition, table.id, table.version
-        )
-    return schemas
-
-
-def _partition(saved: stored.Partitioning) -> Partition:
-    arguments: tuple[Any, ...] = saved.arguments
-    if saved.plugin is not None:
-        return CustomPartition(plugin_of(saved.plugin), saved.version, arguments[0])
-    if saved.function == "hash":
-        return HashPartition(arguments[0], saved.version)
-    return RangePartition(arguments[0], arguments[1], saved.version)
 
 
 def values_of(columns: Iterable[Column]) -> tuple[stored.Values, ...]:
@@ -290,5 +176,5 @@ def replayed(record: stored.Record, after: int = -1) -> Iterator[Replayed]:
             yield LoadStep(
                 at, REPLAYER, -1, (), Stage(entry.load, entry.partition, entry.attempt, entry.chunk, rows)
             )
-        else:
+        elif isinstance(entry, stored.Change):
             yield entry

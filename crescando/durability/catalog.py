@@ -1,0 +1,212 @@
+"""Convert configurations and their catalogs to and from their stored form (`format.State`)."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, cast
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from crescando.constraints import Action, Check, Constraint, ForeignKey, Identity, Index, Unique, ViewSource
+from crescando.durability import format as stored
+from crescando.errors import PluginError
+from crescando.references import linked
+from crescando.registry import Plugin
+from crescando.routing.catalog import Catalog
+from crescando.routing.loads import Loads
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.sequences import Counter
+from crescando.routing.store import StoreConfig
+from crescando.routing.tables import TableConfig
+from crescando.schema import (
+    ColumnDef,
+    CustomPartition,
+    DataType,
+    HashPartition,
+    Partition,
+    RangePartition,
+    TableSchema,
+)
+from crescando.types import HIDDEN, KeyRange, ProcessId, Scope
+
+
+def directory_of(process: ProcessId) -> str:
+    """Return the name of a storage process's directory."""
+    return f"{quote(process.node, safe='')}.{process.incarnation}"
+
+
+def scope_of(ranges: stored.Ranges) -> Scope:
+    """Return stored ranges as key ranges."""
+    return tuple(KeyRange(*each) for each in ranges)
+
+
+def state_of(config: StoreConfig, tables: tuple[stored.Table, ...] | None = None) -> stored.State:
+    """Return the part of a configuration that is stored; `tables` saves converting unchanged definitions."""
+    catalog = config.catalog
+    state = partial(
+        stored.State,
+        tables or tuple(map(table_of, catalog.tables, catalog.next_columns)),
+        catalog.next_table,
+        config.loads.jobs,
+        tuple(sorted(map(directory_of, config.storages))),
+        counters=tuple(stored.Counter(x.table, x.column, x.last, x.stamp) for x in catalog.counters),
+    )
+    if isinstance(config, Rubberband):
+        ring = config.ring
+        placed = tuple((process.node, at) for process, at in zip(ring.processes, ring.ids, strict=True))
+        return state(placed, ring.promised, placement=stored_plugin(config.placement))
+    assert isinstance(config, TableConfig)
+    return state(
+        routing=stored_plugin(config.plugin),
+        routing_state=config.saved_state().decode(),
+        holders={each.id: tuple(map(directory_of, config.replicas(each.id))) for each in config.tables},
+    )
+
+
+def with_state(genesis: StoreConfig, state: stored.State) -> StoreConfig:
+    """Return an initial configuration with the stored tables, counters and committed jobs."""
+    state = settled(state)
+    next_columns = tuple(table.next_column for table in state.tables)
+    counters = tuple(Counter(x.table, x.column, x.last, x.stamp) for x in state.counters)
+    catalog = Catalog(tuple(schemas_of(state).values()), next_columns, state.next_table, counters)
+    loads = Loads(jobs=state.jobs)
+    if isinstance(genesis, Rubberband):
+        return dataclasses.replace(genesis, catalog=catalog, loads=loads)
+    if not isinstance(genesis, TableConfig):
+        raise PluginError(f"{genesis.plugin} does not support a data directory; derive it from BaseConfig")
+    return genesis.restored(catalog, loads, state.routing_state.encode()) if state.routing else genesis
+
+
+def with_counters(state: stored.State, changed: Iterable[stored.Counter]) -> stored.State:
+    """Return a state in which some counters are new or have new values."""
+    counters = {(each.table, each.column): each for each in (*state.counters, *changed)}
+    return replace(state, counters=tuple(counters[key] for key in sorted(counters)))
+
+
+def settled(state: stored.State) -> stored.State:
+    """Return a state without locks and hidden tables.
+
+    An unlocked table gets a new version, so that an owner that has outlived the restart cannot complete its
+    change on the strength of an outdated validation.
+    """
+    hidden = {each.id for each in state.tables if each.is_hidden}
+    return replace(
+        state,
+        tables=tuple(
+            replace(each, is_locked=False, version=each.version + 1) if each.is_locked else each
+            for each in state.tables
+            if not each.is_hidden
+        ),
+        jobs=tuple(job for job in state.jobs if job[0] not in hidden),
+        holders={table: names for table, names in state.holders.items() if table not in hidden},
+        counters=tuple(each for each in state.counters if each.table not in hidden),
+    )
+
+
+def stored_plugin(plugin: Plugin | None) -> stored.Plugin | None:
+    """Return a plug-in's identity in its stored form."""
+    return None if plugin is None else stored.Plugin(plugin.kind, plugin.name, plugin.version, plugin.options)
+
+
+def plugin_of(plugin: stored.Plugin) -> Plugin:
+    """Return the plug-in that a stored identity names."""
+    return Plugin(plugin.kind, plugin.name, plugin.version, plugin.options)
+
+
+def table_of(schema: TableSchema, next_column: int) -> stored.Table:
+    """Return a table definition in its stored form."""
+    return stored.Table(
+        schema.id,
+        schema.version,
+        schema.name,
+        tuple(map(_field, schema.columns)),
+        next_column,
+        schema.primary_key,
+        schema.partition_key,
+        _partitioning(schema.partition),
+        schema.primary_key_name,
+        tuple(map(_stored_constraint, schema.constraints)),
+        tuple(stored.Index(x.name, x.elements, x.where) for x in schema.indexes),
+        schema.view,
+        tuple(stored.ViewSource(x.table, x.columns, x.types) for x in schema.view_sources),
+        is_locked=schema.locked_by is not None,
+        is_hidden=schema.name.startswith(HIDDEN),
+    )
+
+
+def schemas_of(state: stored.State) -> dict[int, TableSchema]:
+    """Return the stored tables by id, with their derived fields and without locks."""
+    return {schema.id: schema for schema in linked(list(map(_schema, state.tables)), ())}
+
+
+def _schema(table: stored.Table) -> TableSchema:
+    return TableSchema(
+        table.name,
+        tuple(map(_column, table.columns)),
+        table.partition_key,
+        table.primary_key,
+        _partition(table.partitioning),
+        table.id,
+        table.version,
+        constraints=tuple(map(_constraint, table.constraints)),
+        indexes=tuple(Index(x.name, x.elements, x.where) for x in table.indexes),
+        primary_key_name=table.primary_key_name,
+        view=table.view,
+        view_sources=tuple(ViewSource(x.table, x.columns, x.types) for x in table.view_sources),
+    )
+
+
+def _field(column: ColumnDef) -> stored.Field:
+    own = column.identity
+    identity = None if own is None else stored.Identity(own.start, own.step, own.is_always)
+    return stored.Field(
+        column.id, column.name, column.type.value, column.nullable, column.default, identity, column.declared
+    )
+
+
+def _column(field: stored.Field) -> ColumnDef:
+    own = field.identity
+    identity = None if own is None else Identity(own.start, own.step, own.is_always)
+    return ColumnDef(
+        field.name, DataType(field.type), field.nullable, field.id, field.default, identity, field.declared
+    )
+
+
+def _stored_constraint(x: Constraint) -> stored.Constraint:
+    if isinstance(x, Unique):
+        return stored.Unique(x.name, x.columns, x.is_enforced, x.is_index)
+    if isinstance(x, Check):
+        return stored.Check(x.name, x.expression, x.is_enforced, x.is_valid)
+    flags = x.is_enforced, x.is_valid, x.is_deferred
+    return stored.ForeignKey(x.name, x.columns, x.table, x.references, x.on_delete, x.on_update, *flags)
+
+
+def _constraint(x: stored.Constraint) -> Constraint:
+    if isinstance(x, stored.Unique):
+        return Unique(x.columns, x.name, x.is_enforced, x.is_index)
+    if isinstance(x, stored.Check):
+        return Check(x.expression, x.name, x.is_enforced, x.is_valid)
+    actions = cast("tuple[Action, Action]", (x.on_delete, x.on_update))
+    flags = x.is_enforced, x.is_valid, x.is_deferred
+    return ForeignKey(x.columns, x.table, x.references, *actions, x.name, *flags)
+
+
+def _partitioning(function: Partition) -> stored.Partitioning:
+    if isinstance(function, HashPartition):
+        return stored.Partitioning("hash", function.version, (function.salt,))
+    if isinstance(function, CustomPartition):
+        plugin = stored_plugin(function.plugin)
+        return stored.Partitioning("plugin", function.version, (function.fingerprint,), plugin)
+    return stored.Partitioning("range", function.version, (function.low, function.high))
+
+
+def _partition(saved: stored.Partitioning) -> Partition:
+    arguments: tuple[Any, ...] = saved.arguments
+    if saved.plugin is not None:
+        return CustomPartition(plugin_of(saved.plugin), saved.version, arguments[0])
+    if saved.function == "hash":
+        return HashPartition(arguments[0], saved.version)
+    return RangePartition(arguments[0], arguments[1], saved.version)
