@@ -41,7 +41,7 @@ from crescando.engine.statement.shape import (
     Sort,
 )
 from crescando.engine.validate import validate_shape, with_name_check
-from crescando.errors import KeyUpdateError, TypeMismatchError
+from crescando.errors import KeyUpdateError, StatementError, TypeMismatchError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
@@ -231,6 +231,8 @@ class Prepared:
         bytes_max: int = REQUEST_BYTES_MAX,
         constants: Sequence[str] = (),
     ) -> None:
+        if schema.view:
+            raise StatementError(f"{schema.name!r} is a view and stores no rows; query it with SQL")
         self.template = template
         self.schema = schema
         self._bytes_max = bytes_max

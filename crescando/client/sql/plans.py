@@ -52,10 +52,13 @@ class SqlPlan:
         Whether `submit` is available: the statement needs no result before it can be sent.
     is_write : bool
         Whether it changes rows or tables.
+    needs_duckdb : bool
+        Whether it is a query that only DuckDB can run.
     """
 
     is_immediate = False
     is_write = False
+    needs_duckdb = False
 
     def __init__(self, context: PlanContext) -> None:
         self.catalog = context.catalog

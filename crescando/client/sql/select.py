@@ -2,16 +2,18 @@
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
-subqueries, windows and set operations are planned for DuckDB (`analytic`).
+subqueries, windows and set operations are planned for DuckDB (`analytic`). A view that only filters and
+projects is *merged*: its expressions replace its columns, and its predicate joins the query's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -24,6 +26,7 @@ from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_an
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.execution.together import TableChangedError
 from crescando.client.expressions.expression import (
     Call,
     ColumnName,
@@ -33,11 +36,14 @@ from crescando.client.expressions.expression import (
     Ordering,
     Placeholder,
     call,
+    connect,
     resolve,
 )
 from crescando.client.expressions.parameters import placeholders
 from crescando.client.expressions.translate import Node
 from crescando.client.sql import analytic
+from crescando.client.sql.expansion import opened
+from crescando.client.sql.information_schema import is_system_table, system_columns
 from crescando.client.sql.plans import (
     ONE_ROW,
     Binding,
@@ -54,12 +60,18 @@ from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError
 from crescando.protocol.requests import ReadOutcome, Request
+from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
 _AGGREGATE = "aggregate_"
 """Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""
 
 _LIMIT = Placeholder("\0limit")
+
+_MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
+"""Bounds on a merged expression, which can double with each level of views."""
+
+S = TypeVar("S", bound="Select")
 
 # fmt: off
 _ANALYTIC = frozenset({
@@ -69,11 +81,20 @@ _ANALYTIC = frozenset({
 # fmt: on
 
 
+class UnmergeableError(Exception):  # A signal, not an error.
+    """The query reads a view or system table in a way that needs DuckDB."""
+
+
 def plan_query(context: PlanContext, node: Node) -> SqlPlan:
-    """Plan a query. Its syntax alone selects the path, so a mistake never causes a fallback."""
+    """Plan a query. Only its syntax and that of its views select the path; a mistake causes no fallback."""
     if node.key != "select" or any(is_analytic(each) for each in node.walk() if each is not node):
         return _AnalyticPlan(context, node)
-    return _TableQuery(context, node) if node.args.get("from_") else _ConstantQuery(context, node)
+    if not node.args.get("from_"):
+        return _ConstantQuery(context, node)
+    with suppress(UnmergeableError):
+        select = Select(context, node)
+        return (_SystemQuery if is_system_table(select.schema) else _TableQuery)(context, node, select)
+    return _AnalyticPlan(context, node)
 
 
 def is_analytic(node: Node) -> bool:
@@ -86,6 +107,8 @@ def is_analytic(node: Node) -> bool:
 
 
 class _AnalyticPlan(SqlPlan):
+    needs_duckdb = True
+
     def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
         self._query = analytic.AnalyticQuery(context.parsed, node)
@@ -104,8 +127,11 @@ class Select(TableScope):
         args = node.args
         super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
         self.items: list[tuple[str, Expr]] = []
+        self.view: Select | None = None
+        """The query of the view that has been merged; `schema` is then that of its table."""
+        self._context = context
         clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
-        self._check_args(node, *clauses, *self._other_clauses(node))
+        self._check_args(node, *clauses, *self._sources(node))
         if not node.expressions:
             raise self._error(node, "SELECT needs at least one output column")
         self.node = node
@@ -124,12 +150,41 @@ class Select(TableScope):
         terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
         self.is_grouped = bool(self.group_by) or self.having is not None or any(map(has_aggregate, terms))
 
-    def _other_clauses(self, node: Node) -> tuple[str, ...]:
-        """Translate the clauses that only a subclass supports, and return their names."""
+    def _sources(self, node: Node) -> tuple[str, ...]:
+        """Translate what the query reads, and return the names of the further clauses that this took."""
+        if self.schema.view:
+            self.view = self._merged(self.schema, _single_table)
+            self._terms = dict(zip(self.schema.column_names, (x for _, x in self.view.items), strict=True))
+            self.schema = self.view.schema
         return ()
 
+    def _merged(self, view: TableSchema, translate: Callable[[PlanContext, Node], S]) -> S:
+        """Translate a view's query; raise `UnmergeableError` unless it only joins, filters and projects."""
+        with opened(view, self._context.catalog) as (parsed, catalog):
+            node = parsed.tree
+            clauses = {name for name, value in node.args.items() if value}
+            if node.key != "select" or clauses - {"joins", "where"} != {"expressions", "from_"}:
+                raise UnmergeableError
+            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), node)
+        terms = [term for _, term in query.items]
+        if query.is_grouped or not all(
+            map(_is_small, terms if query.where is None else [*terms, query.where])
+        ):
+            raise UnmergeableError
+        # A bare constant would adapt to the other operand, but a column of a view has its declared type.
+        query.items = [
+            (name, term.cast(column.type) if isinstance(term, Literal) and term.value is not None else term)
+            for (name, term), column in zip(query.items, view.columns, strict=True)
+        ]
+        return query
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        """Return a column of the table, or the expression behind a column of the view."""
+        return super().reference(qualifier, name) if self.view is None else self._terms[name]
+
     def _where(self, node: Node) -> Expr | None:
-        return self.clause(node, "where")
+        inner, own = None if self.view is None else self.view.where, self.clause(node, "where")
+        return own if inner is None else inner if own is None else connect("and", inner, own)
 
     def primary_key(self, column: str) -> Sequence[str]:
         """Return the primary key of a column's table."""
@@ -210,6 +265,22 @@ class Select(TableScope):
             self._check_args(node.args["limit_options"], "rows")
         count = node.args.get("count") or node.expression
         return TableScope(self.parsed, {}, None).expression(count) if count else Literal(1)
+
+
+def _single_table(context: PlanContext, node: Node) -> Select:
+    if any(is_analytic(each) for each in node.walk() if each is not node):
+        raise UnmergeableError
+    return Select(context, node)
+
+
+def _is_small(term: Expr) -> bool:
+    level, n_nodes = [term], 0
+    for _ in range(_MERGED_DEPTH_MAX):
+        level = [child for each in level for child in each.children()]
+        n_nodes += len(level)
+        if n_nodes > _MERGED_NODES_MAX:
+            break
+    return not level
 
 
 def _sees_rows(node: Node) -> bool:
@@ -337,9 +408,9 @@ def _depends_on(term: Expr, known: set[str]) -> bool:
 class _TableQuery(RequestPlan):
     """A SELECT on one table."""
 
-    def __init__(self, context: PlanContext, node: Node) -> None:
+    def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
         super().__init__(context, node)
-        select = Select(context, node)
+        select = select or Select(context, node)
         self.schema, self._bounds = select.schema, select.bounds
         self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
@@ -358,6 +429,8 @@ class _TableQuery(RequestPlan):
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
         self._binding = Binding(context.dispatcher, template, self.schema)
+        # Replacing or dropping a view gives its tables a new version.
+        self._binding.is_for_one_version = select.view is not None
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
@@ -391,7 +464,11 @@ class _TableQuery(RequestPlan):
         return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
-        return self.replanned(catalog)._bind(inputs)
+        with suppress(UnmergeableError):
+            new = self.replanned(catalog)
+            if new.schema.name == self.schema.name:
+                return new._bind(inputs)
+        raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         what = "Read" if self._groups is None else "Aggregate"
@@ -400,6 +477,39 @@ class _TableQuery(RequestPlan):
 
 def _rows_needed(offset: int, limit: int | None) -> int:
     return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
+
+
+class _SystemQuery(SqlPlan):
+    """A SELECT on one table of ``information_schema``, evaluated in the client on a fresh catalog."""
+
+    def __init__(self, context: PlanContext, node: Node, select: Select) -> None:
+        super().__init__(context)
+        self._select = select
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+        # No table's version would reveal that a view has been replaced.
+        if select.view is not None:
+            raise UnmergeableError
+        if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
+            raise UnmergeableError
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        select, values = self._select, self.values(params)
+        offset, limit = row_bounds(select.bounds, values)
+        inputs = system_columns(select.schema, select.names, run.catalog())
+        rows = RowEvaluator(select.names, inputs, "SELECT", values).where(select.where)
+        if self._groups is None:
+            order = [key for each in select.order_by for key in each.sort_keys(each.term)]
+            keys = [(rows.compute(term), is_descending) for term, is_descending in order]
+            columns: Sequence[Column] = sort_and_slice(
+                [rows.compute(x) for _, x in select.items], keys, limit, offset
+            )
+        else:
+            count = Column(DataType.INT64, np.array([rows.n_rows], np.int64))
+            columns = self._groups.apply(values, offset, limit, [count] * len(self._groups.aggregates))
+        return Answer.of(Position(0), tuple(name for name, _ in select.items), columns)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return [f"Evaluate {self._select.schema.name} in the client"]
 
 
 class _ConstantQuery(SqlPlan):

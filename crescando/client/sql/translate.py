@@ -9,6 +9,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
+    Literal,
     call,
     resolve,
 )
@@ -20,6 +21,8 @@ from crescando.client.expressions.translate import (
     check_args,
     name_of,
 )
+from crescando.client.sql import information_schema
+from crescando.client.sql.expansion import visible_names
 from crescando.client.sql.parsing import Parsed
 from crescando.errors import UnknownColumnError, UnknownTableError
 from crescando.schema import TableSchema
@@ -28,6 +31,8 @@ __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "ch
 
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
+
+_NAMESPACE = {"current_schema": information_schema.SCHEMA, "current_database": information_schema.DATABASE}
 
 
 def output_name(item: Node) -> str:
@@ -45,6 +50,29 @@ def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
     return schema
 
 
+def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
+    """Return the table or view that a table node names, which may be one of ``information_schema``."""
+    name, namespace = name_of(parsed, table.this), table.db.lower()
+    if namespace in ("", information_schema.SCHEMA, "main"):
+        return find_table(name, catalog)
+    if namespace != information_schema.NAME:
+        raise parsed.error(table, f"the schema {table.db!r} is not supported; all tables are in public")
+    if (exact := resolve(name, tuple(information_schema.TABLES))) not in information_schema.TABLES:
+        known = ", ".join(information_schema.TABLES)
+        raise parsed.error(table, f"information_schema.{exact} is not supported; it has {known}")
+    return information_schema.TABLES[exact]
+
+
+def label_of(schema: TableSchema) -> str:
+    """Return the name that qualifies the columns of a table without an alias."""
+    return schema.name.partition(".")[2] if information_schema.is_system_table(schema) else schema.name
+
+
+def check_column(parsed: Parsed, node: Node) -> None:
+    """Refuse a column reference that has more than a table name before it, except ``information_schema``."""
+    check_args(parsed, node, "this", "table", "db" if node.db.lower() == information_schema.NAME else "")
+
+
 def is_constant_query(node: Node) -> bool:
     """Check for ``(SELECT literal)``, whose type adapts like that of the literal."""
     if node.key != "subquery" or node.this.key != "select":
@@ -52,6 +80,11 @@ def is_constant_query(node: Node) -> bool:
     clauses = [name for each in (node, node.this) for name, value in each.args.items() if value]
     items = [each.unalias().key for each in node.this.expressions]
     return clauses == ["this", "expressions"] and items in (["literal"], ["null"])
+
+
+def _is_written(table: Node) -> bool:
+    target = table.parent if table.parent is not None and table.parent.key == "schema" else table
+    return target.arg_key == "this" and target.parent.key in ("insert", "update", "delete")
 
 
 class StatementTranslator(Translator):
@@ -63,6 +96,8 @@ class StatementTranslator(Translator):
         """Return a node as an expression, or raise `SqlError`."""
         if is_constant_query(node):
             return self.expression(node.this.expressions[0].unalias())
+        if node.key == "anonymous" and node.this in _NAMESPACE and not node.expressions:
+            return Literal(_NAMESPACE[node.this])
         return super().expression(node)
 
 
@@ -82,12 +117,16 @@ class TableScope(StatementTranslator):
         if table is not None:
             if table.key != "table" or table.this is None or table.this.key != "identifier":
                 raise parsed.error(table, "expected a table name")
-            check_args(parsed, table, "this", "alias")
+            check_args(parsed, table, "this", "db", "alias")
             if table.args.get("alias"):
                 check_args(parsed, table.args["alias"], "this")
-            self.schema = find_table(name_of(parsed, table.this), catalog)
-            self.label = table.alias or self.schema.name
-        self.names = self.schema.column_names
+            self.schema = named_table(parsed, table, catalog)
+            self.label = table.alias or label_of(self.schema)
+            is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
+            if not is_stored and _is_written(table):
+                problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
+                raise parsed.error(table, problem)
+        self.names = visible_names(self.schema, catalog)
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression, or raise `StatementError`."""
@@ -105,7 +144,7 @@ class TableScope(StatementTranslator):
 
     def qualifier(self, node: Node) -> str:
         """Return the one of `qualifiers` that a column has, or an empty string."""
-        self._check_args(node, "this", "table")
+        check_column(self.parsed, node)
         if not node.args.get("table"):
             return ""
         name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())

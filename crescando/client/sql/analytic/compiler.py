@@ -19,13 +19,16 @@ from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.common_types import shared_field, shared_type
 from crescando.client.sql.analytic.extracts import TableExtract
 from crescando.client.sql.analytic.pushdown import Pushdown, TableScan
-from crescando.client.sql.analytic.scalars import CompileContext, ScalarCompiler
+from crescando.client.sql.analytic.scalars import CompileContext, ScalarCompiler, is_aggregate
 from crescando.client.sql.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.client.sql.analytic.terms import Callback, bounded
+from crescando.client.sql.expansion import opened, visible_names
+from crescando.client.sql.information_schema import is_system_table
 from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import check_args, find_table, name_of, output_name
+from crescando.client.sql.translate import check_args, label_of, name_of, named_table, output_name
+from crescando.constraints import ViewSource
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
-from crescando.schema import COLUMNS_MAX, DataType
+from crescando.schema import COLUMNS_MAX, DataType, TableSchema
 
 _SET_OPERATIONS = ("union", "intersect", "except")
 _TAIL = ("order", "limit", "offset")
@@ -49,31 +52,71 @@ class Program(NamedTuple):
 
 
 class QueryCompiler:
-    """Compiles one statement for one catalog and one set of parameter values."""
+    """Compiles one statement for one catalog and one set of parameter values.
+
+    Unless it `expands_views`, they count as tables, and the program must not be run.
+    """
 
     def __init__(
-        self, parsed: Parsed, catalog: Catalog, values: Mapping[int | str, Value], cancellation: Cancellation
+        self,
+        parsed: Parsed,
+        catalog: Catalog,
+        values: Mapping[int | str, Value],
+        cancellation: Cancellation,
+        *,
+        expands_views: bool = True,
     ) -> None:
+        self._expands_views = expands_views
         self._parsed = parsed
         self._catalog = catalog
         self._cancellation = cancellation
         self._context = CompileContext(values, Pushdown(values), self._query)
-        self._only = partial(check_args, parsed)  # Rejects a node's arguments other than those named.
         self._relations = (f"r{n}" for n in count())
         self._names: list[str] = []
-        self._stored: dict[str, dict[str, str]] = {}
+        self._stored: dict[tuple[int, str], dict[str, str]] = {}
         """The generated column names of each table."""
 
     def program(self, node: Node) -> Program:
         """Compile a query, or raise `StatementError`."""
         try:
-            sql, fields = self._query(node, NameScope(self._parsed))
+            sql, fields, _ = self._query(node, NameScope(self._parsed))
         except RecursionError:
             raise self._parsed.error(node, "the query is nested too deeply; simplify it") from None
         bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
         parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
-        inputs = [[self._stored[each.schema.name][name] for name in each.columns] for each in extracts]
+        inputs = [
+            [self._stored[each.schema.id, each.schema.name][name] for name in each.columns]
+            for each in extracts
+        ]
         return Program(sql, fields, parameters, bindings.callbacks, extracts, inputs, self._names)
+
+    def outputs(self, node: Node) -> Sequence[CompiledField]:
+        """Return the columns of a query, or of a write's RETURNING list."""
+        if node.key not in ("insert", "update", "delete"):
+            return self.program(node).fields
+        if not node.args.get("returning"):
+            return ()
+        outer = self._with(node.args.get("with_"), NameScope(self._parsed))[1]
+        source = self._item(
+            node.this.this if node.this.key == "schema" else node.this, NameScope(self._parsed)
+        )
+        versions = FromItem(tables=(("old", source.fields), ("new", source.fields)))
+        for other in [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or ():
+            source = source.joined(",", self._item(other, outer))
+        scalars = ScalarCompiler(self._context, outer.over(versions).over(source))
+        return [each for item in node.args["returning"].expressions for each in self._outputs(item, scalars)]
+
+    def sources(self, node: Node) -> tuple[ViewSource, ...]:
+        """Return the tables that a query reads, and the columns that it uses."""
+        self.program(node)
+        return tuple(
+            ViewSource(schema.name, tuple(x.name for x in used), tuple(x.type.value for x in used))
+            for schema, used in self._context.pushdown.used()
+            if not is_system_table(schema)
+        )
+
+    def _only(self, node: Node, *understood: str) -> None:
+        check_args(self._parsed, node, *understood)
 
     def _column(self, name: str) -> str:
         self._names.append(name)
@@ -179,7 +222,8 @@ class QueryCompiler:
         return [shared_field(each, what) for each in zip(*rows, strict=True)]
 
     # The clauses of SELECT.
-    def _select(self, node: Node, outer: NameScope) -> Query:
+    def _select(self, node: Node, outer: NameScope, *, is_transparent: bool = False) -> Query:
+        """Compile a SELECT. The caller's filters can reach the tables of one that `is_transparent`."""
         args, source = node.args, FromItem()
         if args.get("from_"):
             source = self._joins(self._item(args["from_"].this, outer), args.get("joins") or (), outer)
@@ -191,7 +235,10 @@ class QueryCompiler:
             scope.outputs += self._outputs(item, scalars)
             if len(scope.outputs) > COLUMNS_MAX:
                 raise self._parsed.error(item, f"a query can return at most {COLUMNS_MAX} columns")
-        fields = [each._replace(sql=self._column(each.name), origin=None) for each in scope.outputs]
+        fields = [
+            each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
+            for each in scope.outputs
+        ]
         sql = "SELECT "
         if distinct := args.get("distinct"):
             on = distinct.args["on"].expressions if distinct.args.get("on") else ()
@@ -206,7 +253,7 @@ class QueryCompiler:
         rest += self._tail(node, scalars)
         if args.get("group"):  # Last, because it depends on the columns that the other clauses use.
             sql += f" GROUP BY {self._group(args['group'], scalars)}"
-        return Query(sql + rest, fields)
+        return Query(sql + rest, fields, source.scans if is_transparent else ())
 
     def _outputs(self, item: Node, scalars: ScalarCompiler) -> list[CompiledField]:
         star = item.this if item.key == "column" else item
@@ -257,11 +304,12 @@ class QueryCompiler:
             return ", ".join(keys)
         # A primary key determines the other columns of its table.
         for _, fields in scalars.scope.source.tables:
-            if origin := fields[0].origin:
-                scan = origin[0]
-                named = zip(scan.schema.column_names, fields, strict=True)
+            origins = [(each.origin, each) for each in fields if each.origin]
+            for scan in dict.fromkeys(origin[0] for origin, _ in origins):
                 used = {
-                    name: _position(each, scalars.scope.outputs) for name, each in named if name in scan.used
+                    name: _position(each, scalars.scope.outputs)
+                    for (owner, name), each in origins
+                    if owner is scan and name in scan.used
                 }
                 if scan.schema.primary_key and all(
                     used.get(name) in keys for name in scan.schema.primary_key
@@ -302,9 +350,9 @@ class QueryCompiler:
             query = self._query(node.this, lateral or outer)
             source = self._aliased(f"LATERAL ({query.sql})", query.fields, alias)
         elif node.key == "table":
-            self._only(node, "this", "alias", "joins")
+            self._only(node, "this", "alias", "joins", "db" if node.this.key == "identifier" else "")
             if node.this.key == "identifier":
-                source = self._table(node.this, alias, outer)
+                source = self._table(node, alias, outer)
             elif node.this.key == "values":
                 query = self._query(node.this, outer)
                 source = self._aliased(f"({query.sql})", query.fields, alias)
@@ -323,19 +371,44 @@ class QueryCompiler:
         source = self._joins(source, node.args["joins"], outer)
         return source._replace(sql=f"({source.sql})")
 
-    def _table(self, identifier: Node, alias: Node, scope: NameScope) -> FromItem:
-        if cte := scope.cte(identifier):
-            return self._aliased(cte.sql, cte.fields, alias, identifier.name)
-        schema = find_table(name_of(self._parsed, identifier), self._catalog)
-        if schema.name not in self._stored:
-            self._stored[schema.name] = {name: self._column(name) for name in schema.column_names}
-        scan, stored = TableScan(schema), self._stored[schema.name]
-        fields = [
-            CompiledField(each.name, stored[each.name], each.type, (scan, each.name))
-            for each in schema.columns
-        ]
-        source = self._aliased(f"t{self._context.pushdown.add(scan)}", fields, alias, schema.name)
+    def _table(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
+        if not node.db and (cte := scope.cte(node.this)):
+            return self._aliased(cte.sql, cte.fields, alias, node.name)
+        schema = named_table(self._parsed, node, self._catalog)
+        names = visible_names(schema, self._catalog)
+        if schema.view and self._expands_views:
+            query = self._view(schema)
+            named = {
+                x: each._replace(name=x) for x, each in zip(schema.column_names, query.fields, strict=True)
+            }
+            source = self._aliased(f"({query.sql})", [named[name] for name in names], alias, schema.name)
+            return source._replace(scans=query.scans)
+        if (key := (schema.id, schema.name)) not in self._stored:
+            self._stored[key] = {name: self._column(name) for name in schema.column_names}
+        scan, stored, types = TableScan(schema), self._stored[key], {x.name: x.type for x in schema.columns}
+        fields = [CompiledField(name, stored[name], types[name], (scan, name)) for name in names]
+        if alias and not self._expands_views:  # A list of column aliases depends on the columns' positions.
+            scan.used.update(names[: len(alias.columns)])
+        source = self._aliased(f"t{self._context.pushdown.add(scan)}", fields, alias, label_of(schema))
         return source._replace(scans=(scan,))
+
+    def _view(self, view: TableSchema) -> Query:
+        """Compile a view's query in a scope of its own, which the caller's WITH queries do not reach."""
+        outer = self._parsed, self._catalog
+        try:
+            with opened(view, self._catalog) as (self._parsed, self._catalog):
+                node, scope = self._parsed.tree, NameScope(self._parsed)
+                clauses = {name for name, value in node.args.items() if value}
+                if node.key != "select" or clauses - {"expressions", "from_", "joins", "where"}:
+                    return self._query(node, scope)
+                if any(
+                    each.key == "window" or is_aggregate(each) for x in node.expressions for each in x.walk()
+                ):
+                    return self._query(node, scope)
+                query = self._select(node, scope, is_transparent=True)
+                return query._replace(sql=bounded(query.sql))
+        finally:
+            self._parsed, self._catalog = outer
 
     def _series(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
         if node.key != "anonymous" or node.this != "generate_series":

@@ -18,7 +18,9 @@ from typing import Any
 
 import numpy as np
 
+from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.client.data.columns import null_column
 from crescando.client.futures.promise import fork_safe_lock
 from crescando.client.sql.analytic.aggregates import QUOTIENT, quotient
 from crescando.client.sql.analytic.cancellation import Cancellation
@@ -34,6 +36,7 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
 from crescando.schema import ColumnDef, DataType
+from crescando.types import Position
 
 _CONFIG: dict[str, Any] = {
     "enable_external_access": False,
@@ -120,6 +123,14 @@ class Database:
             finally:
                 ended.set()
         return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
+
+    def check(self, program: Program) -> None:
+        """Raise the errors that DuckDB finds before it evaluates any row."""
+        tables = [
+            [Answer.of(Position(0), x.columns, [null_column(x.schema.column(c), 0) for c in x.columns])]
+            for x in program.extracts
+        ]
+        self.run(program._replace(sql=f"SELECT * FROM ({program.sql}) LIMIT 0"), tables, Cancellation())
 
     def _register(self, callback: Callback) -> None:
         def function(*arrays: Any) -> Any:

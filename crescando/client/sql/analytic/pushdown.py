@@ -23,7 +23,7 @@ from crescando.client.expressions.parameters import Value, list_values
 from crescando.client.sql.analytic.extracts import TableExtract
 from crescando.client.sql.analytic.terms import COMPARISONS, can_fail
 from crescando.engine.statement.shape import Apply, ColumnRef, Term
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 
 _STRICT = COMPARISONS | {"in", "like", "ilike", "starts_with", "ends_with", "contains"}
 
@@ -56,15 +56,23 @@ class Pushdown:
 
     def __init__(self, values: Mapping[int | str, Value]) -> None:
         self._values = values
-        self._scans: dict[str, list[TableScan]] = {}
+        self._scans: dict[tuple[str, int], list[TableScan]] = {}
         self._filters: list[_Filter] = []
         # For each column, the columns that its filters may be copied to.
         self._equals: dict[Origin, list[Origin]] = {}
 
     def add(self, scan: TableScan) -> int:
         """Register a scan and return the number of its table's extract."""
-        self._scans.setdefault(scan.schema.name, []).append(scan)
-        return list(self._scans).index(scan.schema.name)
+        key = scan.schema.name, scan.schema.id  # A stored table may have the name of a system table.
+        self._scans.setdefault(key, []).append(scan)
+        return list(self._scans).index(key)
+
+    def used(self) -> list[tuple[TableSchema, list[ColumnDef]]]:
+        """Return each table with the columns that any of its scans uses."""
+        return [
+            (scans[0].schema, [x for x in scans[0].schema.columns if any(x.name in s.used for s in scans)])
+            for scans in self._scans.values()
+        ]
 
     def offer(
         self, expression: Expr, term: Term, origins: Mapping[str, Origin | None], scans: Sequence[TableScan]
@@ -92,10 +100,8 @@ class Pushdown:
         for each in self._implied():
             filters.setdefault(each.scan, []).append(self._rewritten(each.expression, dict(each.columns)))
         extracts = []
-        for scans in self._scans.values():
-            schema = scans[0].schema
-            used = set[str]().union(*(scan.used for scan in scans))
-            columns = tuple(name for name in schema.column_names if name in used) or schema.column_names[:1]
+        for scans, (schema, used) in zip(self._scans.values(), self.used(), strict=True):
+            columns = tuple(each.name for each in used) or schema.column_names[:1]
             where = None
             if all(scan in filters for scan in scans):
                 where = connect("or", *(connect("and", *filters[scan]) for scan in scans))

@@ -26,6 +26,7 @@ from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Program, QueryCompiler
 from crescando.client.sql.analytic.database import database
 from crescando.client.sql.analytic.extracts import ExtractFetch
+from crescando.client.sql.information_schema import is_system_table, system_columns
 from crescando.client.sql.parsing import Parsed
 from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError, SnapshotExpiredError
 from crescando.protocol.requests import SchemaChanged
@@ -94,15 +95,19 @@ class AnalyticQuery:
 
         def execute(program: Program) -> Answer:
             duck = database()
-            pages = (
-                dispatcher.fetch_tables(ExtractFetch(program.extracts, end_s, worker))
-                if program.extracts
-                else []
+            stored = [each for each in program.extracts if not is_system_table(each.schema)]
+            fetched = dispatcher.fetch_tables(ExtractFetch(stored, end_s, worker)) if stored else []
+            position, known = (
+                fetched[0][0].position if fetched else Position(0),
+                dict(zip(stored, fetched, strict=True)),
             )
+            catalog = dispatcher.backend.catalog()
+            pages = [
+                known.get(x) or [Answer.of(position, x.columns, system_columns(x.schema, x.columns, catalog))]
+                for x in program.extracts
+            ]
             names = tuple(field.name for field in program.fields)
-            return Answer.of(
-                pages[0][0].position if pages else Position(0), names, duck.run(program, pages, worker)
-            )
+            return Answer.of(position, names, duck.run(program, pages, worker))
 
         late = f"the query did not complete within {seconds:g} s and was cancelled"
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.

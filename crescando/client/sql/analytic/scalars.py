@@ -106,6 +106,11 @@ class CompileContext:
         return f"(SELECT {items} FROM ({query.sql}))"
 
 
+def is_aggregate(node: Node) -> bool:
+    """Return whether a node calls an aggregate or window function."""
+    return bool(node.key == "anonymous" and node.this in _SIGNATURES)
+
+
 def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
     *pairs, last = zip(left, right, strict=True)
     sql = f" {op} ".join(last)

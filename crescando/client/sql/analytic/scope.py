@@ -11,7 +11,7 @@ from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.pushdown import Origin, TableScan
 from crescando.client.sql.analytic.terms import sql_type
 from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import check_args, name_of
+from crescando.client.sql.translate import check_column, name_of
 from crescando.errors import UnknownColumnError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -56,6 +56,8 @@ class Query(NamedTuple):
 
     sql: str
     fields: Sequence[CompiledField]
+    scans: tuple[TableScan, ...] = ()
+    """For a view that only joins, filters and projects, the scans that the caller's conditions may filter."""
 
 
 class FromItem(NamedTuple):
@@ -120,7 +122,7 @@ class NameScope:
 
     def table(self, column: Node) -> Sequence[CompiledField]:
         """Return the columns of the table that qualifies `column`."""
-        check_args(self.parsed, column, "this", "table")
+        check_column(self.parsed, column)
         for level in self._levels():
             if fields := find(self.parsed, column.args["table"], level.source.tables):
                 return fields

@@ -24,7 +24,8 @@ from crescando.client.sql.joins.query import JoinQuery, JoinTable, UnshareableEr
 from crescando.client.sql.parsing import parse
 from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.client.sql.running import StatementRun
-from crescando.client.sql.select import plan_query
+from crescando.client.sql.select import UnmergeableError, plan_query
+from crescando.client.sql.translate import TableScope
 from crescando.errors import ReadFailedError, ReadLostError, RefusedError, StatementError
 from crescando.protocol.requests import Request, SchemaChanged
 
@@ -47,12 +48,20 @@ Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
 
 def plan_join(context: PlanContext, node: Node) -> SharedJoin | None:
     """Return the plan of a query that has the form of a shared join."""
-    if not any(each.key in ("join", "select") for each in node.walk() if each is not node):
+    is_simple = not any(each.key in ("join", "select") for each in node.walk() if each is not node)
+    if is_simple and not _reads_view(context, node):
         return None
     try:
         return SharedJoin(context, LayoutChooser(context.dispatcher, JoinQuery(context, node)))
-    except (UnshareableError, StatementError):
+    except (UnshareableError, UnmergeableError, StatementError):
         return None
+
+
+def _reads_view(context: PlanContext, node: Node) -> bool:
+    source = node.args.get("from_")
+    with suppress(StatementError):
+        return bool(source and TableScope(context.parsed, context.catalog, source.this).schema.view)
+    return False
 
 
 class LayoutChooser:

@@ -2,17 +2,20 @@
 
 Inner and left joins are accepted, and [NOT] EXISTS and [NOT] IN as conjuncts of WHERE; other queries run in
 DuckDB. Column ``c`` of table number ``n`` is named ``n.c``. Names resolve as they do on the DuckDB path.
+A merged view adds its tables and conditions to those of the query.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Literal
 
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, call
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.scope import find
+from crescando.client.sql.information_schema import is_system_table
 from crescando.client.sql.plans import PlanContext
 from crescando.client.sql.select import Select, has_aggregate, is_analytic
 from crescando.client.sql.translate import TableScope, output_name
@@ -41,26 +44,35 @@ class JoinTable:
     conditions: list[Expr] = field(default_factory=list)
     """The conjuncts that define a match. Those of inner joins are in `JoinQuery.conditions`."""
 
-    @property
-    def fields(self) -> list[tuple[str, str]]:
-        """The plain and the numbered name of each column."""
-        return [(name, f"{self.number}.{name}") for name in self.schema.column_names]
+
+@dataclass(eq=False)
+class _FromItem:
+    """A table or a merged view."""
+
+    label: str
+    fields: list[tuple[str, str]]
+    """The name of each column, and its key in `JoinQuery._columns`."""
+    table: JoinTable
+    """The first of its tables; unless it is inner-joined, the only one."""
 
 
 @dataclass
 class _Names:
     """The names of one query level."""
 
-    tables: list[JoinTable]
+    tables: list[_FromItem]
     fields: list[tuple[str, str]]
 
 
 class JoinQuery(Select):
-    """A SELECT on several tables. Unsupported forms raise `UnshareableError` or `StatementError`."""
+    """A SELECT on several tables, or the query of a view that adds its tables to those of `outer`.
 
-    def __init__(self, context: PlanContext, node: Node) -> None:
-        self._catalog = context.catalog
-        self.tables: list[JoinTable] = []
+    Unsupported forms raise `UnshareableError`, `UnmergeableError` or `StatementError`.
+    """
+
+    def __init__(self, context: PlanContext, node: Node, outer: JoinQuery | None = None) -> None:
+        self.tables: list[JoinTable] = [] if outer is None else outer.tables
+        self._columns: dict[str, Expr] = {}
         self.conditions: list[Expr] = []
         """The conjuncts of WHERE and of inner joins."""
         self._levels: list[_Names] = []
@@ -71,15 +83,39 @@ class JoinQuery(Select):
             raise UnshareableError
         super().__init__(context, node)
         # Each use of the clock could be bound at another time.
-        if not 2 <= len(self.tables) <= TABLES_MAX or self._n_clocks > 1:
+        if self._n_clocks > (outer is None) or (outer is None and len(self.tables) < 2):
             raise UnshareableError
 
-    def _table(self, node: Node, kind: JoinKind) -> JoinTable:
-        scope = TableScope(self.parsed, self._catalog, node)
-        self.tables.append(JoinTable(len(self.tables), scope.label, scope.schema, kind))
-        return self.tables[-1]
+    def _table(self, node: Node, kind: JoinKind) -> _FromItem:
+        scope, number = TableScope(self.parsed, self._context.catalog, node), len(self.tables)
+        schema = scope.schema
+        if number == TABLES_MAX or is_system_table(schema):
+            raise UnshareableError
+        if schema.view:
+            terms = self._view_terms(schema, kind)
+        else:
+            self.tables.append(JoinTable(number, scope.label, schema, kind))
+            terms = {name: ColumnName(f"{number}.{name}") for name in scope.names}
+        self._columns.update({f"{number}.{name}": terms[name] for name in scope.names})
+        return _FromItem(scope.label, [(x, f"{number}.{x}") for x in scope.names], self.tables[number])
 
-    def _other_clauses(self, node: Node) -> tuple[str, ...]:
+    def _view_terms(self, view: TableSchema, kind: JoinKind) -> dict[str, Expr]:
+        """Merge a view, and return the expression behind each of its columns."""
+        number = len(self.tables)
+        query = self._merged(view, partial(JoinQuery, outer=self))
+        terms = [term for _, term in query.items]
+        if kind == "inner":
+            self.conditions += query.conditions
+        elif len(self.tables) > number + 1 or (
+            kind == "left" and any(type(x) is not ColumnName for x in terms)
+        ):
+            raise UnshareableError  # An expression would not be NULL in a row without a match.
+        else:
+            self.tables[number].kind = kind
+            self.tables[number].conditions += query.conditions
+        return dict(zip(view.column_names, terms, strict=True))
+
+    def _sources(self, node: Node) -> tuple[str, ...]:
         first = self._table(node.args["from_"].this, "inner")
         items = [_Names([first], first.fields)]  # One per comma, which binds less tightly than JOIN.
         for join in node.args.get("joins") or ():
@@ -91,17 +127,17 @@ class JoinQuery(Select):
             table = self._table(join.this, "left" if join.side else "inner")
             if not (on or using or join.kind or join.side):
                 items.append(_Names([], []))
-            names, conditions = items[-1], table.conditions if join.side else self.conditions
+            names, conditions = items[-1], table.table.conditions if join.side else self.conditions
             pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
             merged = [each for pair in pairs for each in pair]
             if len(set(merged)) < len(merged):
                 raise UnshareableError
-            conditions += (ColumnName(left[1]) == ColumnName(right[1]) for left, right in pairs)
+            conditions += (self._columns[left[1]] == self._columns[right[1]] for left, right in pairs)
             names.tables.append(table)
             names.fields = merged[::2] + [x for x in names.fields + table.fields if x not in merged]
             self._levels = [names]
             conditions += self._conjuncts(on) if on else ()
-        self._levels = [_Names(list(self.tables), [each for names in items for each in names.fields])]
+        self._levels = [_Names([t for x in items for t in x.tables], [f for x in items for f in x.fields])]
         return ("joins",)
 
     def _field(self, identifier: Node, fields: Sequence[tuple[str, str]]) -> tuple[str, str]:
@@ -140,8 +176,9 @@ class JoinQuery(Select):
         self._check_args(node, "expressions", "distinct", "from_", "where")
         if node.key != "select" or not node.args.get("from_") or not node.expressions:
             raise UnshareableError
-        outer, table = list(map(self.expression, tested)), self._table(node.args["from_"].this, kind)
-        self._levels.append(_Names([table], table.fields))
+        outer, item = list(map(self.expression, tested)), self._table(node.args["from_"].this, kind)
+        table = item.table
+        self._levels.append(_Names([item], item.fields))
         inner = [term for _, term in self.outputs(node.expressions)]
         if any(map(has_aggregate, outer + inner)):
             raise UnshareableError
@@ -163,13 +200,17 @@ class JoinQuery(Select):
         self._n_clocks += isinstance(term, Call) and term.op in _CLOCK
         return term
 
-    def _column(self, node: Node) -> Expr:
+    def _input(self, node: Node) -> str | None:
+        """Return the key of the column that a reference names, if it names one."""
         self._check_args(node, "this", "table")
         if node.table:
-            return ColumnName(self._field(node.this, self._qualified(node).fields)[1])
-        for level in reversed(self._levels):
-            if name := find(self.parsed, node.this, level.fields):
-                return ColumnName(name)
+            return self._field(node.this, self._qualified(node).fields)[1]
+        found = (find(self.parsed, node.this, level.fields) for level in reversed(self._levels))
+        return next(filter(None, found), None)
+
+    def _column(self, node: Node) -> Expr:
+        if key := self._input(node):
+            return self._columns[key]
         if len(self._levels) == 1 and (output := self._output(node.this)) is not None:
             self._n_clocks *= 2  # The output may be one that reads the clock.
             return output
@@ -177,7 +218,7 @@ class JoinQuery(Select):
             raise UnshareableError
         return call(node.name.lower())
 
-    def _qualified(self, column: Node) -> JoinTable:
+    def _qualified(self, column: Node) -> _FromItem:
         for level in reversed(self._levels):
             if table := find(self.parsed, column.args["table"], ((x.label, x) for x in level.tables)):
                 return table
@@ -193,11 +234,11 @@ class JoinQuery(Select):
                 if star is not item:
                     self._check_args(item, "this", "table")
                 source = self._levels[-1] if star is item else self._qualified(item)
-                outputs += ((name, ColumnName(numbered)) for name, numbered in source.fields)
+                outputs += ((name, self._columns[key]) for name, key in source.fields)
                 continue
             term = self.expression(item.unalias())
-            is_column = item.key == "column" and isinstance(term, ColumnName)
-            outputs.append((split_name(next(columns_of(term)))[1] if is_column else output_name(item), term))
+            key = self._input(item) if item.key == "column" else None
+            outputs.append((split_name(key)[1] if key else output_name(item), term))
         return outputs
 
     def primary_key(self, column: str) -> Sequence[str]:

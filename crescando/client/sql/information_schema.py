@@ -1,0 +1,211 @@
+"""The tables of ``information_schema``: their columns, and their rows for a catalog.
+
+Names and values are PostgreSQL's. The rows exist only in the client; these tables have negative ids.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from crescando.client.data.columns import column_from_list
+from crescando.client.execution.dispatcher import Catalog
+from crescando.constraints import Check, ForeignKey, Unique
+from crescando.engine.statement.shape import Column
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+NAME = "information_schema"
+DATABASE, SCHEMA = "crescando", "public"
+"""The names of the only database and its only schema."""
+
+Row = dict[str, Any]
+"""Values by column name; the others are NULL."""
+
+_TYPES = {
+    "bool": ("boolean", "bool", None),
+    "int8": ("smallint", "int2", 8),
+    "int16": ("smallint", "int2", 16),
+    "int32": ("integer", "int4", 32),
+    "int64": ("bigint", "int8", 64),
+    "float32": ("real", "float4", 24),
+    "float64": ("double precision", "float8", 53),
+    "decimal": ("numeric", "numeric", None),
+    "string": ("text", "text", None),
+    "bytes": ("bytea", "bytea", None),
+    "date": ("date", "date", None),
+    "timestamp": ("timestamp with time zone", "timestamptz", None),
+    "timestamp_ntz": ("timestamp without time zone", "timestamp", None),
+}
+"""For each type, ``data_type``, ``udt_name`` and the precision in bits."""
+
+_CHARACTERS = re.compile(r"n?(?P<var>var)?char(?:acter)?(?P<varying> varying)?\s*(?:\((?P<length>\d+)\))?")
+
+
+def _yes(condition: object) -> str:
+    return "YES" if condition else "NO"
+
+
+def _named(prefix: str, name: str) -> Row:
+    return {f"{prefix}_catalog": DATABASE, f"{prefix}_schema": SCHEMA, f"{prefix}_name": name}
+
+
+def _type_of(column: ColumnDef) -> Row:
+    kind = column.type
+    name, short, bits = _TYPES["decimal" if kind.is_decimal else kind.value]
+    row: Row = {"data_type": name, "udt_catalog": DATABASE, "udt_schema": "pg_catalog", "udt_name": short}
+    if kind.is_number:
+        row["numeric_precision"], row["numeric_precision_radix"] = (bits, 2) if bits else (kind.precision, 10)
+        row["numeric_scale"] = kind.scale if kind.is_exact else None
+    elif kind.is_timestamp or kind is DataType.DATE:
+        row["datetime_precision"] = 6 if kind.is_timestamp else 0
+    elif kind is DataType.STRING and (found := _CHARACTERS.fullmatch(column.declared.lower())):
+        is_varying = found["var"] or found["varying"]
+        row["data_type"] = "character varying" if is_varying else "character"
+        row["udt_name"] = "varchar" if is_varying else "bpchar"
+        row["character_maximum_length"] = (
+            int(found["length"]) if found["length"] else None if is_varying else 1
+        )
+    return row
+
+
+def _tables(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    kind = "VIEW" if table.view else "BASE TABLE"
+    yield {"table_type": kind, "is_insertable_into": _yes(not table.view), "is_typed": "NO"}
+
+
+def _views(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    if table.view:
+        yield {
+            "view_definition": table.view,
+            "check_option": "NONE",
+            "is_updatable": "NO",
+            "is_insertable_into": "NO",
+        }
+
+
+def _columns(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    for position, column in enumerate(table.columns, 1):
+        row = {
+            "column_name": column.name,
+            "ordinal_position": position,
+            "column_default": column.default or None,
+            "is_nullable": _yes(column.nullable),
+            "is_identity": _yes(column.identity),
+            "is_generated": "NEVER",
+            "is_updatable": _yes(not table.view),
+        }
+        if identity := column.identity:
+            row["identity_generation"] = "ALWAYS" if identity.is_always else "BY DEFAULT"
+            row["identity_start"], row["identity_increment"] = str(identity.start), str(identity.step)
+        yield row | _type_of(column)
+
+
+def _constraints_of(table: TableSchema) -> Iterator[tuple[str, Unique | Check | ForeignKey]]:
+    """Yield the type and definition of each constraint. As in PostgreSQL, a unique index is not one."""
+    if table.primary_key:
+        yield "PRIMARY KEY", Unique(table.primary_key, table.key_name)
+    for each in table.constraints:
+        if not (isinstance(each, Unique) and each.is_index):
+            yield {Unique: "UNIQUE", Check: "CHECK", ForeignKey: "FOREIGN KEY"}[type(each)], each
+
+
+def _table_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    for kind, each in _constraints_of(table):
+        deferred = _yes(isinstance(each, ForeignKey) and each.is_deferred)
+        yield _named("constraint", each.name) | {
+            "constraint_type": kind,
+            "is_deferrable": deferred,
+            "initially_deferred": deferred,
+            "enforced": _yes(each.is_enforced),
+        }
+
+
+def _target(key: ForeignKey, catalog: Catalog) -> Unique | None:
+    """Return the constraint that a foreign key references."""
+    candidates = (each for _, each in _constraints_of(catalog[key.table])) if key.table in catalog else ()
+    return next((x for x in candidates if isinstance(x, Unique) and {*x.columns} == {*key.references}), None)
+
+
+def _key_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    for _, each in _constraints_of(table):
+        places: dict[str, int] = {}
+        if isinstance(each, ForeignKey) and (target := _target(each, catalog)):
+            pairs = zip(each.columns, each.references, strict=False)
+            places = {own: target.columns.index(other) + 1 for own, other in pairs}
+        for position, name in enumerate(() if isinstance(each, Check) else each.columns, 1):
+            yield _named("constraint", each.name) | {
+                "column_name": name,
+                "ordinal_position": position,
+                "position_in_unique_constraint": places.get(name),
+            }
+
+
+def _constraint_column_usage(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    for _, each in _constraints_of(table):
+        owner, names = (
+            (each.table, each.references) if isinstance(each, ForeignKey) else (table.name, each.columns)
+        )
+        for name in names:
+            yield _named("constraint", each.name) | {"table_name": owner, "column_name": name}
+
+
+def _referential_constraints(table: TableSchema, catalog: Catalog) -> Iterator[Row]:
+    for each in table.constraints:
+        if isinstance(each, ForeignKey):
+            target = _target(each, catalog)
+            rules = {"update_rule": each.on_update.upper(), "delete_rule": each.on_delete.upper()}
+            referenced = _named("unique_constraint", target.name) if target else {}
+            yield _named("constraint", each.name) | referenced | rules | {"match_option": "NONE"}
+
+
+_TABLE = "table_catalog table_schema table_name"
+_CONSTRAINT = "constraint_catalog constraint_schema constraint_name"
+_DEFINITIONS: dict[Callable[[TableSchema, Catalog], Iterator[Row]], str] = {
+    _tables: f"{_TABLE} table_type is_insertable_into is_typed",
+    _columns: f"""{_TABLE} column_name #ordinal_position column_default is_nullable data_type
+        #character_maximum_length #numeric_precision #numeric_precision_radix #numeric_scale
+        #datetime_precision collation_name domain_name udt_catalog udt_schema udt_name is_identity
+        identity_generation identity_start identity_increment is_generated generation_expression
+        is_updatable""",
+    _views: f"{_TABLE} view_definition check_option is_updatable is_insertable_into",
+    _table_constraints: f"{_CONSTRAINT} {_TABLE} constraint_type is_deferrable initially_deferred enforced",
+    _key_column_usage: f"{_CONSTRAINT} {_TABLE} column_name #ordinal_position #position_in_unique_constraint",
+    _constraint_column_usage: f"{_TABLE} column_name {_CONSTRAINT}",
+    _referential_constraints: f"""{_CONSTRAINT} unique_constraint_catalog unique_constraint_schema
+        unique_constraint_name match_option update_rule delete_rule""",
+}
+"""The function that yields a table's rows and has its name, and its columns; # marks an integer."""
+
+
+def _schema(number: int, name: str, columns: str) -> TableSchema:
+    definitions = tuple(
+        ColumnDef(each.lstrip("#"), DataType.INT64 if each[0] == "#" else DataType.STRING, True, at)
+        for at, each in enumerate(columns.split())
+    )
+    return TableSchema(f"{NAME}.{name}", definitions, "", id=-2 - number)
+
+
+TABLES = {
+    rows.__name__[1:]: _schema(number, rows.__name__[1:], columns)
+    for number, (rows, columns) in enumerate(_DEFINITIONS.items())
+}
+"""By unqualified name."""
+
+_ROWS = {schema.id: rows for schema, rows in zip(TABLES.values(), _DEFINITIONS, strict=True)}
+
+
+def is_system_table(schema: TableSchema) -> bool:
+    """Return whether a table is one of `TABLES`."""
+    return schema.id in _ROWS
+
+
+def system_columns(schema: TableSchema, names: Sequence[str], catalog: Catalog) -> list[Column]:
+    """Return columns of one of `TABLES`, with rows in the order of table names."""
+    rows = [
+        _named("table", name) | row
+        for name in sorted(catalog)
+        if not catalog[name].is_hidden
+        for row in _ROWS[schema.id](catalog[name], catalog)
+    ]
+    return [column_from_list([row.get(name) for row in rows], schema.column(name)) for name in names]
