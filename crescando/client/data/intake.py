@@ -7,13 +7,15 @@ The columns never share memory with the input, so the caller may change it once 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 import numpy as np
+from msgspec.structs import replace
 
 from crescando.client.data.arrow import column_from_arrow
-from crescando.client.data.columns import column_from_array, column_from_list
-from crescando.client.data.sources import normalise_column, split_columns
+from crescando.client.data.columns import Mask, column_from_array, column_from_list
+from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.schema import ColumnDef, TableSchema
@@ -23,11 +25,15 @@ _ITERTUPLES = "if the rows come from itertuples(), call it with index=False, nam
 
 @dataclass(frozen=True, slots=True)
 class TypedRows:
-    """Rows ready to insert: the definition and the values of each supplied column, in table order."""
+    """Converted rows: the definition and the values of each supplied column, in table order.
+
+    `omitted` marks, by column name, the rows that lack a value; see `execution.defaults.with_defaults`.
+    """
 
     n_rows: int
     definitions: tuple[ColumnDef, ...]
     columns: tuple[Column, ...]
+    omitted: Mapping[str, Mask] = field(default_factory=dict)
 
 
 def convert_rows(
@@ -40,7 +46,8 @@ def convert_rows(
     fills_missing : bool
         True for an insert: omitted columns become NULL, so all NOT NULL columns are required and dict rows
         may differ in their keys. False for an upsert: omitted columns keep their values, so only key columns
-        are required and all rows must name the same columns.
+        are required and all rows must name the same columns. A column with a default or an identity is never
+        required.
     nan_is_null : bool, optional
         True makes every NaN NULL. By default only pandas' NaN is, except in a NOT NULL float
         column. False keeps the NaN of a float array in every float column.
@@ -62,18 +69,30 @@ def convert_rows(
     required = schema.key_columns
     if fills_missing:
         required |= {column.name for column in schema.columns if not column.nullable}
-    missing = [name for name in names if name in required and name not in raw]
+    missing = [
+        x.name for x in schema.columns if x.name in required and not (x.name in raw or is_generated(x))
+    ]
     if missing:
         raise TypeMismatchError(
             f"column {missing[0]!r} of table {schema.name!r} is not nullable and is missing from the rows"
         )
     definitions = tuple(column for column in schema.columns if column.name in raw)
+    if not definitions:
+        raise TypeMismatchError("the rows have no columns")
+    omitted = {name: x.is_omitted for name, x in raw.items() if type(x) is Ragged and x.is_omitted.any()}
     columns = tuple(
-        _convert_column(raw[definition.name], definition, nan_is_null) for definition in definitions
+        _convert_column(raw[each.name], fillable(each, each.name in omitted), nan_is_null)
+        for each in definitions
     )
     _check_lengths(definitions, columns)
     _check_partition_key(schema, definitions, columns)
-    return TypedRows(len(columns[0]), definitions, columns)
+    return TypedRows(len(columns[0]), definitions, columns, omitted)
+
+
+def fillable(column: ColumnDef, is_omitted: bool) -> ColumnDef:
+    """Return a column as nullable if NULL stands for values that are filled in later."""
+    is_filled = column.identity or (is_omitted and column.default)
+    return replace(column, nullable=True) if is_filled else column
 
 
 def _convert_column(values: object, definition: ColumnDef, nan_is_null: bool | None) -> Column:

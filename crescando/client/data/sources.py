@@ -16,10 +16,23 @@ from typing import Any
 import numpy as np
 
 from crescando.errors import TypeMismatchError, counted
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 
 _SCALARS = (int, str, float, bytes, bytearray, memoryview, Mapping)
 _BUFFERS = frozenset({bytearray, memoryview})
+
+
+class Ragged(list[Any]):
+    """The values of a column, with None for the rows that omit it, which `is_omitted` marks."""
+
+    def __init__(self, rows: list[dict[str, Any]], name: str) -> None:
+        super().__init__([row.get(name) for row in rows])
+        self.is_omitted = np.array([name not in row for row in rows])
+
+
+def is_generated(column: ColumnDef) -> bool:
+    """Return whether a row that omits a column gets a default or an identity value."""
+    return bool(column.default or column.identity)
 
 
 def split_columns(
@@ -31,7 +44,8 @@ def split_columns(
     have. An unsupported container or an invalid column name raises `TypeMismatchError`.
     """
     if isinstance(rows, Mapping):
-        return _split_mapping(rows)
+        is_default_row = not rows and schema is not None and any(map(is_generated, schema.columns))
+        return _split_rows([rows], schema, True) if is_default_row else _split_mapping(rows)
     if isinstance(rows, (list, tuple)):
         is_one_row = isinstance(rows, tuple) and rows and not _is_row(rows[0])
         return _split_rows([rows] if is_one_row else rows, schema, fills_missing)
@@ -154,18 +168,25 @@ def _split_rows(
     for row in rows:
         names.update(row)
     _check_names(names)
-    for index, row in enumerate(rows):
-        if len(row) == len(names):
+    columns = () if schema is None else schema.columns
+    if not names:  # One column must carry the number of rows.
+        return {each.name: Ragged(rows, each.name) for each in columns if is_generated(each)}
+    if min(map(len, rows)) == len(names):
+        return {name: [row[name] for row in rows] for name in names}
+    ragged = {name: Ragged(rows, name) for name in names}
+    required = {each.name for each in columns if not (each.nullable or is_generated(each))}
+    for name, values in ragged.items():
+        if not values.is_omitted.any():
             continue
-        missing = next(name for name in names if name not in row)
+        index = int(values.is_omitted.argmax())
         if not fills_missing:
             raise TypeMismatchError(
-                f"row {index} omits column {missing!r}, which other rows have; "
+                f"row {index} omits column {name!r}, which other rows have; "
                 "pass None for NULL, or upsert rows with different columns in separate calls"
             )
-        if schema is not None and missing in schema.column_names and not schema.column(missing).nullable:
-            raise TypeMismatchError(f"column {missing!r} is not nullable; row {index} omits it")
-    return {name: [row.get(name) for row in rows] for name in names}
+        if name in required:
+            raise TypeMismatchError(f"column {name!r} is not nullable; row {index} omits it")
+    return ragged
 
 
 def _row_as_dict(row: Any, index: int, schema: TableSchema | None) -> dict[str, Any]:

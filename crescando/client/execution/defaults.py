@@ -8,8 +8,10 @@ from functools import lru_cache
 
 import numpy as np
 
-from crescando.client.data.columns import column_from_list, null_column, take
+from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
 from crescando.client.data.constant import INTEGER_RANGE
+from crescando.client.data.intake import TypedRows
+from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.expressions.expression import (
@@ -27,7 +29,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
-from crescando.errors import CrescandoError, NotSupportedError, SpecError, TypeMismatchError
+from crescando.errors import CrescandoError, NotSupportedError, SpecError, StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
@@ -74,6 +76,44 @@ def default_column(column: ColumnDef, n: int, now: dt.datetime | None = None) ->
     """Return `n` copies of a column's default at the time `now`, or NULLs, which must then be allowed."""
     one = _default(column, now or current_time())
     return take(one, np.zeros(n, np.int64)) if one.valid is None else null_column(column, n)
+
+
+def with_defaults(
+    schema: TableSchema, rows: TypedRows, now: dt.datetime | None = None, *, keys_only: bool = False
+) -> TypedRows:
+    """Return rows with the defaults of what they omit, and NULL for identity values; see `with_identity`.
+
+    An upsert passes `keys_only`, since its other defaults apply only to the rows that prove to be new.
+    """
+    now, n = now or current_time(), rows.n_rows
+    given = {each.name: values for each, values in zip(rows.definitions, rows.columns, strict=True)}
+    omitted = dict(rows.omitted)
+    for column in schema.columns:
+        name = column.name
+        if name in omitted and name in given and column.identity is None:
+            both = concatenate([given[name], _default(column, now)])
+            given[name] = check_nullable(take(both, np.where(omitted[name], n, np.arange(n))), column)
+        elif name not in given and is_generated(column) and (name in schema.key_columns or not keys_only):
+            given[name] = placeholders(column, n) if column.identity else default_column(column, n, now)
+            omitted[name] = np.ones(n, np.bool_)
+    definitions = tuple(each for each in schema.columns if each.name in given)
+    return TypedRows(n, definitions, tuple(given[each.name] for each in definitions), omitted)
+
+
+def check_not_supplied(schema: TableSchema, rows: TypedRows) -> None:
+    """Raise `StatementError` if rows have a value for a GENERATED ALWAYS column."""
+    for column, values in zip(rows.definitions, rows.columns, strict=True):
+        is_always = column.identity is not None and column.identity.is_always
+        if is_always and rows.n_rows and (values.valid is None or values.valid.any()):
+            raise supplied_error(schema, column)
+
+
+def supplied_error(schema: TableSchema, column: ColumnDef) -> StatementError:
+    """Return the error for a value of a GENERATED ALWAYS column."""
+    return StatementError(
+        f"column {column.name!r} of table {schema.name!r} is GENERATED ALWAYS and cannot take a value; "
+        "omit it, or use INSERT with OVERRIDING SYSTEM VALUE"
+    )
 
 
 def _default(column: ColumnDef, now: dt.datetime) -> Column:

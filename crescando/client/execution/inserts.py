@@ -8,23 +8,27 @@ order. Single rows take a fast path, `_RowPlan`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from crescando.client.binder.arguments import Returning, returning_of
 from crescando.client.binder.fast_bind import PHYSICAL_TYPES
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
-from crescando.client.data.columns import RowSplit, split_column, take
+from crescando.client.data.columns import Mask, RowSplit, split_column, take
 from crescando.client.data.constant import INTEGER_RANGE, normalise
 from crescando.client.data.intake import TypedRows, convert_rows
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.defaults import check_not_supplied, with_defaults, with_identity
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
+from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.partition import (
     carries_positions,
@@ -76,10 +80,14 @@ def submit_rows(
             )
     rows, by_position = _peek_positional(rows)
     intake = convert_rows(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+    if schema.has_rules:
+        intake = _completed(kind, schema, intake)
+        if intake.omitted or any(each.identity and each.identity.is_always for each in schema.columns):
+            key = None
     bytes_max = dispatcher.backend.request_bytes_max
     requests = list(load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position))
     source, shape = (
-        _InsertSource(kind, (schema,), intake.definitions, returned, by_position),
+        _InsertSource(kind, (schema,), intake.definitions, returned, by_position, intake.omitted),
         requests[0].shape,
     )
     if key is not None and key not in dispatcher.statements and not carries_positions(schema):
@@ -87,6 +95,11 @@ def submit_rows(
         dispatcher.cache(key, _RowPlan(source, shape, bytes_max))
     operations = dispatcher.send(requests, [source] * len(requests), [each.parameters for each in requests])
     return dispatcher.track(WriteHandle(dispatcher.home, schema, shape.returning, operations))
+
+
+def _completed(kind: Kind, schema: TableSchema, rows: TypedRows) -> TypedRows:
+    check_not_supplied(schema, rows)
+    return with_defaults(schema, rows, keys_only=kind is Kind.UPSERT)
 
 
 def _peek_positional(rows: Any) -> tuple[Any, bool]:
@@ -197,12 +210,38 @@ def load_requests(
         yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PART_BYTES, bytes_max) * n_rows // n_bytes))
-    part_of = _parts_along_ring(positions, rows_max)
+    # Generated keys and skipped duplicates depend on the order of the rows.
+    part_of = np.arange(n_rows) // rows_max if schema.has_rules else _parts_along_ring(positions, rows_max)
     for first in range(0, int(part_of.max()) + 1, PARTS_PER_PASS):
         split = RowSplit.of_parts(part_of, first, PARTS_PER_PASS)
         parts = [split_column(column, split) for column in columns]
         for parameters, rows in zip(zip(*parts, strict=True), split.parts(), strict=True):
             yield from _split_to_fit(schema, shape, parameters, positions[rows], bytes_max)
+
+
+def with_generated(backend: Backend, request: Request) -> Steps[Request]:
+    """Return a write, of one step, with identity values for its NULLs; the counters pass those it supplies.
+
+    It waits only if the store's reserve does not suffice, and may then raise `SchemaChanged`.
+    """
+    schema, ids = request.schema, request.shape.columns
+    assert schema is not None
+    for column in schema.columns if ids else ():
+        if column.identity is None or column.id not in ids:
+            continue
+        index = ids.index(column.id)
+        given = request.parameters[index]
+        filled = yield from with_identity(backend, schema, column, given, is_exact=True)
+        if filled is given:
+            continue
+        columns, ranges = list(request.parameters), request.ranges
+        columns[index] = filled
+        if column.name == schema.partition_key:
+            positions = ring_positions(schema, filled)
+            columns = list(with_positions(schema, tuple(columns[: len(ids)]), positions))
+            ranges = ranges_of_positions(positions)
+        request = replace(request, parameters=tuple(columns), ranges=ranges)
+    return request
 
 
 def _bind(
@@ -214,7 +253,9 @@ def _bind(
 ) -> tuple[Shape, NDArray[np.uint64]]:
     """Return the statement's shape and the rows' ring positions."""
     shape = insert_shape(kind, schema, intake.definitions, returning)
-    if returning or not by_position:
+    if schema.has_rules:
+        shape = replace(shape, names=-1)  # The rows contain the defaults of this version.
+    elif returning or not by_position:
         shape = with_name_check(shape, schema)
     return shape, place_rows(schema, [definition.name for definition in intake.definitions], intake.columns)
 
@@ -270,6 +311,9 @@ class _InsertSource:
     definitions: tuple[ColumnDef, ...]
     returning: tuple[ReturnedColumn, ...]
     by_position: bool  # Whether rows match columns by order instead of by name.
+    omitted: Mapping[str, Mask] = field(
+        default_factory=dict
+    )  # Of the whole input, which may have been split.
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
         table = self.schemas[0].name
@@ -284,17 +328,29 @@ class _InsertSource:
             raise StatementError(
                 f"table {table!r} now has different returning columns; nothing was written, retry"
             )
-        if is_altered and self.by_position and len(schema.columns) >= len(self.definitions):
-            definitions = schema.columns[: len(self.definitions)]
+        columns = tuple(inputs)  # They may end with ring positions.
+        given = {
+            each: values
+            for each, values in zip(self.definitions, columns, strict=False)
+            if each.name not in self.omitted or not self.omitted[each.name].all()
+        }
+        if is_altered and self.by_position and len(schema.columns) >= len(given):
+            definitions = schema.columns[: len(given)]
         else:
-            definitions = tuple(schema.column(definition.name) for definition in self.definitions)
-        for old, new in zip(self.definitions, definitions, strict=True):
+            definitions = tuple(schema.column(definition.name) for definition in given)
+        n_rows, omitted = len(columns[0]), {}
+        for old, new in zip(given, definitions, strict=True):
             if old.type is not new.type:
                 raise TypeMismatchError(
                     f"column {old.name!r} changed from {old.type.value} to {new.type.value}"
                 )
-        columns = tuple(inputs)[: len(definitions)]  # A recreated table may have another partitioner.
-        intake = TypedRows(len(columns[0]), definitions, columns)
+            if old.name in self.omitted and (old.default, old.identity) != (new.default, new.identity):
+                if new.identity or len(self.omitted[old.name]) != n_rows:
+                    raise StatementError(f"the default of column {old.name!r} has changed; retry")
+                omitted[old.name] = self.omitted[old.name]
+        intake = _completed(self.kind, schema, TypedRows(n_rows, definitions, tuple(given.values()), omitted))
+        if not intake.columns:
+            raise StatementError(f"table {table!r} no longer has defaults; nothing was written")
         shape, positions = _bind(self.kind, schema, intake, self.returning, self.by_position)
-        columns = with_positions(schema, columns, positions)
+        columns = with_positions(schema, intake.columns, positions)
         return Request(shape, columns, ranges_of_positions(positions), schema=schema), None

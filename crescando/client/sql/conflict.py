@@ -13,17 +13,19 @@ from dataclasses import replace
 from crescando.client.binder.template import Template
 from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Placeholder
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Placeholder, resolve
 from crescando.client.expressions.functions import all_of, any_of
+from crescando.client.expressions.translate import Node, name_of
 from crescando.client.sql.plans import Binding, ParamValues
 from crescando.client.sql.writes import WriteScope
+from crescando.constraints import Unique
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import STEPS_MAX
 from crescando.errors import NotSupportedError
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 
-_WIDTHS = (1, 4, 16, 32, 72)
+_WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
 
 
@@ -44,13 +46,38 @@ class ConflictScope(WriteScope):
         """Return a column of either row."""
         return ColumnName(name) if qualifier in ("", self.label) else Excluded(name)
 
+    def arbiters(self, clause: Node | None) -> tuple[tuple[str, ...], ...]:
+        """Return the unique key that an ON CONFLICT clause names, or else all keys of the table."""
+        schema, error = self.schema, self.parsed.error
+        keys = {schema.key_name: schema.primary_key} if schema.primary_key else {}
+        keys |= {each.name: each.columns for each in schema.enforced if isinstance(each, Unique)}
+        if clause and (constraint := clause.args.get("constraint")):
+            name = resolve(name_of(self.parsed, constraint), tuple(keys))
+            if name not in keys:
+                raise error(constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}")
+            return (keys[name],)
+        listed = (clause.args.get("conflict_keys") if clause else None) or ()
+        targets = [each.this if each.key == "ordered" else each for each in listed]
+        names = {self.column_name(each.this if each.key == "column" else each) for each in targets}
+        found = tuple(dict.fromkeys(key for key in keys.values() if not names or set(key) == names))
+        if names and not found:
+            known = ", ".join(f"({', '.join(key)})" for key in keys.values()) or "none"
+            raise error(
+                targets[0],
+                "the target of ON CONFLICT must be the primary key or an enforced unique constraint; "
+                f"table {schema.name!r} has {known}",
+            )
+        return found[:1] if names else found
+
 
 class ConflictUpdate:
-    """Makes the updates from a template that may contain `Excluded` columns."""
+    """Makes the updates, by the unique columns `key`, from a template that may contain `Excluded` columns."""
 
-    def __init__(self, dispatcher: Dispatcher, schema: TableSchema, template: Template) -> None:
-        self._dispatcher, self._schema, self._template = dispatcher, schema, template
-        self._used = set(schema.primary_key)
+    def __init__(
+        self, dispatcher: Dispatcher, schema: TableSchema, template: Template, key: tuple[str, ...]
+    ) -> None:
+        self._dispatcher, self._schema, self._template, self._key = dispatcher, schema, template, key
+        self._used = set(key)
         self._bindings = {1: self._binding(1)}
 
     def around(self, inserts: list[Request], intake: TypedRows, values: ParamValues) -> list[Request]:
@@ -61,11 +88,14 @@ class ConflictUpdate:
                 columns[definition.name] = python_values(column)
         rounds: dict[int, list[int]] = {}
         seen = Counter[object]()
-        for row, key in enumerate(zip(*(columns[name] for name in self._schema.primary_key), strict=True)):
-            rounds.setdefault(seen[key], []).append(row)
-            seen[key] += 1
-        room = STEPS_MAX - len(inserts)
-        width = next((n for n in _WIDTHS if sum(-(-len(rows) // n) for rows in rounds.values()) <= room), 0)
+        for row, key in enumerate(zip(*(columns[name] for name in self._key), strict=True)):
+            if None not in key:
+                rounds.setdefault(seen[key], []).append(row)
+                seen[key] += 1
+        room, widths = STEPS_MAX - len(inserts), _WIDTHS
+        if self._key != self._schema.primary_key:  # Each update is a scan.
+            widths = tuple(n for n in _WIDTHS if n >= min(intake.n_rows, _WIDTHS[-1]))
+        width = next((n for n in widths if sum(-(-len(rows) // n) for rows in rounds.values()) <= room), 0)
         if not width:
             raise NotSupportedError(
                 f"ON CONFLICT DO UPDATE is not supported for a key that occurs {len(rounds):,} times among "
@@ -84,7 +114,7 @@ class ConflictUpdate:
         return [*before, *inserts, *after]
 
     def _binding(self, width: int) -> Binding:
-        key, template = self._schema.primary_key, self._template
+        key, template = self._key, self._template
         cells = {name: [Placeholder(_key(name, index)) for index in range(width)] for name in key}
         matches = [all_of(ColumnName(name) == cells[name][index] for name in key) for index in range(width)]
 

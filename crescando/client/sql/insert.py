@@ -23,7 +23,10 @@ from crescando.client.data.columns import (
     take,
 )
 from crescando.client.data.constant import AssumedUtc
-from crescando.client.data.intake import TypedRows
+from crescando.client.data.intake import TypedRows, fillable
+from crescando.client.data.sources import is_generated
+from crescando.client.execution.arbiters import Arbiters
+from crescando.client.execution.defaults import supplied_error, with_defaults
 from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
@@ -53,9 +56,14 @@ from crescando.types import NAMELESS
 LEASE_S = 300.0
 """How long the staged rows of a client that has died stay in memory."""
 
+_DEFAULT = object()
+"""The keyword DEFAULT in a row."""
+
 
 class InsertPlan(WritePlan):
     """An INSERT or REPLACE."""
+
+    arbiters: Arbiters | None = None
 
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
@@ -78,27 +86,32 @@ class InsertPlan(WritePlan):
         if n_uses > 1:
             raise context.parsed.error(listed[0], f"column {name!r} is named twice")
         for column in self.schema.columns:
-            if not column.nullable and column.name not in self._targets:
+            if not (column.nullable or is_generated(column) or column.name in self._targets):
                 raise TypeMismatchError(
                     f"column {column.name!r} is NOT NULL and has no default; supply a value"
                 )
         self._kind = Kind.INSERT
-        self._columns = tuple(column for column in self.schema.columns if column.name in self._targets)
+        self._columns = tuple(x for x in self.schema.columns if x.name in self._targets or is_generated(x))
         self._update: ConflictUpdate | None = None
         self._conflict(scope, node)
         indexes = {name: index for index, name in enumerate(self._targets)}
         self._indexes = [indexes.get(column.name) for column in self._columns]
+        self._has_default = False
         self._source(WriteScope(context, None, self.subqueries), node)
+        self._identities(node.meta.get("overriding"))
         self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
         names_all = len(listed) == len(self._columns) and not node.args.get("alternative")
+        names_all &= not self.schema.has_rules
         self._shape = (
             with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
         )
         self._row_plan = None
-        if len(self._rows) == 1 and self._update is None:
+        omitted = [x for x, index in zip(self._columns, self._indexes, strict=True) if index is None]
+        is_filled = self._has_default or any(map(is_generated, omitted))
+        if len(self._rows) == 1 and self._update is None and not is_filled:
             self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max)
             self._row = [None if index is None else self._rows[0][index] for index in self._indexes]
             keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in self._row]
@@ -107,44 +120,60 @@ class InsertPlan(WritePlan):
             self._key_set = set(self.keys)
             self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
 
+    def _identities(self, overriding: str | None) -> None:
+        """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
+        for at, (column, index) in enumerate(zip(self._columns, self._indexes, strict=True)):
+            if column.identity is None or index is None or overriding == "system":
+                continue
+            if overriding == "user":
+                self._indexes[at] = None
+            elif column.identity.is_always and (
+                self._query is not None or any(row[index] is not _DEFAULT for row in self._rows)
+            ):
+                raise supplied_error(self.schema, column)
+
     def _conflict(self, scope: ConflictScope, node: Node) -> None:
-        error, key, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
+        error, primary, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
         action = "IGNORE" if node.args.get("ignore") else (node.args.get("alternative") or "").upper()
         if action not in ("", "IGNORE", "REPLACE") or (action and clause):
             raise error(None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported")
-        if action == "REPLACE" and key:
+        if clause:
+            check_args(scope.parsed, clause, "action", "conflict_keys", "constraint", "expressions", "where")
+            action = clause.text("action").upper()
+            if action != "DO UPDATE" and (action != "DO NOTHING" or clause.args.get("where")):
+                raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
+        if not action:
+            return
+        keys = scope.arbiters(clause)
+        if keys and keys != (primary,):
+            self.arbiters = Arbiters(keys, replaces=action == "REPLACE")
+        if action == "REPLACE" and primary:
             self._kind, self._columns = Kind.UPSERT, self.schema.columns
-        self.skips_duplicates = action == "IGNORE" or bool(clause)
-        if not clause:
+        self.skips_duplicates = action != "REPLACE" and self.arbiters is None
+        if action != "DO UPDATE":
             return
-        check_args(scope.parsed, clause, "action", "conflict_keys", "expressions", "where")
-        action = clause.text("action").upper()
-        if action not in ("DO NOTHING", "DO UPDATE") or (action == "DO NOTHING" and clause.args.get("where")):
-            raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
-        targets = [
-            each.this if each.key == "ordered" else each for each in clause.args.get("conflict_keys") or ()
-        ]
-        names = {scope.column_name(each.this if each.key == "column" else each) for each in targets}
-        if not key and (names or action == "DO UPDATE"):
+        if not keys:
             raise error(clause, f"ON CONFLICT needs a primary key, and table {self.schema.name!r} has none")
-        if names and names != set(key):
-            raise error(targets[0], f"the target of ON CONFLICT must be the primary key: ({', '.join(key)})")
-        if action == "DO NOTHING":
-            return
-        assignments, where = scope.assignments(clause), scope.clause(clause, "where")
+        if len(keys) > 1:
+            raise error(clause, "the table has several unique keys; write ON CONFLICT (columns) DO UPDATE")
+        (key,), assignments, where = keys, scope.assignments(clause), scope.clause(clause, "where")
         for name in key:
             term = assignments.get(name)
             if isinstance(term, ColumnName) and term.name == name:
                 del assignments[name]  # The old and the proposed row have the same key.
+        if not assignments.keys().isdisjoint(key):
+            # The insert must skip a key even though the update has freed it.
+            self.arbiters, self.skips_duplicates = Arbiters(keys), False
         is_copy = all(isinstance(term, Excluded) and term.name == name for name, term in assignments.items())
-        if is_copy and where is None and {*assignments, *key} == set(self._targets):
+        is_whole = {*assignments, *key} == {column.name for column in self._columns}
+        if is_copy and is_whole and where is None and self.arbiters is None:
             self._kind = Kind.UPSERT
             return
-        unchanged = tuple((name, ColumnName(name)) for name in scope.names if name not in key)[:1]
+        unchanged = tuple((name, ColumnName(name)) for name in scope.names if name not in primary)[:1]
         template = Template(
             Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
         )
-        self._update = ConflictUpdate(self._home, self.schema, template)
+        self._update = ConflictUpdate(self._home, self.schema, template, key)
 
     def _source(self, scope: WriteScope, node: Node) -> None:
         source = node.expression
@@ -153,7 +182,7 @@ class InsertPlan(WritePlan):
         if bool(source) == bool(node.args.get("default")):
             raise scope.parsed.error(node, "INSERT takes VALUES, a query or DEFAULT VALUES")
         if not source:
-            self._rows = [[None] * len(self._targets)]
+            self._rows, self._has_default = [[_DEFAULT] * len(self._targets)], True
         elif source.key != "values":
             self._query = scope.subquery(source)
         else:
@@ -161,11 +190,17 @@ class InsertPlan(WritePlan):
             for item in source.expressions:
                 plain = item.expressions[0].meta.get("value") if item.expressions else None
                 for row in (
-                    plain if isinstance(plain, list) else [list(map(scope.expression, item.expressions))]
+                    plain if isinstance(plain, list) else [[self._value(scope, x) for x in item.expressions]]
                 ):
                     self._rows.append(row)
                     if len(row) != len(self._targets):
                         raise scope.parsed.error(item, self._mismatch(f"row {len(self._rows)}", len(row)))
+
+    def _value(self, scope: WriteScope, node: Node) -> object:
+        if node.key == "literal" and node.meta.get("value", "") is None:
+            self._has_default = True
+            return _DEFAULT
+        return scope.expression(node)
 
     def _mismatch(self, what: str, n_values: int) -> str:
         return (
@@ -218,19 +253,25 @@ class InsertPlan(WritePlan):
         if answer is not None and len(answer.names) != len(self._targets):
             raise SqlError(self._mismatch("each row of the query", len(answer.names)))
         n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
-        columns = []
+        definitions, columns, omitted = [], [], {}
         for column, index in zip(self._columns, self._indexes, strict=True):
             if index is None:
+                if is_generated(column):
+                    continue
                 columns.append(null_column(column, n_rows))
             elif answer is None:
+                if self._has_default and any(is_default := [row[index] is _DEFAULT for row in self._rows]):
+                    omitted[column.name] = np.array(is_default * len(sets))
                 cells = [_cell(row[index], column.type, values) for values in sets for row in self._rows]
-                columns.append(column_from_list(cells, column))
+                columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
-                columns.append(_converted(answer._columns[index], column))
+                columns.append(_converted(answer._columns[index], fillable(column, False)))
+            definitions.append(column)
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
             if is_float_key and np.isnan(columns[-1].values).any():
                 raise TypeMismatchError(f"column {column.name!r} is the partition key and cannot take NaN")
-        return TypedRows(n_rows, self._columns, tuple(columns))
+        rows = TypedRows(n_rows, tuple(definitions), tuple(columns), omitted)
+        return with_defaults(self.schema, rows, sets[0][NOW.key]) if self.schema.has_rules else rows
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query, if any, and write the rows."""
@@ -250,16 +291,20 @@ class InsertPlan(WritePlan):
                 f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
                 f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
             )
-        if self.returning or self._update is not None:
+        if self.returning or self._update is not None or self.arbiters is not None:
             raise NotSupportedError(
-                f"{'RETURNING' if self.returning else 'this DO UPDATE'} is not supported for more "
+                f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
                 f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
             )
         values.setdefault(NOW.key, current_time())
-        # A load is bound to one schema version and is not resent.
-        if run.catalog().get(self.schema.name) != self.schema:
+        # A load is bound to one schema version and is not resent. A lock changes only the version.
+        current = run.catalog().get(self.schema.name)
+        if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
             raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
         return self._load(run, values)
+
+    def _result_form(self) -> object:
+        return super()._result_form(), self.arbiters
 
     def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:
         dispatcher, schema, intake = run.dispatcher, self.schema, self._intake(values)
@@ -308,7 +353,7 @@ def _cell(cell: Any, kind: DataType, values: ParamValues) -> Any:
             kind is DataType.TIMESTAMP_NTZ and isinstance(cell, Call) and getattr(value, "tzinfo", None)
         )
         cell = AssumedUtc.of(value) if is_instant else value
-    return coerced(cell, kind)
+    return None if cell is _DEFAULT else coerced(cell, kind)
 
 
 def _converted(column: Column, target: ColumnDef) -> Column:
