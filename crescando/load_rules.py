@@ -1,4 +1,4 @@
-"""Which constraints a bulk load can violate. The client validates them, and the Config insists that it has."""
+"""The constraints that a bulk load can violate. The client validates them, under locks that routers check."""
 
 from __future__ import annotations
 

@@ -90,9 +90,16 @@ class Columns:
         return self.existing
 
     def missing(self) -> list[str]:
-        """Return the columns of the existing table that the file lacks."""
+        """Return the columns of the existing table that the file lacks and that have no default."""
+        return [each.name for each in self._absent() if not (each.default or each.identity)]
+
+    def defaulted(self) -> list[str]:
+        """Return the columns that the file lacks and that a default or an identity fills."""
+        return [each.name for each in self._absent() if each.default or each.identity]
+
+    def _absent(self) -> list[ColumnDef]:
         present = set(self.targets.values())
-        return [name for name in self.existing.column_names if name not in present] if self.existing else []
+        return [each for each in self.existing.columns if each.name not in present] if self.existing else []
 
 
 def first_failure(convert: Callable[[Any], object], array: Any) -> int:

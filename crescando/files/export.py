@@ -28,6 +28,7 @@ import pyarrow.compute as pc
 from crescando.client.data.answer import Answer
 from crescando.client.store import Session
 from crescando.client.table import Table
+from crescando.constraints import quoted
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
@@ -77,7 +78,7 @@ def export_file(
     store : Session
         A store or one of its sessions.
     table : str, Table or Answer
-        What to export. A table is streamed, in unspecified order.
+        What to export. A table is streamed, in unspecified order. A view is queried, like an `Answer`.
     path : str or path
         A local file, or ``"-"`` for standard output. The suffix ``.gz``, ``.bz2``, ``.xz``, ``.zst`` or
         ``.zip`` compresses it.
@@ -101,6 +102,9 @@ def export_file(
     _check_format(format, name)
     if not isinstance(table, str | Table | Answer):
         raise FileError(f"expected a table name, Table or Answer to export, not {type(table).__name__}")
+    table = table.name if isinstance(table, Table) else table
+    if isinstance(table, str) and store.table_nowait(table).result().schema.view:
+        table = store.sql(f"SELECT * FROM {quoted(table)}")
     n_rows = 0
 
     def tables(pages: Iterable[Answer]) -> Iterator[Any]:
@@ -116,7 +120,6 @@ def export_file(
         if isinstance(table, Answer):
             position, pages = int(table.position), [table]
         else:
-            table = table if isinstance(table, str) else table.name
             pinned = stack.enter_context(store.pin(table))
             position = pinned.position
             pages = (page for part in pinned.parts(table) for page in store.read_pinned(pinned.ticket, part))

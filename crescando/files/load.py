@@ -36,10 +36,12 @@ from crescando.client.sql.tokens import Scanner, TokenCursor
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
+    ConstraintError,
     CrescandoError,
     FileError,
     LoadConflictError,
     RefusedError,
+    SpecError,
     SqlError,
     TypeMismatchError,
     UnknownTableError,
@@ -51,7 +53,7 @@ from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
-from crescando.schema import DataType, TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.types import NAMELESS
 
 LEASE_S = 600.0
@@ -184,6 +186,8 @@ def load_file(
     ------
     FileError
         If an option or the file is invalid or ambiguous. Nothing is loaded.
+    ConstraintError
+        If a row violates a constraint of the table. Nothing is loaded.
     OperationError
         If the store cannot complete the load. ``applied`` reports the outcome.
     """
@@ -210,9 +214,13 @@ def load_file(
     )
     format = "arrow" if format == "feather" else format
     _check(options, format, on_conflict, encoding)
-    if not isinstance(table, str) or not table.isidentifier():
-        raise FileError(f"table name {table!r} is not an identifier; use letters, digits and underscores")
+    try:
+        check_table_name(table)
+    except SpecError as error:
+        raise FileError(str(error)) from None
     existing = _find_table(store, table)
+    if existing and existing.view:
+        raise FileError(f"{existing.name!r} is a view; load the file into one of its tables")
     table = existing.name if existing else table
     if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
         raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")
@@ -231,6 +239,10 @@ def load_file(
     rows.report()
     if missing := columns.missing():
         findings.warnings["missing"] = f"columns that the file lacks are NULL: {', '.join(missing)}"
+    if defaulted := columns.defaulted():
+        findings.notes["defaults"] = (
+            f"columns that the file lacks take their defaults: {', '.join(defaulted)}"
+        )
     if n_conflicts := outcome.kept + outcome.replaced:
         action = "skipped" if outcome.kept else "replaced"
         findings.notes["conflicts"] = f"{action} {counted(n_conflicts, 'row')} with a duplicate key"
@@ -359,6 +371,8 @@ class _Loader:
                 self._discard()
             except CrescandoError as failure:
                 error.add_note(f"could not clean up table {self._columns.table!r}: {failure}")
+            if isinstance(error, ConstraintError):
+                raise self._located(error) from None
             raise
 
     def _stage(self, advance: Callable[[], object]) -> StagedPart | None:
@@ -371,7 +385,8 @@ class _Loader:
                     try:
                         types, is_compatible = rows.decide()
                         schema = self._columns.schema(types, is_empty)
-                        is_staging = part is None or (is_compatible and schema == begun)
+                        layout = schema, self._columns.defaulted()
+                        is_staging = part is None or (is_compatible and layout == begun)
                         batch = self._typed(schema, batch)
                     except FileError:
                         # Later rows can resolve an ambiguity, or turn the column into strings.
@@ -379,9 +394,15 @@ class _Loader:
                             raise
                         is_staging = False
                     if is_staging:
-                        part, begun = part or self._begin(schema), schema
-                        _write(part, batch)
-                    else:
+                        part, begun = part or self._begin(schema), layout
+                        try:
+                            _write(part, batch)
+                        except ConstraintError:
+                            # Later rows can change how this one is read.
+                            if self._is_profiled:
+                                raise
+                            is_staging = False
+                    if not is_staging:
                         part = None
                         self._discard()
                 advance()
@@ -389,14 +410,17 @@ class _Loader:
         return (part or self._begin(schema)) if is_staging else None
 
     def _typed(self, schema: TableSchema, observed: RowBatch) -> RowBatch:
-        """Return a batch with exactly the table's columns."""
+        """Return a batch with the table's columns, except those that are left to their defaults."""
         arrays, lines = self._rows.convert(observed)
         named = {self._columns.targets[name]: array for name, array in arrays.items()}
+        defaulted = self._columns.defaulted()
         arrays = {
-            name: named[name] if name in named else pa.nulls(len(lines)) for name in schema.column_names
+            name: named[name] if name in named else pa.nulls(len(lines))
+            for name in schema.column_names
+            if name not in defaulted
         }
-        for column in schema.columns:
-            if not column.nullable and arrays[column.name].null_count:
+        for column in map(schema.column, arrays):
+            if not (column.nullable or column.identity) and arrays[column.name].null_count:
                 line = int(lines[as_numpy(arrays[column.name].is_null()).argmax()])
                 reason = "a key" if column.name in schema.key_columns else "NOT NULL"
                 raise FileError(
@@ -430,20 +454,39 @@ class _Loader:
                     self._store.drop_table(table.name)
             self._creation, self._table_id = None, -1
 
+    def _lines_with(self, schema: TableSchema, values: Mapping[str, object], n_lines: int) -> list[int]:
+        """Find the first lines with these values by reading the file again, so that no rows are retained."""
+        lines: list[int] = []
+        if not values or values.keys() & self._columns.defaulted():
+            return lines
+        bare = TableSchema(schema.name, tuple(ColumnDef(x, schema.column(x).type) for x in values), "")
+        for batch in self._rows.batches():
+            batch = self._typed(schema, self._rows.observe(batch))
+            taken = convert_rows(bare, {name: batch.columns[name] for name in values})
+            found = arrow_table(bare.column_names, taken.columns)
+            equal = [as_numpy(_equals(found[name], value)) for name, value in values.items()]
+            lines += batch.lines[np.all(equal, axis=0)][:n_lines].tolist()
+            if len(lines) >= n_lines:
+                break
+        return lines[:n_lines]
+
+    def _located(self, error: ConstraintError) -> ConstraintError:
+        """Return a violation with the lines of the offending rows, if they are in the file."""
+        schema = self._columns.existing
+        if schema is None or error.table != schema.name:
+            return error
+        values = dict(zip(error.columns, error.key, strict=False))
+        lines = self._lines_with(schema, values, 2 if error.kind == "unique" else 1)
+        if not lines:
+            return error
+        cause = f"{error.cause} ({' and '.join(map(self._findings.location, lines))})"
+        return ConstraintError(error.kind, error.table, error.constraint, error.columns, error.key, cause)
+
     def _duplicate(self, schema: TableSchema, conflict: LoadConflictError) -> FileError:
-        """Find the lines of a conflicting key by reading the file again, so that no keys are retained."""
         if not conflict.keys:
             return FileError(str(conflict))
         key = dict(zip(schema.primary_key, conflict.keys[0], strict=True))
-        lines: list[int] = []
-        for batch in self._rows.batches():
-            batch = self._typed(schema, self._rows.observe(batch))
-            taken = convert_rows(schema, {name: batch.columns[name] for name in key}, fills_missing=False)
-            keys = arrow_table([each.name for each in taken.definitions], taken.columns)
-            equal = [as_numpy(pc.equal(keys[x], pa.scalar(value, keys[x].type))) for x, value in key.items()]
-            lines += batch.lines[np.all(equal, axis=0)][:2].tolist()
-            if len(lines) > 1:
-                break
+        lines = self._lines_with(schema, key, 2)
         where = f"already in table {schema.name!r}"
         if len(lines) > 1:
             where = f"also on {self._findings.location(lines[0])}"
@@ -451,9 +494,15 @@ class _Loader:
             f"duplicate key {shown(', '.join(map(str, key.values())))}, {where} "
             f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, "
             "or specify --on-conflict keep or --on-conflict replace",
-            max(lines[:2], default=None),
+            max(lines, default=None),
             ", ".join(key),
         )
+
+
+def _equals(array: Any, value: object) -> Any:
+    return (
+        array.is_null() if value is None else pc.equal(array, pa.scalar(value, array.type)).fill_null(False)
+    )
 
 
 def _write(part: StagedPart, batch: RowBatch) -> None:

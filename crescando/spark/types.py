@@ -276,7 +276,8 @@ def check_write(
     """Check a DataFrame's schema against the table, which Spark does not do; return the columns to write.
 
     The DataFrame must have exactly `columns`. If that is None, ``delete`` expects the primary key, ``update``
-    the key and at least one other column, and the other kinds of `write` all columns.
+    the key and at least one other column, and the other kinds of `write` all columns, except that those with
+    a default or an identity are optional.
 
     Raises
     ------
@@ -287,6 +288,7 @@ def check_write(
     """
     names = columns_of(table, frame.fieldNames(), "the DataFrame")
     keys = table.primary_key
+    optional = {each.name for each in table.columns if each.default or each.identity}
     if write in ("upsert", "update", "delete") and not table.primary_key:
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"
@@ -298,10 +300,10 @@ def check_write(
     elif write == "update":
         wanted = tuple(name for name in table.column_names if name in names or name in keys)
     else:
-        wanted = table.column_names
+        wanted = tuple(name for name in table.column_names if name in names or name not in optional)
     required = set(table.key_columns)
     if write in ("insert", "overwrite"):
-        required |= {each.name for each in table.columns if not each.nullable}
+        required = (required | {each.name for each in table.columns if not each.nullable}) - optional
     for name in table.column_names:
         if name in required and name not in wanted:
             raise TypeMismatchError(
@@ -316,7 +318,7 @@ def check_write(
         )
     for field in frame.fields:
         definition = column_of(table, field.name)
-        if type(field.dataType).__name__ == "NullType" and definition.nullable:
+        if type(field.dataType).__name__ == "NullType" and (definition.nullable or definition.identity):
             continue
         kind = data_type(field.dataType, field.name)
         target = definition.type

@@ -7,6 +7,7 @@ not help, and the driver should report the error.
 
 from __future__ import annotations
 
+import pickle
 import threading
 import uuid
 from collections.abc import Iterable, Iterator
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
 from crescando.errors import (
+    ConstraintError,
     CrescandoError,
     RefusedError,
     StatementError,
@@ -44,7 +46,8 @@ class TaskResult:
     Attributes
     ----------
     receipt : bytes
-        The encoded `PartReceipt`; empty if nothing was staged.
+        The encoded `PartReceipt`; empty if nothing was staged. With a `fault`, the pickled `ConstraintError`,
+        if that was the cause.
     fault : str
         The error message if the rows are invalid; otherwise empty.
     """
@@ -122,10 +125,12 @@ def stage(
                     part.write(batch.rename_columns(names), timeout_s)
                 return TaskResult(partition, part.finish(timeout_s).encode())
         except StatementError as error:
-            fault = str(error)
+            result = TaskResult(partition, fault=str(error))
+        except ConstraintError as error:
+            result = TaskResult(partition, pickle.dumps(error), str(error))
     # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
-    return TaskResult(partition, fault=fault)
+    return result
 
 
 @contextmanager
@@ -162,16 +167,18 @@ def commit(
     """Commit the rows of the given attempts at one log position.
 
     `staged` contains None for failed tasks. `job` and `epoch` identify a load that began without them. If any
-    attempt found invalid rows, abort the load and raise `TypeMismatchError`.
+    attempt found invalid rows, abort the load and raise `TypeMismatchError` or `ConstraintError`.
     """
     parts = [each for each in staged if each is not None]
-    faults = sorted((each.partition, each.fault) for each in parts if each.fault)
+    faults = sorted((each.partition, each.fault, each.receipt) for each in parts if each.fault)
     if faults:
         with suppress(CrescandoError):
             # If the abort fails, the lease expires instead.
             abort(options, ticket)
         more = f" ({len(faults)} partitions failed in total)" if len(faults) > 1 else ""
-        partition, fault = faults[0]
+        partition, fault, violation = faults[0]
+        if violation:
+            raise pickle.loads(violation)
         raise TypeMismatchError(
             f"nothing was written to {ticket.table!r}: partition {partition}: {fault}{more}"
         )

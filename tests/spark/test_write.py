@@ -15,6 +15,7 @@ from crescando import Store, Table, col
 from crescando.certificates import Authority
 from crescando.cluster.embedded import Cluster
 from crescando.errors import (
+    ConstraintError,
     CrescandoError,
     LoadConflictError,
     SessionRefusedError,
@@ -316,3 +317,30 @@ def test_an_upsert_of_some_columns_keeps_the_others_but_a_replacement_clears_the
             spark.sql(f"SELECT {key} AS id, 2 AS amount"), table.name, columns=["id", "amount"], **at, **mode
         )
     assert sorted(table.select(["id", "amount", "note"]).rows()) == [(0, 2, "old"), (1, 2, None)]
+
+
+@full_only
+def test_constraints_and_defaults_hold(
+    spark: SparkSession, store: Store[Cluster], at: dict[str, str], table: Table
+) -> None:
+    name = fresh("constrained")
+    table.insert(rows(3)).result()
+    store.sql(
+        f"CREATE TABLE {name} (id SERIAL PRIMARY KEY, state TEXT NOT NULL DEFAULT 'new', "
+        f"item BIGINT UNIQUE CHECK (item >= 0) REFERENCES {table.name})"
+    )
+
+    def items(*values: int) -> DataFrame:
+        return frame(spark, [(each,) for each in values], "item bigint", parts=2)
+
+    for values, constraint in (((0, -1), "check"), ((0, 1, 1), "key"), ((0, 3), "fkey")):
+        with pytest.raises(ConstraintError, match=f"{name}_item_{constraint}"):
+            load(items(*values), name, **at)
+    with pytest.raises(PySparkException, match=f"{name}_item_check"):
+        items(-1).write.format("crescando").options(**at, table=name).mode("append").save()
+    items(0, 1, 2).write.format("crescando").options(**at, table=name).mode("append").save()
+    assert store.sql(f"SELECT count(*), min(state) FROM {name}").rows() == [(3, "new")]
+    store.sql(f"CREATE VIEW {name}_view AS SELECT id FROM {name}")
+    with pytest.raises(CrescandoError, match="is a view"):
+        extract(spark, f"{name}_view", **at)
+    store.sql(f"DROP VIEW {name}_view")

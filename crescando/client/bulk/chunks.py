@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.client.data.columns import null_column, take
-from crescando.client.data.intake import TypedRows, convert_rows
+from crescando.client.data.intake import convert_rows
 from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
@@ -67,9 +67,14 @@ class ChunkBuffer:
         `boundaries` are the ring positions at which key ranges start.
         """
         typed = convert_rows(self.schema, rows, fills_missing=self._fills_missing, nan_is_null=nan_is_null)
-        self._buffered.append(self._fill_columns(typed))
-        self._n_rows += typed.n_rows
-        self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in typed.columns)
+        named = {each.name: values for each, values in zip(typed.definitions, typed.columns, strict=True)}
+        return self.append(self.arrange(named, typed.n_rows), boundaries)
+
+    def append(self, columns: tuple[Column, ...], boundaries: tuple[int, ...]) -> Iterator[LoadChunk]:
+        """Like `add`, for the result of `arrange`."""
+        self._buffered.append(columns)
+        self._n_rows += len(columns[0])
+        self._n_bytes += sum(column.values.nbytes + column.strings.n_bytes for column in columns)
         if self._n_rows < BUFFER_ROWS and self._n_bytes < BUFFER_BYTES:
             return iter(())
         return self.flush(boundaries)
@@ -117,25 +122,24 @@ class ChunkBuffer:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
                 yield from self._chunks_of(columns, positions, half)
 
-    def _fill_columns(self, typed: TypedRows) -> tuple[Column, ...]:
+    def arrange(self, supplied: Mapping[str, Column], n_rows: int) -> tuple[Column, ...]:
         """Return exactly the load's columns, filling those that an insert omits with NULL."""
-        supplied = dict(zip(typed.definitions, typed.columns, strict=True))
-        for definition in typed.definitions:
-            if definition not in self._definitions:
-                names = ", ".join(each.name for each in self._definitions)
+        names = dict.fromkeys(each.name for each in self._definitions)
+        for name in supplied:
+            if name not in names:
                 raise TypeMismatchError(
-                    f"column {definition.name!r} is not part of the load, whose columns are {names}"
+                    f"column {name!r} is not part of the load, whose columns are {', '.join(names)}"
                 )
         completed = []
         for definition in self._definitions:
-            column = supplied.get(definition)
+            column = supplied.get(definition.name)
             if column is None:
                 if not self._fills_missing:
                     raise TypeMismatchError(
                         f"column {definition.name!r} is part of the load but missing from the rows; "
                         "to leave it unchanged, begin the load with columns=[…]"
                     )
-                column = null_column(definition, typed.n_rows)
+                column = null_column(definition, n_rows)
             completed.append(column)
         return tuple(completed)
 

@@ -3,6 +3,9 @@
 A driver begins a load and passes its ticket to workers, which stage partitions and return receipts. The
 commit names one receipt per partition and discards all other attempts, so failed or duplicated workers
 cannot publish partial or repeated data. This module is the client side of that protocol.
+
+If the load can violate a constraint, the commit locks the tables involved and validates first. It then runs
+in the background, so that a caller who stops waiting does not leave them locked.
 """
 
 from __future__ import annotations
@@ -12,23 +15,32 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Literal, Self
 
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
+from crescando.client.bulk.defaults import completed_rows
+from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
+from crescando.client.bulk.validation import EXISTED, Evidence, LoadPlan, Validation, check_size
+from crescando.client.data.intake import convert_rows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
+from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.engine.statement.load_steps import ATTEMPT_MAX, LoadCount
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.write_results import Rejection
 from crescando.errors import (
     LOAD_GONE,
     LOAD_PARTLY,
     ClosedError,
+    ConflictError,
+    ConstraintError,
     CrescandoError,
     InvariantError,
     LoadConflictError,
@@ -39,12 +51,26 @@ from crescando.errors import (
     RowsRejectedError,
     StatementError,
 )
-from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
+from crescando.load_rules import LOAD_LOCKED
+from crescando.protocol.requests import (
+    LOAD_REPEAT,
+    LoadEnd,
+    Request,
+    SchemaChanged,
+    StagedChunk,
+    WriteOutcome,
+    load_digest,
+)
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 IN_FLIGHT_BYTES_MAX = 32 << 20
 """Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
+
+_NO_SUCH_LOCK = -1
+"""A table version that never exists."""
+
+Winners = tuple[tuple[int, int, int, int], ...]
 
 
 class Load:
@@ -70,12 +96,17 @@ class Load:
     3
     """
 
-    def __init__(self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema) -> None:
+    def __init__(self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema, *, lock: int = 0) -> None:
         self.ticket = ticket
+        self._plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
+        self._held = lock
+        """The table's version if the caller has locked it, and so is responsible for validation."""
+        self._validated: Promise[LoadOutcome] | None = None
+        """The result of the latest commit in the background."""
         self._dispatcher = desk
         self._schema = schema
         self._lock = threading.Lock()
-        self._pendings: dict[str, Pending] = {}
+        self._pendings: dict[tuple[str, int], Pending] = {}
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
         self._aborting: Future[None] | None = None
@@ -104,11 +135,17 @@ class Load:
             If there are no receipts, two for one partition, or one from another load.
         LoadConflictError
             If keys conflict under the rule ``"fail"``. The load ends and nothing is published.
+        ConstraintError
+            If the load would violate a constraint. It ends and nothing is published.
+        ConflictError
+            If an upsert omits columns with defaults, and their stored values changed while it was staged.
+            The load ends and nothing is published.
         LoadGoneError
-            If the load was aborted, expired, or was superseded by a later load of its job.
+            If the load was aborted, expired, or was superseded by a later load of its job, or if the table's
+            constraints or defaults have changed.
         RowsRejectedError
-            If some rows violate a constraint or have keys reserved by another committing load. All other
-            rows are published and the load ends.
+            In a table without constraints, if some rows lack a NOT NULL value or have keys reserved by
+            another committing load. All other rows are published and the load ends.
         LoadLostError
             If all replicas of some staged rows have failed. Nothing is published.
         DeadlineError
@@ -118,11 +155,14 @@ class Load:
 
     def commit_nowait(self, receipts: Iterable[PartReceipt]) -> StepsHandle[LoadOutcome]:
         """Like `commit`, but return a handle. Wait on it to drive the commit to completion."""
-        winners, staged_at = self._winners(tuple(receipts))
+        given = tuple(receipts)
+        winners, staged_at = self._winners(given)
+        evidence = self._evidence(given)
         self._dispatcher.check_usable()
-        handle = StepsHandle(
-            self._dispatcher, lambda: self._commit_steps(winners, staged_at), self._label("commit")
-        )
+        steps = partial(self._commit_steps, winners, staged_at, self._held)
+        if self._plan.needs_lock and not self._held and not self.ticket.is_committed:
+            steps = partial(_result_of, self._start(self._validated_steps(winners, staged_at, evidence)))
+        handle = StepsHandle(self._dispatcher, steps, self._label("commit"))
         # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
         return handle
@@ -207,7 +247,7 @@ class Load:
     def _label(self, what: str) -> str:
         return f"the {what} of load {self.ticket.load} into table {self.ticket.table!r}"
 
-    def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[tuple[tuple[int, int, int, int], ...], int]:
+    def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[Winners, int]:
         """Validate the receipts; return `LoadEnd.winners` and the log position of their last chunk."""
         if self.ticket.is_committed:
             return (), -1
@@ -237,9 +277,81 @@ class Load:
         )
         return winners, max(receipt.position for receipt in receipts)
 
-    def _commit_steps(
-        self, winners: tuple[tuple[int, int, int, int], ...], staged_at: int
+    def _evidence(self, receipts: Sequence[PartReceipt]) -> list[tuple[bytes, ...]]:
+        """Return the evidence of each partition, in order, if the load needs any."""
+        if not self._plan.needs_evidence or self.ticket.is_committed:
+            return []
+        evidence = []
+        for partition, found in sorted({each.partition: each.evidence for each in receipts}.items()):
+            if found is None or len(found) != len(self._plan.groups):
+                raise StatementError(
+                    f"partition {partition} was staged without the constraints and defaults of table "
+                    f"{self.ticket.table!r}; upgrade the worker, and pass its receipt on unmodified"
+                )
+            evidence.append(found)
+        check_size(self._schema, sum(len(part) for each in evidence for part in each))
+        return evidence
+
+    def _start(self, steps: Steps[LoadOutcome]) -> Promise[LoadOutcome]:
+        """Run a commit in the background, unless one is running or has ended the load."""
+        with self._lock:
+            latest = self._validated
+            if latest is not None and (self._is_ended or not latest.done()):
+                return latest
+            done = self._validated = Promise()
+
+        def run() -> Steps[None]:
+            try:
+                outcome = yield from steps
+            except Exception as error:  # noqa: BLE001  # The waiter receives any error.
+                done.set_exception(error)
+            else:
+                done.set_result(outcome)
+
+        self._dispatcher.spawn(run(), "crescando-commit")
+        return done
+
+    def _validated_steps(
+        self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
     ) -> Steps[LoadOutcome]:
+        """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
+        dispatcher, names = self._dispatcher, sorted({self.ticket.table, *self._plan.rules.related})
+        while True:
+            # The result is ignored: the commit reports a load that has ended.
+            dispatcher.backend.renew_load(self.ticket.load)
+            tables = yield from lock_steps(dispatcher, lambda known: [x for x in names if x in known])
+            try:
+                outcome = yield from self._locked_steps(winners, staged_at, evidence, tables)
+            except Exception as error:
+                yield from unlock_steps(dispatcher, tables)
+                if not _needs_lock(error):
+                    raise
+            else:
+                yield from unlock_steps(dispatcher, tables)
+                return outcome
+
+    def _locked_steps(
+        self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]], tables: Locked
+    ) -> Steps[LoadOutcome]:
+        # A step that cannot take effect reveals whether the load is still open. If it was committed before,
+        # validation would find its own rows and report them as duplicates.
+        try:
+            yield from self._run_step("publish", (), staged_at, _NO_SUCH_LOCK)
+        except RefusedError as error:
+            if not _needs_lock(error) or self.ticket.table not in tables:
+                raise
+        else:
+            return self._set_outcome(REPEAT)
+        try:
+            yield from Validation(self._dispatcher, self._plan, tables).steps(evidence)
+        except (ConstraintError, ConflictError):
+            with suppress(OperationError):
+                # If the abort fails, the lease will end the load.
+                yield from self._abort_steps()
+            raise
+        return (yield from self._commit_steps(winners, staged_at, tables[self.ticket.table].version))
+
+    def _commit_steps(self, winners: Winners, staged_at: int, lock: int) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
             return REPEAT
@@ -250,7 +362,7 @@ class Load:
         ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
         # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":
-            sealed = yield from self._run_step("seal", winners, staged_at)
+            sealed = yield from self._run_step("seal", winners, staged_at, lock)
             if sealed is None:
                 return self._set_outcome(REPEAT)
             n_reserved = sum(count.affected for count in sealed.counts if count.step == LoadCount.RESERVED)
@@ -259,9 +371,9 @@ class Load:
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
                 raise _conflict_error(self._schema, sealed, n_staged - n_reserved)
-            published = yield from self._run_step("publish", (), staged_at)
+            published = yield from self._run_step("publish", (), staged_at, lock)
         else:
-            published = yield from self._run_step("commit", winners, staged_at)
+            published = yield from self._run_step("commit", winners, staged_at, lock)
         if published is None:
             return self._set_outcome(REPEAT)
         outcome = self._set_outcome(_outcome_of(published))
@@ -277,12 +389,14 @@ class Load:
     def _run_step(
         self,
         kind: Literal["commit", "seal", "publish"],
-        winners: tuple[tuple[int, int, int, int], ...],
+        winners: Winners,
         staged_at: int,
+        lock: int,
     ) -> Steps[WriteOutcome | None]:
         """Run one step of the commit; return None if the job has already committed this epoch."""
+        waits = pauses(self._dispatcher)
         while True:
-            pending = self._submit_step(kind, winners, staged_at)
+            pending = self._submit_step(kind, winners, staged_at, lock)
             yield pending.outcome
             error = pending.exception()
             if error is None:
@@ -290,10 +404,13 @@ class Load:
                 return outcome
             with self._lock:
                 # A retry submits the step again. If it did take effect, it is refused as a repeat.
-                if self._pendings.get(kind) is pending:
-                    del self._pendings[kind]
+                if self._pendings.get((kind, lock)) is pending:
+                    del self._pendings[kind, lock]
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
+            if not lock and _needs_lock(error) and not self._plan.needs_lock:
+                yield next(waits)  # Another statement has locked the table.
+                continue
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
             if not (isinstance(error, RefusedError) and error.reason.startswith(LOAD_PARTLY)):
                 with _translate_gone():
@@ -302,22 +419,23 @@ class Load:
     def _submit_step(
         self,
         kind: Literal["commit", "seal", "publish"],
-        winners: tuple[tuple[int, int, int, int], ...],
+        winners: Winners,
         staged_at: int,
+        lock: int,
     ) -> Pending:
         """Submit a step unless an earlier call already has, and return its pending result."""
         ticket = self.ticket
         with self._lock:
-            pending = self._pendings.get(kind)
+            pending = self._pendings.get((kind, lock))
             if pending is None:
                 self._dispatcher.check_usable()
                 if kind != "publish":
                     # Closes staging ahead of the step, whose result also reports a failure to close.
                     self._dispatcher.backend.close_load(ticket.load)
                 end = LoadEnd(
-                    kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged_at
+                    kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged_at, lock
                 )
-                pending = self._pendings[kind] = Pending()
+                pending = self._pendings[kind, lock] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
                 request = Request(shape, (), (FULL_RING,), load=end, schema=self._schema)
                 self._dispatcher.backend.submit_batch((request,), (pending,))
@@ -342,7 +460,9 @@ class StagedPart:
         self.attempt = attempt
         self._dispatcher = desk
         self._writer = _new_writer_id(desk, attempt)
-        self._buffer = ChunkBuffer(schema, ticket.columns, ticket.write)
+        self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
+        self._buffer = ChunkBuffer(schema, plan.staged, ticket.write)
+        self._evidence = Evidence(plan) if plan.needs_evidence else None
         self._unsent: Iterator[LoadChunk] = iter(())
         self._next: LoadChunk | None = None
         """The next chunk to send; `_unsent` yields those after it."""
@@ -376,8 +496,10 @@ class StagedPart:
         DeadlineError, MemoryFullError
             If earlier rows are not accepted in time, or the store's memory is full. None of these rows is
             staged, so the call can be repeated.
+        ConstraintError
+            If a row violates a CHECK constraint. The part cannot be finished.
         RowsRejectedError
-            If an earlier row violated a constraint. The part cannot be finished.
+            If storage rejected an earlier row. The part cannot be finished.
         LoadGoneError
             If the load has ended.
         StatementError
@@ -387,8 +509,38 @@ class StagedPart:
         self._keep_alive()
         self._resend_refused()
         self._send_all(timeout_s)
-        self._unsent = self._buffer.add(rows, self._dispatcher.backend.borders(), nan_is_null)
+        borders = self._dispatcher.backend.borders()
+        if self._evidence is None:
+            self._unsent = self._buffer.add(rows, borders, nan_is_null)
+        else:
+            self._unsent = self._buffer.append(
+                self._checked(self._evidence, rows, timeout_s, nan_is_null), borders
+            )
+            self._failure = ""
         self._send_nowait()
+
+    def _checked(
+        self, evidence: Evidence, rows: object, timeout_s: float | None, nan_is_null: bool | None
+    ) -> tuple[Column, ...]:
+        """Convert rows, fill in their defaults, check them and add them to the evidence."""
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        plan = self._plan
+        typed = convert_rows(plan.table, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+        try:
+            named = wait(
+                completed_rows(self._dispatcher, plan, typed), seconds, what=f"the defaults of {self!r}"
+            )
+        except SchemaChanged:
+            raise LoadGoneError(f"table {plan.table.name!r} was altered or dropped") from None
+        columns = self._buffer.arrange({x: each for x, each in named.items() if x != EXISTED}, typed.n_rows)
+        # The evidence and the staged rows must not differ.
+        self._failure = INTERRUPTED
+        try:
+            evidence.add(Rows(named | dict(zip(plan.staged, columns, strict=True))))
+        except CrescandoError as error:
+            self._failure = str(error)
+            raise
+        return columns
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
         """Flush buffered rows, wait until all are staged, and return the receipt.
@@ -398,7 +550,7 @@ class StagedPart:
         Raises
         ------
         RowsRejectedError
-            If a row violates a constraint. The part cannot be committed.
+            If storage rejected a row. The part cannot be committed.
         LoadGoneError, DeadlineError, MemoryFullError, OperationError
             As for `write`.
         """
@@ -420,7 +572,9 @@ class StagedPart:
             tuple(self._digests),
             self._writer,
             self._position,
+            None if self._evidence is None else self._evidence.encode(),
         )
+        self._evidence = None
         return self._receipt
 
     def __enter__(self) -> Self:
@@ -555,6 +709,15 @@ class _translate_gone:  # noqa: N801  # Reads as a verb where it is used.
     ) -> None:
         if isinstance(error, RefusedError) and _is_gone(error):
             raise LoadGoneError(error.reason) from None
+
+
+def _result_of(promise: Promise[LoadOutcome]) -> Steps[LoadOutcome]:
+    yield promise
+    return promise.result()
+
+
+def _needs_lock(error: BaseException) -> bool:
+    return isinstance(error, RefusedError) and error.reason.startswith(LOAD_LOCKED)
 
 
 def _is_gone(error: BaseException) -> bool:

@@ -119,7 +119,11 @@ class Pinned:
             If the table is not in the snapshot.
         SpecError
             If `n` is not a valid number of parts.
+        StatementError
+            If `table` is a view.
         """
+        if self.ticket.schema(table).view:
+            raise StatementError(f"{table!r} is a view and stores no rows; query it with SQL")
         return parts_of(self.ticket, self._ranges[self.ticket.schema(table).id], table, n)
 
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
@@ -186,9 +190,12 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
         for name in tables:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))
+        names = list(dict.fromkeys(tables))
+        for name in names:  # Grows by what views use.
+            names += [each.table for each in catalog[name].view_sources if each.table not in names]
         try:
             return _pin(
-                dispatcher, tuple(catalog[name].id for name in dict.fromkeys(tables)), lease_s, deadline
+                dispatcher, tuple(catalog[name].id for name in dict.fromkeys(names)), lease_s, deadline
             )
         except RefusedError as error:
             # A name may denote a new table by now.

@@ -65,8 +65,8 @@ class Rows:
         return self if kept.all() else self.take(kept.nonzero()[0])
 
     def row(self, number: int) -> tuple[object, ...]:
-        """Return one row as Python values."""
-        return tuple(python_values(column)[0] for column in self.take(np.array([number])).columns.values())
+        """Return one row as physical values."""
+        return tuple(column.to_list()[0] for column in self.take(np.array([number])).columns.values())
 
     def without_nulls(self) -> Rows:
         """Return the rows without a NULL, which are those that UNIQUE and FOREIGN KEY apply to."""
@@ -117,7 +117,9 @@ def stored_rows(
             hashed = abs(call("row_hash", 0, *(term for _, term in outputs)) % n_slices) == number
             where = hashed if where is None else where & hashed
         template = (
-            Template(Kind.READ, where, group_by=outputs) if is_distinct else Template(Kind.READ, where, outputs)
+            Template(Kind.READ, where, group_by=outputs)
+            if is_distinct
+            else Template(Kind.READ, where, outputs)
         )
         # Not through the dispatcher: while the lock is held, the session's writes wait and must be overtaken.
         pending = Pending()

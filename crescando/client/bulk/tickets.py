@@ -11,6 +11,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+from crescando.client.bulk.validation import LoadPlan
 from crescando.engine.statement.load_steps import PARTITION_MAX
 from crescando.errors import StatementError
 from crescando.protocol.requests import DIGEST_BYTES, LOAD_REPEAT, LoadBegin
@@ -108,6 +109,8 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
         Distinguishes two workers that ran the same attempt.
     position : int
         The log position of the last chunk.
+    evidence : tuple of bytes or None
+        For a table with constraints or defaults, the keys and constrained values that the commit validates.
     """
 
     load: LoadId
@@ -117,6 +120,10 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     chunks: tuple[bytes, ...]
     writer: int
     position: int
+    evidence: tuple[bytes, ...] | None = None
+
+    def __repr__(self) -> str:
+        return f"<receipt of partition {self.partition} of load {self.load}, attempt {self.attempt}>"
 
     def encode(self) -> bytes:
         """Serialise the receipt to bytes."""
@@ -203,10 +210,14 @@ def make_begin(
         raise StatementError(f"rule applies only to write='insert'; omit it for write={write!r}")
     if isinstance(lease_s, bool) or not isinstance(lease_s, (int, float)) or not 0 < lease_s <= LEASE_S_MAX:
         raise StatementError(f"lease_s must be between 0 and {LEASE_S_MAX:.0f}, not {lease_s!r}")
+    if schema.view:
+        raise StatementError(f"{schema.name!r} is a view; load the rows into one of its tables")
     if write not in ("insert", "overwrite") and not schema.primary_key:
         raise StatementError(f"table {schema.name!r} has no primary key to {write} by")
     names = _columns_of(schema, write, columns)
-    ids = tuple(schema.column(name).id for name in names)
+    plan = LoadPlan(schema, write, rule, names)
+    plan.check_actions()
+    ids = tuple(schema.column(name).id for name in plan.staged)
     begin = LoadBegin(
         schema.id,
         schema.version,
@@ -216,6 +227,7 @@ def make_begin(
         rule,
         ids,
         max(1, round(1000 * lease_s)),
+        schema,
     )
     return begin, names
 
@@ -235,6 +247,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
     required = set(keys)
     if write in ("insert", "overwrite"):
         required |= {column.name for column in schema.columns if not column.nullable}
+        required -= {column.name for column in schema.columns if column.default or column.identity}
     missing = [name for name in schema.column_names if name in required and name not in names]
     if missing:
         raise StatementError(f"column {missing[0]!r} of table {schema.name!r} must be among the columns")

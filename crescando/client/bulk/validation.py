@@ -14,13 +14,13 @@ import numpy as np
 
 from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.data.columns import null_column
-from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import Expr
 from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.checks import BoundCheck
+from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
 from crescando.constraints import Check, ForeignKey, Reference, Unique
 from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
-from crescando.errors import ConflictError, ConstraintError, ReadFailedError, StatementError
+from crescando.errors import ConflictError, ConstraintError, StatementError
 from crescando.load_rules import load_rules
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -68,7 +68,9 @@ class LoadPlan:
         self.driver_checks = [each for each in checks if each not in self.worker_checks]
         self.uniques = [each for each in rules.constraints if isinstance(each, Unique)]
         self.foreign_keys = [each for each in rules.constraints if isinstance(each, ForeignKey)]
-        self.required = [x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)]
+        self.required = [
+            x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)
+        ]
 
         needed = set(self.preserved).union(*(each.columns for each in (*self.uniques, *self.driver_checks)))
         needed = needed.union(*(each.key.references for each in rules.references))
@@ -80,7 +82,9 @@ class LoadPlan:
         if self.is_by_key:
             needed = needed.union(table.primary_key, *(each.columns for each in self.foreign_keys))
         self.needed = tuple(name for name in table.column_names if name in needed)
-        self.groups = [tuple(name for name in self.needed if name in known) + (EXISTED,) * bool(self.preserved)]
+        self.groups = [
+            tuple(name for name in self.needed if name in known) + (EXISTED,) * bool(self.preserved)
+        ]
         self.groups += () if self.is_by_key else (each.columns for each in self.foreign_keys)
 
     @property
@@ -106,9 +110,9 @@ class LoadPlan:
             for event, action in actions.items():
                 if action in ("cascade", "set null"):
                     raise StatementError(
-                        f"a load with write={self.write!r} can remove values of table {self.table.name!r} that "
-                        f"foreign key {key.name!r} of table {reference.table!r} references, and loads do not "
-                        f"perform its ON {event} {action.upper()}; use a {event} statement, or load with "
+                        f"a load with write={self.write!r} can remove values of table {self.table.name!r} "
+                        f"that foreign key {key.name!r} of table {reference.table!r} references, and loads "
+                        f"do not perform its ON {event} {action.upper()}; use {event} in SQL, or load with "
                         f"write='upsert' and only the key and unreferenced columns"
                     )
 
@@ -127,7 +131,7 @@ class Evidence:
 
     def __init__(self, plan: LoadPlan) -> None:
         self._plan = plan
-        self._checks = [(each, _violated(each)) for each in plan.worker_checks]
+        self._checks = [BoundCheck(each, plan.table) for each in plan.worker_checks]
         self._parts: list[list[Rows]] = [[] for _ in plan.groups]
         self._n_bytes = 0
 
@@ -136,9 +140,12 @@ class Evidence:
         plan = self._plan
         used = [name for names in (*plan.groups, *(x.columns for x in plan.worker_checks)) for name in names]
         rows = _with_nulls(plan.table, staged, used)
-        for check, violated in self._checks:
-            _check_rows(plan.table, check, violated, rows)
-        added = [rows.only(plan.groups[0]), *(rows.only(x).without_nulls().distinct() for x in plan.groups[1:])]
+        for check in self._checks:
+            _check_rows(plan.table, check, rows)
+        added = [
+            rows.only(plan.groups[0]),
+            *(rows.only(x).without_nulls().distinct() for x in plan.groups[1:]),
+        ]
         n_bytes = sum(x.values.nbytes + x.strings.n_bytes for part in added for x in part.columns.values())
         check_size(plan.table, self._n_bytes + n_bytes)
         self._n_bytes += n_bytes
@@ -177,7 +184,7 @@ class Validation:
             yield from self._apply(staged)
             referencing = [self._written.only(key.columns) for key in plan.foreign_keys]
         for check in plan.driver_checks:
-            _check_rows(table, check, _violated(check), self._written)
+            _check_rows(table, BoundCheck(check, table), self._written)
         for unique in plan.uniques:
             yield from self._check_unique(unique)
         for key, values in zip(plan.foreign_keys, referencing, strict=True):
@@ -226,7 +233,7 @@ class Validation:
             return
         if plan.required and len(new):
             name = plan.required[0].name
-            cause = f"in the new row with the key {new.only(key).row(0)!r}, because the load omits the column"
+            cause = "in a new row, because the load omits the column"
             table = self._table.name
             raise ConstraintError("not null", table, f"{table}_{name}_not_null", (name,), (None,), cause)
         self._written = Rows.join([changed, _with_nulls(self._table, new, plan.needed)])
@@ -260,24 +267,19 @@ class Validation:
         first, groups = values.groups()
         if len(first) < len(values):
             row = values.row(int((first[groups] != np.arange(len(values))).argmax()))
-            cause = "occurs more than once in the load"
-            raise ConstraintError("unique", self._table.name, unique.name, unique.columns, row, cause)
+            raise violation(self._table, unique, row, "occurs more than once in the load")
         taken = yield from self._remaining(self._table, unique.columns, values)
         if len(taken):
-            row = taken.row(0)
-            raise ConstraintError("unique", self._table.name, unique.name, unique.columns, row, "already exists")
+            raise duplicate(self._table, unique, taken.row(0))
 
     def _check_foreign_key(self, key: ForeignKey, values: Rows) -> Steps[None]:
-        parent, cause = self._tables.get(key.table), f"is not present in table {key.table!r}"
-        if parent is None:
-            cause += ", which does not exist"
-        else:
+        if (parent := self._tables.get(key.table)) is not None:
             if parent.id == self._table.id:
                 values = values.keep(values.find_in(self._written.only(key.references)) < 0)
             present = yield from self._remaining(parent, key.references, values)
             values = values.keep(values.find_in(present) < 0)
         if len(values):
-            raise ConstraintError("foreign key", self._table.name, key.name, key.columns, values.row(0), cause)
+            raise dangling(self._table, key, values.row(0))
 
     def _check_reference(self, reference: Reference) -> Steps[None]:
         key, child, old = reference.key, self._tables[reference.table], self._replaced
@@ -288,13 +290,12 @@ class Validation:
         # Referenced values are unique, so only a written row can take one over.
         lost = old.only(key.references).without_nulls()
         lost = lost.keep(lost.find_in(self._written.only(key.references)) < 0)
-        orphans = yield from self._remaining(child, key.columns, lost)
+        left = yield from self._remaining(child, key.columns, lost)
         if child.id == self._table.id:
             own = self._written.only(key.columns).without_nulls()
-            orphans = Rows.join([orphans, own.keep(own.find_in(lost) >= 0)])
-        if len(orphans):
-            cause = f"is still referenced, and the load removes it from table {self._table.name!r}"
-            raise ConstraintError("foreign key", child.name, key.name, key.columns, orphans.row(0), cause)
+            left = Rows.join([left, own.keep(own.find_in(lost) >= 0)])
+        if len(left):
+            raise orphaned(child, key, left.row(0))
 
 
 def _with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:
@@ -303,23 +304,7 @@ def _with_nulls(table: TableSchema, rows: Rows, names: Iterable[str]) -> Rows:
     return Rows({**rows.columns, **{name: null_column(each, len(rows)) for name, each in missing.items()}})
 
 
-def _violated(check: Check) -> Expr:
-    from crescando.client.expressions.parser import parse_expression
-
-    return parse_expression(check.expression, ()).is_false()
-
-
-def _check_rows(table: TableSchema, check: Check, violated: Expr, rows: Rows) -> None:
-    if not len(rows):
-        return
-    rows = rows.only(check.columns) if check.columns else rows
-    evaluator = RowEvaluator(list(rows.columns), list(rows.columns.values()), check.expression, {})
-    try:
-        failed = evaluator.matching(violated)
-    except ReadFailedError as error:
-        cause = f"cannot be checked: {error}"
-        raise ConstraintError("check", table.name, check.name, check.columns, (), cause) from None
-    if len(failed):
-        row = rows.row(int(failed[0]))[: len(check.columns)]
-        cause = f"does not satisfy {check.expression}"
-        raise ConstraintError("check", table.name, check.name, check.columns, row, cause)
+def _check_rows(table: TableSchema, check: BoundCheck, rows: Rows) -> None:
+    columns = {table.column(name).id: rows.columns[name] for name in check.check.columns}
+    if len(rows):
+        check.verify_columns(columns, len(rows))

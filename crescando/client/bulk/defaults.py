@@ -1,0 +1,49 @@
+"""Fill in the defaults and identity values of the rows that a worker stages."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.client.bulk.rows import Rows, stored_rows
+from crescando.client.bulk.validation import EXISTED, LoadPlan
+from crescando.client.data.columns import concatenate, take
+from crescando.client.data.intake import TypedRows
+from crescando.client.execution.defaults import with_defaults, with_identity
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Column
+from crescando.errors import TypeMismatchError
+from crescando.schema import DataType
+
+
+def completed_rows(dispatcher: Dispatcher, plan: LoadPlan, rows: TypedRows) -> Steps[dict[str, Column]]:
+    """Return the rows' columns by name, with the generated ones and, if the plan needs it, `EXISTED`.
+
+    An upsert stages the same columns for all rows. Where a row exists, it therefore stages the stored value
+    in place of the default; the commit verifies that this has not changed.
+    """
+    table, given = plan.table, {each.name for each in rows.definitions}
+    if extra := [name for name in plan.filled if name in given]:
+        raise TypeMismatchError(f"column {extra[0]!r} is not part of the load; add it to the load's columns")
+    if plan.defaulted:
+        rows = with_defaults(table, rows)
+    columns = {
+        each.name: values
+        for each, values in zip(rows.definitions, rows.columns, strict=True)
+        if plan.is_whole_rows or each.name in given or each.name in plan.filled
+    }
+    if plan.preserved and given.issuperset(table.primary_key):
+        keys = Rows(columns).only(table.primary_key)
+        names = (*table.primary_key, *plan.preserved)
+        old = yield from stored_rows(dispatcher, table, names, keys.without_nulls())
+        found, n = keys.find_in(old.only(table.primary_key)), rows.n_rows
+        source = np.where(found < 0, np.arange(n), n + found)
+        for name in plan.preserved:
+            columns[name] = take(concatenate([columns[name], old.columns[name]]), source)
+        columns[EXISTED] = Column(DataType.BOOL, found >= 0)
+    for column in map(table.column, plan.defaulted):
+        if column.identity and column.name in columns:
+            columns[column.name] = yield from with_identity(
+                dispatcher.backend, table, column, columns[column.name]
+            )
+    return columns
