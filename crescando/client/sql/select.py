@@ -2,8 +2,8 @@
 
 Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
 order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
-subqueries, windows and set operations are planned for DuckDB (`analytic`). A view that only filters and
-projects is *merged*: its expressions replace its columns, and its predicate joins the query's.
+subqueries, windows and set operations are planned for DuckDB (`analytic`). Where possible, a view is
+*merged*: its expressions replace its columns, and the query takes over its clauses.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from crescando.client.binder.arguments import with_sort_keys
 from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
-from crescando.client.data.constant import INT64_MAX
+from crescando.client.data.constant import INT64_MAX, Numeral
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle
@@ -55,7 +55,7 @@ from crescando.client.sql.plans import (
     constant,
 )
 from crescando.client.sql.running import StatementHandle, StatementRun
-from crescando.client.sql.translate import AGGREGATES, TableScope, name_of
+from crescando.client.sql.translate import AGGREGATES, COMPARISONS, TableScope, name_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError
@@ -128,63 +128,94 @@ class Select(TableScope):
         super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
         self.items: list[tuple[str, Expr]] = []
         self.view: Select | None = None
-        """The query of the view that has been merged; `schema` is then that of its table."""
-        self._context = context
+        """The query of a merged view that is the only source."""
+        self._context, self.node = context, node
         clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
         self._check_args(node, *clauses, *self._sources(node))
         if not node.expressions:
             raise self._error(node, "SELECT needs at least one output column")
-        self.node = node
         self.is_distinct = bool(args.get("distinct"))
         self.items = self.outputs(node.expressions)
-        self.where = self._where(node)
-        if self.where is not None and has_aggregate(self.where):
-            raise self._error(args["where"], "aggregates are not allowed in WHERE; use HAVING")
-        self.group_by = self._group_by(args["group"]) if args.get("group") else []
-        self.having = self.clause(node, "having")
+        self.where = None if self.view is None else self.view.where
+        if self.view is not None and self.view.is_grouped:
+            self._filter_groups(self.view, self.clause(node, "where"))
+        else:
+            self._where(node)
+            self.group_by = self._group_by(args["group"]) if args.get("group") else []
+            self.having = self.clause(node, "having")
         self.order_by: list[Ordering] = []
         if args.get("order"):
             self._check_args(args["order"], "expressions")
             self.order_by = list(map(self._ordering, args["order"].expressions))
         self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
+        self.has_limit, self.has_offset = bool(args.get("limit")), bool(args.get("offset"))
         terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
         self.is_grouped = bool(self.group_by) or self.having is not None or any(map(has_aggregate, terms))
+        if (view := self.view) is not None:
+            self.is_grouped |= view.is_grouped
+            self.order_by = self.order_by or (view.order_by if _keeps_rows(node) else [])
+            if view.has_limit or view.has_offset:
+                self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
 
     def _sources(self, node: Node) -> tuple[str, ...]:
         """Translate what the query reads, and return the names of the further clauses that this took."""
         if self.schema.view:
-            self.view = self._merged(self.schema, _single_table)
-            self._terms = dict(zip(self.schema.column_names, (x for _, x in self.view.items), strict=True))
+            self._terms = self._merge(self.schema, _single_table, node)[1]
+        if self.view is not None:
             self.schema = self.view.schema
         return ()
 
-    def _merged(self, view: TableSchema, translate: Callable[[PlanContext, Node], S]) -> S:
-        """Translate a view's query; raise `UnmergeableError` unless it only joins, filters and projects."""
+    def _merge(
+        self, view: TableSchema, translate: Callable[[PlanContext, Node], S], node: Node
+    ) -> tuple[S, dict[str, Expr]]:
+        """Return the query of a view that `node` reads, and the expression behind each column.
+
+        Raises `UnmergeableError` if `node` cannot take over the view's clauses.
+        """
         with opened(view, self._context.catalog) as (parsed, catalog):
-            node = parsed.tree
-            clauses = {name for name, value in node.args.items() if value}
-            if node.key != "select" or clauses - {"joins", "where"} != {"expressions", "from_"}:
+            if parsed.tree.key != "select" or not parsed.tree.args.get("from_"):
                 raise UnmergeableError
-            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), node)
-        terms = [term for _, term in query.items]
-        if query.is_grouped or not all(
-            map(_is_small, terms if query.where is None else [*terms, query.where])
+            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), parsed.tree)
+        if query.is_distinct and not query.is_grouped:
+            query.group_by, query.is_grouped, query.is_distinct = [x for _, x in query.items], True, False
+        is_alone = not any(is_analytic(each) for each in node.walk() if each is not node)
+        is_plain = is_alone and _keeps_rows(node)
+        is_projection = is_plain and not any(map(node.args.get, ("where", "order", "limit", "offset")))
+        if (
+            query.is_distinct
+            or (query.is_grouped and not is_plain)
+            or ((query.has_limit or query.has_offset) and not is_projection)
+            or not all(_is_small(term) for _, term in query.items)
         ):
             raise UnmergeableError
-        # A bare constant would adapt to the other operand, but a column of a view has its declared type.
-        query.items = [
-            (name, term.cast(column.type) if isinstance(term, Literal) and term.value is not None else term)
-            for (name, term), column in zip(query.items, view.columns, strict=True)
-        ]
-        return query
+        if is_alone:
+            self.view = query
+        pairs = zip(view.columns, query.items, strict=True)
+        return query, {column.name: _typed(term, column.type) for column, (_, term) in pairs}
 
     def reference(self, qualifier: str, name: str) -> Expr:
         """Return a column of the table, or the expression behind a column of the view."""
         return super().reference(qualifier, name) if self.view is None else self._terms[name]
 
-    def _where(self, node: Node) -> Expr | None:
-        inner, own = None if self.view is None else self.view.where, self.clause(node, "where")
-        return own if inner is None else inner if own is None else connect("and", inner, own)
+    def _where(self, node: Node) -> None:
+        if (predicate := self.clause(node, "where")) is not None:
+            if has_aggregate(predicate):
+                raise self._error(node.args["where"], "aggregates are not allowed in WHERE; use HAVING")
+            self._filter_rows(predicate)
+
+    def _filter_rows(self, predicate: Expr) -> None:
+        self.where = _both(self.where, predicate)
+
+    def _filter_groups(self, view: Select, predicate: Expr | None) -> None:
+        """Take over the groups of a view. Storage applies the conditions on their keys."""
+        self.group_by: list[Expr] = view.group_by
+        self.having: Expr | None = view.having
+        for each in () if predicate is None else conjuncts(predicate):
+            # HAVING, or a condition on an aggregate, may guard one that can fail.
+            if view.group_by and not has_aggregate(each) and _is_comparison(each):
+                self._filter_rows(each)
+            else:
+                self.having = _both(self.having, each)
 
     def primary_key(self, column: str) -> Sequence[str]:
         """Return the primary key of a column's table."""
@@ -273,6 +304,37 @@ def _single_table(context: PlanContext, node: Node) -> Select:
     return Select(context, node)
 
 
+def _keeps_rows(node: Node) -> bool:
+    """Return whether a SELECT neither groups its rows nor removes duplicates."""
+    has_calls = any(each.key == "anonymous" and each.this in AGGREGATES for each in node.walk())
+    return not has_calls and not any(map(node.args.get, ("distinct", "group", "having")))
+
+
+def _typed(term: Expr, kind: DataType) -> Expr:
+    """Keep the constants in a view's column from adapting to the expression around it.
+
+    As in a subquery, a column that is only NULL or a decimal literal still adapts.
+    """
+    if isinstance(term, Literal):
+        return term if term.value is None or isinstance(term.value, Numeral) else term.cast(kind)
+    return term.cast(kind) if kind.is_float and not isinstance(term, ColumnName) else term
+
+
+def _both(first: Expr | None, second: Expr) -> Expr:
+    return second if first is None else connect("and", first, second)
+
+
+def conjuncts(predicate: Expr) -> Sequence[Expr]:
+    """Return the operands of an AND, or else the predicate alone."""
+    return predicate.args if isinstance(predicate, Call) and predicate.op == "and" else (predicate,)
+
+
+def _is_comparison(term: Expr) -> bool:
+    """Return whether a condition only compares columns and constants, and so cannot fail."""
+    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISONS.values())
+    return is_test and not any(each.children() for each in term.children())
+
+
 def _is_small(term: Expr) -> bool:
     level, n_nodes = [term], 0
     for _ in range(_MERGED_DEPTH_MAX):
@@ -344,7 +406,8 @@ class GroupClauses:
                     for x in select.node.dfs(prune=_sees_rows)
                     if x.key == "column" and x.name.lower() == term.name.lower()
                 )
-                problem = f"column {term.name!r} must appear in GROUP BY or be used in an aggregate"
+                shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
+                problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
                 raise select.parsed.error(next(uses, select.node), problem)
             self.keys[name] = term  # The primary key determines it.
             return ColumnName(name)
@@ -417,7 +480,7 @@ class _TableQuery(RequestPlan):
         offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
         if groups is None:
             template = self._rows_template(select)
-            if node.args.get("limit"):
+            if select.has_limit:
                 wanted = Literal(_rows_needed(offset, limit)) if is_fixed else _LIMIT
                 template = replace(template, order=self._order, limit=wanted)
         else:

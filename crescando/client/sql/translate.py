@@ -108,6 +108,8 @@ class TableScope(StatementTranslator):
     ----------
     label : str
         The name that qualifies the table's columns.
+    table_name : str
+        The table or view that the statement names.
     """
 
     def __init__(self, parsed: Parsed, catalog: Catalog, table: Node | None) -> None:
@@ -126,6 +128,7 @@ class TableScope(StatementTranslator):
             if not is_stored and _is_written(table):
                 problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
                 raise parsed.error(table, problem)
+        self.table_name = self.schema.name
         self.names = visible_names(self.schema, catalog)
 
     def expression(self, node: Node) -> Expr:
@@ -169,7 +172,7 @@ class TableScope(StatementTranslator):
         if not self.names:
             raise self._error(identifier, f"there is no column {name!r} here; a string takes single quotes")
         hint = "if you mean a string, use single quotes" if identifier.quoted else ""
-        raise UnknownColumnError(name, self.schema.name, self.names, hint)
+        raise UnknownColumnError(name, self.table_name, self.names, hint)
 
     def clause(self, owner: Node, name: str) -> Expr | None:
         """Return the predicate of a WHERE or HAVING clause, if there is one."""

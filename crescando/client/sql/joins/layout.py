@@ -202,13 +202,13 @@ class JoinLayout:
     @property
     def _is_paged(self) -> bool:
         """Whether the outputs break ties, as they do in DuckDB."""
-        return any(self.query.node.args.get(name) for name in ("limit", "offset"))
+        return self.query.has_limit or self.query.has_offset
 
     @property
     def can_limit(self) -> bool:
         """Whether the first rows of the result come from the first rows of the fact."""
         is_ordered = bool(self.order or not self.query.order_by)
-        return self.groups is None and is_ordered and bool(self.query.node.args.get("limit"))
+        return self.groups is None and is_ordered and self.query.has_limit
 
     def dimension_request(self, link: DimensionLink, values: ParamValues) -> Request:
         """Return the read of a dimension: its keys, then `DimensionLink.names`."""

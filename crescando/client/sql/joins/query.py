@@ -17,7 +17,7 @@ from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.scope import find
 from crescando.client.sql.information_schema import is_system_table
 from crescando.client.sql.plans import PlanContext
-from crescando.client.sql.select import Select, has_aggregate, is_analytic
+from crescando.client.sql.select import Select, conjuncts, has_aggregate, is_analytic
 from crescando.client.sql.translate import TableScope, output_name
 from crescando.schema import TableSchema
 
@@ -102,18 +102,17 @@ class JoinQuery(Select):
     def _view_terms(self, view: TableSchema, kind: JoinKind) -> dict[str, Expr]:
         """Merge a view, and return the expression behind each of its columns."""
         number = len(self.tables)
-        query = self._merged(view, partial(JoinQuery, outer=self))
-        terms = [term for _, term in query.items]
+        query, terms = self._merge(view, partial(JoinQuery, outer=self), self.node)
         if kind == "inner":
             self.conditions += query.conditions
         elif len(self.tables) > number + 1 or (
-            kind == "left" and any(type(x) is not ColumnName for x in terms)
+            kind == "left" and any(type(x) is not ColumnName for x in terms.values())
         ):
             raise UnshareableError  # An expression would not be NULL in a row without a match.
         else:
             self.tables[number].kind = kind
             self.tables[number].conditions += query.conditions
-        return dict(zip(view.column_names, terms, strict=True))
+        return terms
 
     def _sources(self, node: Node) -> tuple[str, ...]:
         first = self._table(node.args["from_"].this, "inner")
@@ -150,7 +149,10 @@ class JoinQuery(Select):
         whole = self.expression(node)
         if has_aggregate(whole):
             raise UnshareableError
-        return whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,)
+        return conjuncts(whole)
+
+    def _filter_rows(self, predicate: Expr) -> None:
+        self.conditions.append(predicate)
 
     def _where(self, node: Node) -> None:
         pending = [node.args["where"].this] if node.args.get("where") else []
