@@ -196,7 +196,9 @@ def unquoted(token: Token) -> str:
     """Return a token's string without its quotes."""
     if token.kind not in ("string", "quoted"):
         return token.text
-    text = token.text[1:] if token.text[0] in "Nn" else token.text
+    text = token.text
+    if text[0] in "Nn":  # A CHAR value, whose trailing spaces PostgreSQL drops.
+        return text[2:-1].replace("''", "'").rstrip(" ")
     if text[0] in "Ee":
         return unescaped(text[2:-1], is_quoted=True)
     if text[0] == "$":

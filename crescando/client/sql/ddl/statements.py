@@ -10,6 +10,7 @@ from crescando.client.sql.ddl.create import CreateTable
 from crescando.client.sql.ddl.cursor import DdlCursor
 from crescando.client.sql.ddl.drop import DropTable
 from crescando.client.sql.ddl.ignored import Ignored, plan_maintenance, plan_setting
+from crescando.client.sql.ddl.views import CreateView, DropView
 from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.errors import SqlError
 
@@ -17,6 +18,8 @@ _PLANNERS: dict[str, Callable[[PlanContext, DdlCursor], SqlPlan]] = {
     **dict.fromkeys(("create table", "create unlogged table"), CreateTable),
     "alter table": AlterTable,
     "drop table": DropTable,
+    **dict.fromkeys(("create view", "create or replace view"), CreateView),
+    "drop view": DropView,
     "comment on": Ignored,
     **dict.fromkeys(("analyze", "vacuum", "reindex"), plan_maintenance),
     **dict.fromkeys(("set", "pragma"), plan_setting),
