@@ -82,10 +82,15 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
     return [each.with_references(tuple(references.get(each.name, ()))) for each in resolved]
 
 
+def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:
+    """Return whether a foreign key can reference these columns."""
+    keys = [table.primary_key, *(each.columns for each in table.enforced if isinstance(each, Unique))]
+    return bool(columns) and sorted(columns) in map(sorted, keys)
+
+
 def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> None:
     subject = f"foreign key {key.name!r} of table {table.name!r}"
-    keys = [target.primary_key, *(each.columns for each in target.enforced if isinstance(each, Unique))]
-    if not key.references or sorted(key.references) not in map(sorted, keys):
+    if not is_unique_key(target, key.references):
         columns = ", ".join(key.references) or "the referenced columns"
         raise RefusedError(
             f"{subject} needs a primary key or an enforced unique constraint on ({columns}) of table "

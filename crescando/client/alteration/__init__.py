@@ -1,0 +1,11 @@
+"""Schema changes that depend on a table's rows or span several tables.
+
+`changes` has the entry points. Each takes effect in one `Redefine`, which `attempts` prepares again after a
+race. Before it, under a lock, `validation` checks existing rows and `copies` fills the hidden table that
+replaces a rewritten one. `definitions` works on schemas alone.
+"""
+
+from crescando.client.alteration.changes import alter_table, drop_tables, truncate_tables
+from crescando.client.alteration.definitions import prepared_schema
+
+__all__ = ["alter_table", "drop_tables", "prepared_schema", "truncate_tables"]

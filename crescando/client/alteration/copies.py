@@ -1,0 +1,113 @@
+"""Create and fill the hidden table that replaces a locked one. The catalog drops it if the lock ends first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import chain
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.validation import DUPLICATED, verify_not_null
+from crescando.client.binder.arguments import ExpressionLike, expression_of
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.pin import Pinned
+from crescando.client.bulk.tickets import LoadTicket, make_begin
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take
+from crescando.client.expressions.expression import Expr, col
+from crescando.engine.statement.shape import Column
+from crescando.errors import ConstraintError, LoadConflictError
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.types import HIDDEN, NAMELESS
+
+LEASE_S = 600.0
+
+
+def create_copy(change: SchemaChange, old: TableSchema, new: TableSchema) -> TableSchema:
+    """Create an empty hidden table with the columns and keys of `new`, and none of its rules."""
+    columns = tuple(ColumnDef(each.name, each.type, each.nullable, each.id) for each in new.columns)
+    copy = TableSchema(f"{HIDDEN}{old.id}", columns, new.partition_key, new.primary_key, new.partition)
+    return change.result(change.backend.create_table(copy))
+
+
+def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:
+    """Return the definition `new` with the ids and version of its copy."""
+    columns = tuple(replace(x, id=stored.id) for x, stored in zip(new.columns, copy.columns, strict=True))
+    return replace(new, columns=columns, id=copy.id, version=copy.version, locked_by=None)
+
+
+def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -> TableSchema:
+    """Give a filled copy the identity columns of `new`, so that its counters can be set before the swap."""
+    columns = tuple(replace(x, identity=new.column(x.name).identity) for x in copy.columns)
+    return change.result(change.backend.redefine([replace(copy, columns=columns)]))[copy.name]
+
+
+def fill(
+    change: SchemaChange,
+    pinned: Pinned,
+    old: TableSchema,
+    new: TableSchema,
+    copy: TableSchema,
+    using: Mapping[str, ExpressionLike],
+) -> bool:
+    """Load the rows of `old` into its copy, page by page; return whether there are any.
+
+    Raises `ConstraintError` if they violate the primary key or a NOT NULL of `new`.
+    """
+    pages = _converted(change, pinned, old, new, using)
+    if (first := next(pages, None)) is None:
+        return False
+    job = NAMELESS + change.dispatcher.nonce().hex()
+    begin, names = make_begin(
+        copy, job=job, epoch=None, write="insert", rule="fail", columns=None, lease_s=LEASE_S
+    )
+    load, _ = change.result(change.backend.begin_load(begin))
+    ticket = LoadTicket(
+        load, copy.name, copy.id, copy.version, job, begin.epoch, "insert", "fail", names, LEASE_S
+    )
+    with StagedPart(change.dispatcher, ticket, copy, 0, 0) as part:
+        for page in chain([first], pages):
+            part.write(Answer.of(pinned.ticket.position, names, page), change.left_s, nan_is_null=False)
+        receipt = part.finish(change.left_s)
+    try:
+        Load(change.dispatcher, ticket, copy).commit([receipt], change.left_s)
+    except LoadConflictError as error:
+        key = error.keys[0] if error.keys else ()
+        raise ConstraintError("unique", new.name, new.key_name, new.primary_key, key, DUPLICATED) from None
+    return True
+
+
+def _converted(
+    change: SchemaChange,
+    pinned: Pinned,
+    old: TableSchema,
+    new: TableSchema,
+    using: Mapping[str, ExpressionLike],
+) -> Iterator[list[Column]]:
+    """Yield the rows of `old` as pages with the columns of `new`."""
+    from crescando.client.execution.defaults import default_column
+
+    sources: dict[str, Expr] = {}
+    defaults: dict[str, Column] = {}
+    for column in new.columns:
+        if column.name in using:
+            sources[column.name] = expression_of(using[column.name], 0, old.column_names).cast(column.type)
+        elif (stored := old.column_by_id(column.id)) is not None:
+            value = col(stored.name)
+            sources[column.name] = value if stored.type is column.type else value.cast(column.type)
+        elif column.identity is None:
+            defaults[column.name] = default_column(replace(column, nullable=True), 1)
+    n_before = 0
+    for page in change.pages(pinned, old.name, list(sources.values()) or [col(old.columns[0].name)]):
+        n, values = len(page[0]), dict(zip(sources, page, strict=False))
+        values |= {name: take(value, np.zeros(n, np.int64)) for name, value in defaults.items()}
+        for column in new.columns:
+            if column.identity is not None and column.name not in values:
+                numbers = column.identity.start + column.identity.step * np.arange(n_before, n_before + n)
+                values[column.name] = Column(DataType.INT64, numbers)
+        columns = [values[name] for name in new.column_names]
+        verify_not_null(new, new.columns, columns)
+        n_before += n
+        yield columns

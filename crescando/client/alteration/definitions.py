@@ -1,0 +1,164 @@
+"""Prepare table definitions for the catalog, and work out what a changed one requires of existing rows."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_columns_renamed
+from crescando.engine.statement.partitioner import with_fingerprint
+from crescando.errors import RefusedError, SpecError, StatementError
+from crescando.references import is_stored_alike, is_unique_key, linked, retargeted
+from crescando.schema import ColumnDef, TableSchema, dependent_views
+
+
+def prepared_schema(schema: TableSchema) -> TableSchema:
+    """Validate a definition, and return it with its checks in their stored form.
+
+    Raises `SpecError` or `StatementError` if it is invalid.
+    """
+    schema = replace(schema, constraints=tuple(schema.constraints), indexes=tuple(schema.indexes))
+    schema.validate()
+    if generated := [each for each in schema.columns if each.default or each.identity]:
+        from crescando.client.execution.defaults import check_default
+
+        for column in generated:
+            check_default(column)
+    constraints = (_stored(x, schema) if isinstance(x, Check) else x for x in schema.constraints)
+    return with_fingerprint(replace(schema, constraints=tuple(constraints)))
+
+
+def _stored(check: Check, schema: TableSchema) -> Check:
+    from crescando.client.integrity.checks import canonical_check
+
+    try:
+        return replace(check, expression=canonical_check(check.expression, schema))
+    except (SpecError, StatementError):
+        if check.is_enforced:
+            raise
+        return check  # It is only recorded, so it may use what the store cannot evaluate.
+
+
+@dataclass(frozen=True, slots=True)
+class Requirements:
+    """What must be done before a table can have a new definition.
+
+    Attributes
+    ----------
+    table : TableSchema
+        The new definition, with its foreign keys resolved.
+    is_rewritten : bool
+        Whether the rows must be copied.
+    not_null : list of ColumnDef
+        The existing columns that must be checked for NULL.
+    constraints : list of (TableSchema, Constraint)
+        The constraints to validate, each with the new definition of the table that declares it.
+    identities : list of ColumnDef
+        The new identity columns, whose counters must pass their values.
+    """
+
+    table: TableSchema
+    is_rewritten: bool
+    not_null: list[ColumnDef]
+    constraints: list[tuple[TableSchema, Constraint]]
+    identities: list[ColumnDef]
+
+    @property
+    def needs_rows(self) -> bool:
+        """Whether the table must be locked and read."""
+        return bool(self.is_rewritten or self.not_null or self.constraints or self.identities)
+
+    @property
+    def other_tables(self) -> list[str]:
+        """The tables at the other end of the foreign keys to validate; some may not exist."""
+        names = (
+            x
+            for table, key in self.constraints
+            if isinstance(key, ForeignKey)
+            for x in (table.name, key.table)
+        )
+        return [name for name in dict.fromkeys(names) if name != self.table.name]
+
+
+def requirements(
+    catalog: Catalog, old: TableSchema, new: TableSchema, computed: Collection[str]
+) -> Requirements:
+    """Compare two definitions of a table; `computed` names the columns that get values from an expression.
+
+    Raises `RefusedError` if the new name is taken or a foreign key would have no valid target.
+    """
+    if new.name != old.name and new.name in catalog:
+        raise RefusedError(f"a table named {new.name!r} already exists")
+    replaced = retargeted(({**catalog, old.name: new}).values(), old, new)
+    after = {each.name: each for each in linked(replaced, list(catalog.values()))}
+    new = after[new.name]
+    before = {x.name: previous for x in new.columns if (previous := old.column_by_id(x.id))}
+    added = [each for each in new.columns if each.name not in before]
+    converted = {*computed, *(x.name for x in new.columns if before.get(x.name, x).type is not x.type)}
+    filled = converted | {x.name for x in added if x.default or x.identity or not x.nullable}
+    empty = {each.name for each in added} - filled
+
+    known = {_meaning(x, old) for x in retargeted([old], old, new)[0].enforced if _is_valid(x)}
+    constraints: list[tuple[TableSchema, Constraint]] = [
+        (new, each)
+        for each in new.enforced
+        if _is_valid(each)
+        and (_meaning(each, new) not in known or filled.intersection(each.columns))
+        and (isinstance(each, Check) or empty.isdisjoint(each.columns))
+    ]
+    constraints += [
+        (after[each.table], each.key)
+        for each in new.referenced_by
+        if each.key.is_valid and converted.intersection(each.key.references)
+    ]
+    # Only a copy has the added columns, which a CHECK may use.
+    checks_added = any(table is new and empty.intersection(each.columns) for table, each in constraints)
+    return Requirements(
+        new,
+        bool(filled) or checks_added or not is_stored_alike(old, new),
+        [x for x in new.columns if not x.nullable and before.get(x.name, x).nullable],
+        constraints,
+        [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)],
+    )
+
+
+def _is_valid(constraint: Constraint) -> bool:
+    return isinstance(constraint, Unique) or constraint.is_valid
+
+
+def _meaning(constraint: Constraint, table: TableSchema) -> Hashable:
+    """Return what a constraint states about rows, whatever it and its columns are called."""
+    by_id = with_columns_renamed(constraint, {each.name: str(each.id) for each in table.columns})
+    if isinstance(by_id, ForeignKey):
+        return by_id.columns, by_id.table, by_id.references
+    return by_id.expression if isinstance(by_id, Check) else frozenset(by_id.columns)
+
+
+def dependents(
+    catalog: Catalog, old: TableSchema, new: TableSchema | None
+) -> tuple[list[TableSchema], list[TableSchema]]:
+    """Return what CASCADE does when a table changes or is dropped: redefined tables, and dropped views.
+
+    The redefined tables, which may include `new`, lack the foreign keys that have lost their target.
+    """
+    names = {x.name: after.name for x in old.columns if new and (after := new.column_by_id(x.id))}
+
+    def is_lost(key: Constraint) -> bool:
+        if not isinstance(key, ForeignKey) or key.table != old.name:
+            return False
+        if new is None or not set(key.references) <= names.keys():
+            return new is None or set(key.references) <= set(old.column_names)
+        columns = [names[each] for each in key.references]
+        return is_unique_key(old, key.references) and not is_unique_key(new, columns)
+
+    tables = [each for each in catalog.values() if each.id != old.id] + ([new] if new else [])
+    changed = [
+        replace(table, constraints=tuple(each for each in table.constraints if not is_lost(each)))
+        for table in tables
+        if any(map(is_lost, table.constraints))
+    ]
+    gone = None if new is None else set(old.column_names) - names.keys()
+    return changed, dependent_views(catalog.values(), old.name, gone)

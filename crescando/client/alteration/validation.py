@@ -1,0 +1,151 @@
+"""Check the existing rows of locked tables against new constraints, in bounded memory.
+
+Keys are compared as the seeded 64-bit hashes that certification uses. A table with more rows than
+`HASHES_MAX` is read in several passes, each for one residue class of the hashes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.bulk.pin import Pinned
+from crescando.client.expressions.expression import col
+from crescando.client.integrity.violations import dangling, violation
+from crescando.constraints import Check, Constraint, ForeignKey, Unique
+from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.statement.shape import Column
+from crescando.errors import ConstraintError
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+HASHES_MAX = 1 << 24
+"""The hashes kept in one pass: 128 MiB."""
+
+DUPLICATED = "occurs in more than one row"
+
+Hashes = NDArray[np.uint64]
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """A table's rows under its new definition `schema`; `stored` is the pinned table that has them."""
+
+    change: SchemaChange
+    pinned: Pinned
+    stored: TableSchema
+    schema: TableSchema
+
+    def pages(self, names: Sequence[str]) -> Iterator[tuple[Column, ...]]:
+        """Yield the values of columns."""
+        by_id = {each.id: each.name for each in self.stored.columns}
+        outputs = [col(by_id[self.schema.column(name).id]) for name in names]
+        return self.change.pages(self.pinned, self.stored.name, outputs or [col(self.stored.columns[0].name)])
+
+    @property
+    def n_passes(self) -> int:
+        """The number of passes in which all hashes fit in memory."""
+        return 1 + sum(part.n_rows for part in self.pinned.parts(self.stored.name)) // HASHES_MAX
+
+    def keys(
+        self, names: Sequence[str], seed: int, residue: int, modulus: int
+    ) -> Iterator[tuple[list[Column], Hashes]]:
+        """Yield the keys without NULL whose hash is in a residue class, and those hashes."""
+        for page in self.pages(names):
+            values = [Value(DataType.INT64, np.array([seed], np.int64)), *map(from_column, page)]
+            hashes = hash_rows(values).data.view(np.uint64)
+            kept = hashes % np.uint64(modulus) == residue
+            for column in page:
+                if column.valid is not None:
+                    kept &= column.valid
+            yield [column.keep(kept) for column in page], hashes[kept]
+
+    def sorted_hashes(self, names: Sequence[str], seed: int, residue: int, modulus: int) -> Hashes:
+        """Return the hashes of `keys`, ascending."""
+        found = np.concatenate(
+            [np.zeros(0, np.uint64), *(x for _, x in self.keys(names, seed, residue, modulus))]
+        )
+        found.sort()
+        return found
+
+
+def verify_not_null(table: TableSchema, columns: Sequence[ColumnDef], page: Sequence[Column]) -> None:
+    """Raise `ConstraintError` if a page has NULL in one of `columns` that is NOT NULL."""
+    for column, values in zip(columns, page, strict=True):
+        if not (column.nullable or values.valid is None or values.valid.all()):
+            name = (
+                table.key_name if column.name in table.primary_key else f"{table.name}_{column.name}_not_null"
+            )
+            raise ConstraintError(
+                "not null", table.name, name, (column.name,), (None,), "occurs in an existing row"
+            )
+
+
+def verify(rows: Rows, constraint: Constraint, referenced: Rows | None) -> None:
+    """Raise `ConstraintError` if a row violates a constraint; a foreign key's table may be missing."""
+    if isinstance(constraint, Check):
+        _verify_check(rows, constraint)
+    elif isinstance(constraint, Unique):
+        _verify_unique(rows, constraint)
+    else:
+        _verify_reference(rows, constraint, referenced)
+
+
+def extreme(rows: Rows, column: ColumnDef) -> int | None:
+    """Return the value of an identity column that is furthest in the direction of its step, if any."""
+    assert column.identity is not None
+    furthest = max if column.identity.step > 0 else min
+    pages = (x.values if x.valid is None else x.values[x.valid] for (x,) in rows.pages([column.name]))
+    return furthest((furthest(int(x.min()), int(x.max())) for x in pages if len(x)), default=None)
+
+
+def _verify_check(rows: Rows, check: Check) -> None:
+    from crescando.client.integrity.checks import BoundCheck
+
+    bound, ids = BoundCheck(check, rows.schema), [rows.schema.column(name).id for name in check.columns]
+    for page in rows.pages(check.columns):
+        bound.verify_columns(dict(zip(ids, page, strict=False)), len(page[0]))
+
+
+def _verify_unique(rows: Rows, unique: Unique) -> None:
+    seed, n_passes = _seed(rows), rows.n_passes
+    for residue in range(n_passes):
+        hashes = rows.sorted_hashes(unique.columns, seed, residue, n_passes)
+        for repeated in hashes[1:][hashes[1:] == hashes[:-1]]:
+            # Different keys may share a hash, so compare the values; repr makes NaN equal itself.
+            seen = set()
+            for page, each in rows.keys(unique.columns, seed, residue, n_passes):
+                for at in np.flatnonzero(each == repeated):
+                    key = _row(page, int(at))
+                    if (text := repr([x + 0.0 if isinstance(x, float) else x for x in key])) in seen:
+                        raise violation(rows.schema, unique, key, DUPLICATED)
+                    seen.add(text)
+
+
+def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> None:
+    seed, n_passes = _seed(rows), referenced.n_passes if referenced else 1
+    for residue in range(n_passes):
+        present = None  # Not read for an empty table.
+        for page, hashes in rows.keys(key.columns, seed, residue, n_passes):
+            if present is None:
+                present = (
+                    hashes[:0]
+                    if referenced is None
+                    else referenced.sorted_hashes(key.references, seed, residue, n_passes)
+                )
+            is_missing = np.searchsorted(present, hashes, "left") == np.searchsorted(present, hashes, "right")
+            if is_missing.any():
+                raise dangling(rows.schema, key, _row(page, int(is_missing.argmax())))
+
+
+def _seed(rows: Rows) -> int:
+    return int.from_bytes(rows.change.dispatcher.nonce()[:7], "little")
+
+
+def _row(page: Sequence[Column], at: int) -> list[Any]:
+    return [column.slice(at, at + 1).to_list()[0] for column in page]
