@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import msgspec
 
+from crescando.client.alteration import alter_table, prepared_schema
 from crescando.client.binder.arguments import Columns, Where
 from crescando.client.binder.template import Params
 from crescando.client.bulk.load import Load, StagedPart
@@ -48,7 +49,7 @@ from crescando.client.serializable.mode import Mode
 from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
 from crescando.client.write_batch import WriteBatch
-from crescando.engine.statement.partitioner import with_fingerprint
+from crescando.constraints import Constraint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import Choice
@@ -70,6 +71,14 @@ def checked_atomic(atomic_statements: object) -> bool:
     if not isinstance(atomic_statements, bool):
         raise SpecError(f"atomic_statements must be True or False, not {atomic_statements!r}")
     return atomic_statements
+
+
+def _is_table(schema: TableSchema) -> bool:
+    return not (schema.view or schema.is_hidden)
+
+
+def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:
+    return tuple(sorted(name for name, schema in catalog.items() if is_listed(schema)))
 
 
 class Session:
@@ -191,9 +200,12 @@ class Session:
         ------
         UnknownTableError
             If the table does not exist.
+        StatementError
+            If it is a view, which only SQL can read.
         """
         self._dispatcher.check_usable()
-        if name in self._dispatcher.backend.catalog():
+        cached = self._dispatcher.backend.catalog().get(name)
+        if cached is not None and _is_table(cached):
             return Table(self._dispatcher, name)
         return self.table_nowait(name).result(timeout_s)
 
@@ -201,19 +213,29 @@ class Session:
         """Look up a table in the cluster's catalog and return a handle; see `table`."""
 
         def found(catalog: Catalog) -> Table:
-            if name not in catalog:
-                raise UnknownTableError(name, tuple(catalog))
+            if name not in catalog or catalog[name].is_hidden:
+                raise UnknownTableError(name, _names(catalog, _is_table))
+            if catalog[name].view:
+                raise StatementError(f"{name!r} is a view, not a table; use it in SQL")
             return Table(self._dispatcher, name)
 
         return self._fetch_catalog(found, f"the lookup of table {name!r}")
 
     def tables(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
-        """Return the names of all tables, sorted."""
+        """Return the names of all tables, sorted. Views are not included."""
         return self.tables_nowait().result(timeout_s)
 
     def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
         """Like `tables`, but return a handle."""
-        return self._fetch_catalog(lambda catalog: tuple(sorted(catalog)), "the request to list tables")
+        return self._fetch_catalog(lambda catalog: _names(catalog, _is_table), "the request to list tables")
+
+    def views(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
+        """Return the names of all views, sorted."""
+        handle = self._fetch_catalog(
+            lambda catalog: _names(catalog, lambda x: bool(x.view)), "the request to list views"
+        )
+        names: tuple[str, ...] = handle.result(timeout_s)
+        return names
 
     def create_table(
         self,
@@ -223,6 +245,7 @@ class Session:
         partition_key: str | None = None,
         primary_key: str | Sequence[str] = (),
         partition: Partition | Choice | None = None,
+        constraints: Iterable[Constraint] = (),
         timeout_s: float | None = None,
     ) -> Table:
         """Create an empty table and wait until every process has it.
@@ -240,6 +263,8 @@ class Session:
             The columns that identify a row. Omit it for a table without a unique key.
         partition : HashPartition, RangePartition, str or callable, optional
             The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
+        constraints : iterable of Unique, Check or ForeignKey, optional
+            Constraints in addition to those of `schema`.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 
@@ -256,7 +281,12 @@ class Session:
             If the cluster rejects the request, for example because the table exists.
         """
         handle = self.create_table_nowait(
-            schema, like=like, partition_key=partition_key, primary_key=primary_key, partition=partition
+            schema,
+            like=like,
+            partition_key=partition_key,
+            primary_key=primary_key,
+            partition=partition,
+            constraints=constraints,
         )
         return handle.result(timeout_s)
 
@@ -268,6 +298,7 @@ class Session:
         partition_key: str | None = None,
         primary_key: str | Sequence[str] = (),
         partition: Partition | Choice | None = None,
+        constraints: Iterable[Constraint] = (),
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
         self._dispatcher.check_usable()
@@ -282,8 +313,10 @@ class Session:
                 "like, partition and the key arguments cannot be combined with a TableSchema; "
                 "omit them, or pass a table name"
             )
-        schema.validate()
-        future = self._dispatcher.backend.create_table(with_fingerprint(schema))
+        if not isinstance(constraints, Iterable) or isinstance(constraints, str):
+            raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
+        schema = msgspec.structs.replace(schema, constraints=(*schema.constraints, *constraints))
+        future = self._dispatcher.backend.create_table(prepared_schema(schema))
         return ControlHandle(
             self._dispatcher,
             future,
@@ -298,9 +331,10 @@ class Session:
         ------
         UnknownTableError
             If the table does not exist.
+        RefusedError
+            If a foreign key or a view depends on it.
         """
-        if name not in self._dispatcher.backend.catalog():
-            self.table(name, timeout_s=timeout_s)
+        self.table(name, timeout_s=timeout_s)
         self.drop_table_nowait(name).result(timeout_s)
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
@@ -308,6 +342,20 @@ class Session:
         self._dispatcher.check_usable()
         future = self._dispatcher.backend.drop_table(name)
         return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
+
+    def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
+        """Rename a table and return it. No rows move, and the foreign keys that reference it follow.
+
+        Raises
+        ------
+        UnknownTableError
+            If `old` does not exist.
+        RefusedError
+            If `new` is in use, or a view uses the table.
+        """
+        self.table(old, timeout_s=timeout_s)
+        alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
+        return Table(self._dispatcher, new)
 
     # Operations.
     def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:

@@ -15,6 +15,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, get_args
 
+import msgspec
+
+from crescando.client.alteration.changes import alter_table
+from crescando.client.alteration.definitions import without_constraint
 from crescando.client.binder.arguments import (
     Columns,
     OrderBy,
@@ -56,6 +60,7 @@ from crescando.client.prepared import (
     copied,
     submit_once,
 )
+from crescando.constraints import Constraint
 from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, SpecError, StatementError
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
@@ -174,6 +179,36 @@ class Table:
         check_column_name(new)
         return self._alter(self._dispatcher.backend.rename_column, old, new)
 
+    def add_constraint(self, constraint: Constraint, *, timeout_s: float | None = None) -> None:
+        """Add a `Unique`, `Check` or `ForeignKey`. Writes wait while the existing rows are validated.
+
+        Raises
+        ------
+        ConstraintError
+            If an existing row violates it. Nothing has changed.
+        SpecError, StatementError
+            If it is invalid, or its name is in use.
+        RefusedError
+            If a foreign key does not reference a primary key or unique columns of the same types.
+        """
+
+        def added(schema: TableSchema) -> TableSchema:
+            return msgspec.structs.replace(schema, constraints=(*schema.constraints, constraint))
+
+        alter_table(self._dispatcher, self.name, added, timeout_s)
+
+    def drop_constraint(self, name: str, *, timeout_s: float | None = None) -> None:
+        """Drop a constraint by its name in ``schema.constraints``, or the primary key by ``schema.key_name``.
+
+        Raises
+        ------
+        StatementError
+            If the table has no such constraint.
+        RefusedError
+            If a foreign key references its columns.
+        """
+        alter_table(self._dispatcher, self.name, lambda schema: without_constraint(schema, name), timeout_s)
+
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
         self._dispatcher.check_usable()
         self._dispatcher.before_ddl(self.name)
@@ -256,8 +291,8 @@ class Table:
 
         Raises
         ------
-        KeyUpdateError
-            If a key column is assigned.
+        ConstraintError
+            From the handle, if a row would violate a constraint. Nothing has changed.
         StatementError
             If the statement is invalid. Nothing is sent.
         """

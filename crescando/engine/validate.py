@@ -68,26 +68,31 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _ShapeValidator(schema).shape(shape)
-    if shape.names and shape.schema_version != schema.version and shape.names != _names_digest(shape, schema):
-        raise StaleShape(f"the columns of table {schema.name!r} have changed")
+    is_older = shape.names and shape.schema_version != schema.version
+    if is_older and shape.names != _names_digest(shape, schema, by_position=shape.names < 0):
+        raise StaleShape(f"the name or the columns of table {schema.name!r} have changed")
 
 
-def with_name_check(shape: Shape, schema: TableSchema) -> Shape:
-    """Return a shape that becomes stale when its column names, or ``*``, would resolve differently.
+def with_name_check(shape: Shape, schema: TableSchema, *, by_position: bool = False) -> Shape:
+    """Return a shape that becomes stale when its table or column names, or ``*``, would resolve differently.
 
-    Other schema changes do not affect it, so that it keeps its position in the session's order.
+    Other schema changes do not affect it, so that it keeps its position in the session's order. An insert
+    that matches columns `by_position` depends on the table's name only.
     """
     outputs = (*(x.term for x in shape.projections), *shape.group_by, *(x.column for x in shape.returning))
     is_star = len({each.column for each in outputs if isinstance(each, ColumnRef)}) == len(schema.columns)
-    return msgspec.structs.replace(shape, names=-1 if is_star else _names_digest(shape, schema))
+    return msgspec.structs.replace(
+        shape, names=-1 if is_star else _names_digest(shape, schema, by_position=by_position)
+    )
 
 
-def _names_digest(shape: Shape, schema: TableSchema) -> int:
+def _names_digest(shape: Shape, schema: TableSchema, *, by_position: bool) -> int:
     used = {*shape.columns, *(each.column for each in shape.assignments)}.union(
         *map(columns_of, terms_of(shape))
     )
-    names = msgspec.msgpack.encode([column.name for column in schema.columns if column.id in used])
-    return 1 + int.from_bytes(blake2b(names, digest_size=7).digest(), "little")
+    names = [schema.name, *(x.name for x in schema.columns if x.id in used and not by_position)]
+    digest = int.from_bytes(blake2b(msgspec.msgpack.encode(names), digest_size=7).digest(), "little")
+    return -2 - digest if by_position else 1 + digest
 
 
 def columns_of(term: Term) -> frozenset[int]:

@@ -253,7 +253,7 @@ def loads_after(loads: Loads, before: Catalog, after: Catalog) -> Loads:
     if successors := before.successors(after.tables):
         jobs = tuple((successors.get(table, table), job, epoch) for table, job, epoch in loads.jobs)
         loads = replace(loads, jobs=jobs)
-    return loads.without_tables(after.tables)
+    return loads.without_tables(after.tables, before.tables)
 
 
 def _id_of(table: TableSchema) -> int:

@@ -1,4 +1,4 @@
-"""Create and fill the hidden table that replaces a locked one. The catalog drops it if the lock ends first."""
+"""Create and fill the hidden copy of a locked table. It is dropped if the lock ends before the swap."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_co
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import RefusedError, SpecError, StatementError
 from crescando.references import is_stored_alike, is_unique_key, linked, retargeted
-from crescando.schema import ColumnDef, TableSchema, dependent_views
+from crescando.schema import ColumnDef, HashPartition, TableSchema, dependent_views
 
 
 def prepared_schema(schema: TableSchema) -> TableSchema:
@@ -40,6 +40,19 @@ def _stored(check: Check, schema: TableSchema) -> Check:
         if check.is_enforced:
             raise
         return check  # It is only recorded, so it may use what the store cannot evaluate.
+
+
+def without_constraint(schema: TableSchema, name: str) -> TableSchema:
+    """Return a definition without one constraint, which may be the primary key."""
+    if name and name == schema.key_name:
+        is_default = schema.partition_key == schema.primary_key[0] and schema.partition == HashPartition()
+        placed_by = "" if is_default else schema.partition_key
+        return replace(schema, primary_key=(), primary_key_name="", partition_key=placed_by)
+    kept = tuple(each for each in schema.constraints if each.name != name)
+    if len(kept) == len(schema.constraints):
+        names = ", ".join(filter(None, (schema.key_name, *(each.name for each in kept)))) or "none"
+        raise StatementError(f"table {schema.name!r} has no constraint named {name!r}; it has {names}")
+    return replace(schema, constraints=kept)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +127,10 @@ def requirements(
         for each in new.referenced_by
         if each.key.is_valid and converted.intersection(each.key.references)
     ]
-    # Only a copy has the added columns, which a CHECK may use.
-    checks_added = any(table is new and empty.intersection(each.columns) for table, each in constraints)
+    # Only a copy has the added columns, which a CHECK may use and a foreign key may reference.
+    used = [each.columns for table, each in constraints if table is new]
+    used += [x.references for _, x in constraints if isinstance(x, ForeignKey) and x.table == new.name]
+    checks_added = any(map(empty.intersection, used))
     return Requirements(
         new,
         bool(filled) or checks_added or not is_stored_alike(old, new),

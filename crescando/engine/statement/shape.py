@@ -151,7 +151,8 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
         Output columns of a write.
     names : int
         Decides whether the statement is valid under another schema version. 0: if its column ids still
-        exist. -1: never. Otherwise: if the names of its columns still have this digest.
+        exist. -1: never. Otherwise: if the names of its table and, if positive, of its columns still have
+        this digest.
     """
 
     kind: Kind
