@@ -21,7 +21,7 @@ from crescando.engine.base import TransferChunk
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.constants import is_float32
 from crescando.engine.kernels.string_codes import NO_MASK, codes_in_range
-from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
+from crescando.engine.statement.functions import CAST, LOOKUP, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Row, Shape, Term
@@ -423,6 +423,8 @@ class _ShapeValidator:
         return term.type
 
     def _apply(self, term: Apply, depth: int) -> DataType:
+        if term.op == LOOKUP:
+            return self._lookup(term, depth)
         kinds = []
         for index, argument in enumerate(term.args):
             if term.op == "in" and index == 1:
@@ -436,3 +438,12 @@ class _ShapeValidator:
         if found is not term.type:
             raise TypeMismatchError(f"{term.op!r} returns {found.value}, not {term.type.value}")
         return found
+
+    def _lookup(self, term: Apply, depth: int) -> DataType:
+        match term.args:
+            case (key, Parameter() as keys, Parameter() as values):
+                self.n_nodes += 2
+                kinds = self.term(key, depth + 1), *(self._parameter(x, many=True) for x in (keys, values))
+                if kinds == (DataType.INT64, DataType.INT64, term.type):
+                    return term.type
+        raise TypeMismatchError("'lookup' takes an int64, a list of int64 and a list of its result type")

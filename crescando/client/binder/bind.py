@@ -22,6 +22,7 @@ from fractions import Fraction
 from functools import partial
 from typing import Any
 
+from crescando.client.data.coercion import coerced
 from crescando.client.data.constant import (
     INT64_MAX,
     INT64_MIN,
@@ -463,6 +464,8 @@ class Binder:
                 return self._as_parameter(bound, target)
             if target.is_decimal or (isinstance(bound.value, Numeral) and not target.is_float):
                 bound = bound.converted(partial(cast_operand, target))
+            elif isinstance(bound.value, str) and not target.is_number:
+                bound = bound.converted(partial(_cast_string, target))
         return _cast(self._as_term(bound, target if _is_unbound(bound) else None), target)
 
     def _arguments(self, op: str, bound: Sequence[Term | _Untyped]) -> tuple[Term, ...]:
@@ -631,6 +634,13 @@ def _comparable(*terms: Term) -> tuple[Term, ...]:
     if not any(term.type.is_float for term in terms):
         return terms
     return tuple(_cast(term, DataType.FLOAT64) if term.type.is_decimal else term for term in terms)
+
+
+def _cast_string(target: DataType, value: Constant) -> Constant:
+    """Parse a constant as INSERT does, since the engine's cast reads only numbers and ISO 8601."""
+    is_iso = target in TEMPORAL and isinstance(value, str) and value[4:5] == value[7:8] == "-"
+    result: Constant = value if is_iso and len(str(value)) >= 10 else coerced(value, target)
+    return result
 
 
 def _date_of(moment: Constant) -> dt.date:

@@ -5,7 +5,7 @@ Invariants:
 - Operators, assignments and inserts share these rules, so equivalent statements cannot disagree. For
   example, a date written as a string is converted or rejected, never compared as a string.
 - A ``timestamp`` is in UTC and a naive datetime is a ``timestamp_ntz``. Neither is stored as the other,
-  because guessing a time zone would silently shift values.
+  because guessing a time zone would silently shift values. SQL statements do guess UTC; see `coercion`.
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ _TYPE_HINTS: tuple[tuple[type, str], ...] = (
     (dict, "use one column per key"),
 )
 
-_DATE = re.compile(r"\d{4}-\d{2}-\d{2}", re.ASCII)
 _TIMESTAMP = re.compile(
-    r"(?P<day>\d{4}-\d{2}-\d{2})([T ](?P<clock>\d{2}:\d{2}(:\d{2}(\.\d{1,6})?)?)"
-    r"\s?(?P<zone>Z|[+-]\d{2}(:?\d{2})?)?)?",
+    r"(?P<year>\d{4})(?P<mark>[-/.])(?P<month>\d\d?)(?P=mark)(?P<day>\d\d?)"
+    r"([T ](?P<hour>\d\d?)(?P<rest>:\d{2}(:\d{2}(\.\d{1,6}0{0,3})?)?)"
+    r"\s?(?P<zone>Z|UTC|GMT|[+-]\d{2}(:\d{2}(:\d{2})?|\d{2})?)?)?",
     re.ASCII,
 )
 
@@ -331,26 +331,28 @@ def _refuse_surrogates(value: str) -> None:
 
 
 def parse_date(text: str) -> dt.date:
-    """Parse exactly ``YYYY-MM-DD``, or raise `TypeMismatchError`."""
-    if _DATE.fullmatch(text):
+    """Parse a year, month and day, such as ``2013-07-04`` or ``2013/7/4``, or raise `TypeMismatchError`."""
+    if (found := _TIMESTAMP.fullmatch(text)) and not found["hour"]:
         try:
-            return dt.date.fromisoformat(text)
+            return dt.date(int(found["year"]), int(found["month"]), int(found["day"]))
         except ValueError:
             pass  # Reported below.
     raise TypeMismatchError(f"the string {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
 
 
-def parse_datetime(text: str) -> dt.datetime:
-    """Parse an ISO 8601 date with optional time and zone, or raise `TypeMismatchError`.
+def parse_datetime(text: str, *, keeps_zone: bool = False) -> dt.datetime:
+    """Parse a date as `parse_date` does, with optional time and zone, or raise `TypeMismatchError`.
 
-    The result is in UTC if the string has a zone, and otherwise naive.
+    The result is naive if the string has no zone, and otherwise in UTC unless `keeps_zone` is set.
     """
-    found = _TIMESTAMP.fullmatch(text)
-    if found:
-        zone = found["zone"] or ""
+    if found := _TIMESTAMP.fullmatch(text):
+        zone = "Z" if found["zone"] in ("UTC", "GMT") else found["zone"] or ""
+        day = f"{found['year']}-{found['month']:0>2}-{found['day']:0>2}"
         try:
-            parsed = dt.datetime.fromisoformat(f"{found['day']}T{found['clock'] or '00:00'}{zone}")
-            return parsed.astimezone(dt.UTC) if zone else parsed
+            parsed = dt.datetime.fromisoformat(
+                f"{day}T{found['hour'] or 0:0>2}{found['rest'] or ':00'}{zone}"
+            )
+            return parsed.astimezone(dt.UTC) if zone and not keeps_zone else parsed
         except (ValueError, OverflowError):
             pass  # Reported below.
     raise TypeMismatchError(

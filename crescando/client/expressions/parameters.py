@@ -119,6 +119,8 @@ def type_constant(value: Constant | Unbound, peer_type: DataType | None) -> tupl
     value = adapt(value, peer_type)
     if type(value) is dt.date and peer_type is not None and peer_type.is_timestamp:
         return peer_type, physical(dt.datetime.combine(value, dt.time()))
+    if peer_type is DataType.TIMESTAMP and isinstance(value, dt.datetime):
+        return peer_type, physical(value)  # Without a zone it is read as UTC, as a string is.
     if isinstance(value, str):
         if peer_type is DataType.DATE:
             return peer_type, physical(parse_date(value))

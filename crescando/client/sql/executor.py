@@ -33,6 +33,7 @@ from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import Control, parse_control
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import InsertPlan
+from crescando.client.sql.joined_writes import plan_update_or_delete
 from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
 from crescando.client.sql.literals import lift
 from crescando.client.sql.one_position import run_at_one_position
@@ -40,7 +41,7 @@ from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.client.sql.running import StatementHandle, StatementRun
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.writes import UpdateOrDelete, WritePlan
+from crescando.client.sql.writes import WritePlan
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -69,7 +70,7 @@ def plan_statement(context: PlanContext) -> SqlPlan:
     if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
         return _LockingQuery(context, plan_query(context, tree))
     if tree.key in ("insert", "update", "delete"):
-        return (InsertPlan if tree.key == "insert" else UpdateOrDelete)(context, tree)
+        return (InsertPlan if tree.key == "insert" else plan_update_or_delete)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
     return plan_join(context, tree) or plan_query(context, tree)

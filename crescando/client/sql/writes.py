@@ -5,11 +5,8 @@ A subquery runs before its write, which is then translated again with the result
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
-from decimal import Decimal
 from functools import partial
 from typing import Any, Self
 
@@ -18,8 +15,8 @@ import msgspec
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
+from crescando.client.data.coercion import coerced
 from crescando.client.data.columns import null_column
-from crescando.client.data.constant import AssumedUtc, parse_datetime
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
@@ -32,11 +29,11 @@ from crescando.client.expressions.expression import (
     Literal,
     Placeholder,
     connect,
-    resolve,
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
 from crescando.client.sql.atomic import can_guard, run_guarded, run_in_transaction
+from crescando.client.sql.correlation import outer_column
 from crescando.client.sql.infallible import is_all_or_nothing, is_total
 from crescando.client.sql.plans import (
     Binding,
@@ -51,7 +48,7 @@ from crescando.client.sql.quantified import LeftOperand, quantified
 from crescando.client.sql.rejections import Outputs, Rejections, writes_of
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.translate import COMPARISONS, TableScope, check_args, is_constant_query, name_of
+from crescando.client.sql.translate import COMPARISONS, TableScope, check_args, is_constant_query
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -64,24 +61,6 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.schema import DataType, TableSchema
-
-
-def coerced(value: Any, kind: DataType) -> Any:
-    """Apply the conversions that SQL makes, and the table API does not, when a value is stored."""
-    if kind is DataType.BOOL and type(value) is int and value in (0, 1):
-        return bool(value)
-    if isinstance(value, float) and kind.is_integer and value.is_integer() and abs(value) < 2**53:
-        return int(value)
-    if isinstance(value, Decimal) and kind.is_float and value.is_finite() and value.adjusted() < 308:
-        return float(value)
-    if type(value) is dt.date and kind.is_timestamp:
-        return AssumedUtc(value.year, value.month, value.day, tzinfo=dt.UTC)
-    if kind is DataType.TIMESTAMP and isinstance(value, str):
-        with suppress(TypeMismatchError):  # Reported with the column's name when it is stored.
-            moment = parse_datetime(value)
-            return moment if moment.tzinfo else moment.replace(tzinfo=dt.UTC)
-    return value
-
 
 _PREDICATES = (*COMPARISONS, "where", "in", "between", "nullsafeeq", "nullsafeneq")
 
@@ -173,7 +152,8 @@ class WriteScope(TableScope):
             return Placeholder(key)
         while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
             node = node.this
-        self._refuse_correlation(node)
+        if column := outer_column(node, self._context.catalog, self.qualifiers(), self.names):
+            raise self._error(column, "a correlated subquery is not supported in ON CONFLICT")
         node = node.copy()
         if common := self.parsed.tree.args.get("with_"):
             if node.args.get("with_"):
@@ -184,53 +164,53 @@ class WriteScope(TableScope):
         self._subqueries.plans[key] = plan_query(self._context, node)
         return Placeholder(key)
 
-    def _refuse_correlation(self, query: Node) -> None:
-        """Report a correlated subquery clearly. An undetected one fails later with an unknown column."""
-        nodes = list(query.walk())
-        tables = [each for each in nodes if each.key == "table" and each.this.key == "identifier"]
-        labels = {each.alias_or_name.lower() for each in nodes if each.key in ("table", "tablealias")}
-        catalog = self._context.catalog
-        schemas = [catalog.get(resolve(name_of(self.parsed, each.this), tuple(catalog))) for each in tables]
-        inner = {name.lower() for schema in schemas for name in (schema or self.schema).column_names}
-        inner |= {x.name.lower() for x in nodes if x.key == "identifier" and x.parent.key != "column"}
-        outer = {name.lower() for name in self.names} - inner
-        outer_labels = {name.lower() for name in self.qualifiers()} - labels
-        for each in nodes:
-            if each.key == "column" and (
-                each.table.lower() in outer_labels if each.table else each.name.lower() in outer
+    def set_list(self, owner: Node) -> list[tuple[tuple[str, ...], Node]]:
+        """Return the targets and the value of each assignment. Only a subquery has several targets."""
+        if not owner.expressions:
+            raise self._error(owner, "expected SET column = expression")
+        found: list[tuple[tuple[str, ...], Node]] = []
+        seen: set[str] = set()
+        for item in owner.expressions:
+            left, right = (item.this, item.expression) if item.key == "eq" else (item, None)
+            targets = (
+                left.expressions if left.key == "tuple" else [left.this if left.key == "paren" else left]
+            )
+            if not (right and targets) or any(
+                x.key != "column" or self.qualifier(x) not in ("", self.label) for x in targets
             ):
-                raise self._error(
-                    each, "a correlated subquery is not supported in a write; use key IN (SELECT ...)"
-                )
+                raise self._error(item, "SET takes a list of column = expression")
+            names = tuple(self.column_name(each.this) for each in targets)
+            for name, target in zip(names, targets, strict=True):
+                if name in seen:
+                    raise self._error(target, f"column {name!r} is assigned twice")
+                seen.add(name)
+            is_row = right.key == "tuple" or (right.key == "anonymous" and right.this == "row")
+            values = right.expressions if is_row and left.key != "column" else [right]
+            if len(values) == len(names):
+                found += (((name,), value) for name, value in zip(names, values, strict=True))
+            elif right.key == "subquery" and owner.key == "update":
+                found.append((names, right))
+            else:
+                raise self._error(item, "SET takes a list of column = expression, with one value per column")
+        return found
+
+    def assigned(self, name: str, value: Node) -> Expr:
+        """Translate the value that SET assigns to a column."""
+        term = self.expression(value)
+        return (
+            Literal(coerced(term.value, self.schema.column(name).type)) if isinstance(term, Literal) else term
+        )
 
     def assignments(self, owner: Node) -> dict[str, Expr]:
         """Translate the SET list of `owner`."""
-        if not owner.expressions:
-            raise self._error(owner, "expected SET column = expression")
-        found: dict[str, Expr] = {}
-        for item in owner.expressions:
-            pairs = [(item.this, item.expression)] if item.key == "eq" else []
-            if pairs and item.this.key == item.expression.key == "tuple":
-                with suppress(ValueError):
-                    pairs = list(zip(item.this.expressions, item.expression.expressions, strict=True))
-            if not pairs or any(
-                x.key != "column" or self.qualifier(x) not in ("", self.label) for x, _ in pairs
-            ):
-                raise self._error(item, "SET takes a list of column = expression")
-            for target, value in pairs:
-                name, term = self.column_name(target.this), self.expression(value)
-                if name in found:
-                    raise self._error(target, f"column {name!r} is assigned twice")
-                kind = self.schema.column(name).type
-                found[name] = Literal(coerced(term.value, kind)) if isinstance(term, Literal) else term
-        return found
+        return {name: self.assigned(name, value) for (name,), value in self.set_list(owner)}
 
 
 def _is_assignment(node: Node) -> bool:
     return node.key == "eq" and node.parent.key in ("update", "onconflict")
 
 
-class _Returning(TableScope):
+class ReturningScope(TableScope):
     """Translates RETURNING into expressions over `columns`, which the storage processes return."""
 
     def __init__(self, context: PlanContext, table: Node, is_delete: bool) -> None:
@@ -286,7 +266,7 @@ class WritePlan(RequestPlan):
         """Resolve the table and the RETURNING clause."""
         if not table:
             raise context.parsed.error(node, "expected a table name")
-        scope = _Returning(context, table, node.key == "delete")
+        scope = ReturningScope(context, table, node.key == "delete")
         self.schema = scope.schema
         if not node.args.get("returning"):
             return
@@ -497,9 +477,14 @@ def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answe
     try:
         return _with_computed(result, compute)
     except ReadFailedError as cause:
-        error = OperationError(f"{cause}; the write took effect, so do not retry it")
-        error.applied = "partial" if result.rejected else "yes"
-        raise error from None
+        raise failed_after_write(cause, result) from None
+
+
+def failed_after_write(cause: ReadFailedError, result: WriteResult) -> OperationError:
+    """Return the error for a RETURNING expression that failed."""
+    error = OperationError(f"{cause}; the write took effect, so do not retry it")
+    error.applied = "partial" if result.rejected else "yes"
+    return error
 
 
 class _AtomicHandle(_ComputedHandle, gc=False, eq=False):

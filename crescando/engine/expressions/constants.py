@@ -38,6 +38,36 @@ class InLists:
     has_null: NDArray[np.bool_]
 
 
+class LookupTables:
+    """The keys and values of ``lookup``, for each operation."""
+
+    def __init__(self, keys: InLists, values: InLists) -> None:
+        n_values = len(values.values.data)
+        self._values = concatenate([values.values, as_value([None], values.values.type)], [n_values, 1])
+        self._null = n_values
+        self._sorted: list[tuple[I64, I64]] = []
+        """Each operation's keys in order, and the indices of their values."""
+        counts = np.minimum(np.diff(keys.offsets), np.diff(values.offsets))
+        for start, first_value, n in zip(keys.offsets, values.offsets, counts, strict=False):
+            listed = keys.values.data[start : start + n]
+            order = np.argsort(listed, kind="stable")
+            self._sorted.append((listed[order], order + first_value))
+
+    def find(self, key: Value, operations: I64 | int) -> Value:
+        """Return the value of each row's key in the table of the row's operation."""
+        wanted, owners = np.broadcast_arrays(key.data, operations)
+        key, indices = key.broadcast(len(wanted)), np.full(len(wanted), self._null, np.int64)
+        for operation in np.unique(operations).tolist():
+            keys, value_indices = self._sorted[operation]
+            if len(keys):
+                rows = np.flatnonzero((owners == operation) & key.known())
+                at = np.searchsorted(keys, wanted[rows], side="right") - 1
+                indices[rows] = np.where(keys[at] == wanted[rows], value_indices[at], self._null)
+        found = self._values.take(indices)
+        found.error = key.error
+        return found
+
+
 ParameterBatch = Sequence[tuple[Any, ...]] | Operations
 """The parameters of consecutive operations: one tuple each, or a columnar batch."""
 
@@ -50,6 +80,7 @@ class Constants:
         self.n = sum(map(len, batches))
         self._scalars: dict[Parameter, Value] = {}
         self._lists: dict[Parameter, InLists] = {}
+        self._tables: dict[tuple[Parameter, Parameter], LookupTables] = {}
 
     def scalar(self, parameter: Parameter) -> Value:
         """Return one scalar parameter of every operation."""
@@ -77,6 +108,13 @@ class Constants:
         found = self._lists.get(parameter)
         if found is None:
             found = self._lists[parameter] = self._build_lists(parameter)
+        return found
+
+    def lookup_tables(self, keys: Parameter, values: Parameter) -> LookupTables:
+        """Return two list parameters of every operation as the tables of ``lookup``."""
+        found = self._tables.get((keys, values))
+        if found is None:
+            found = self._tables[keys, values] = LookupTables(self.in_lists(keys), self.in_lists(values))
         return found
 
     def check(self, parameters: Sequence[Parameter]) -> bool:

@@ -51,7 +51,7 @@ from crescando.engine.expressions.values import (
     new_dictionary,
     recode,
 )
-from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS, Cause
+from crescando.engine.statement.functions import EXTRACT_FIELDS, LOOKUP, TRUNC_UNITS, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
@@ -199,6 +199,13 @@ def _in(term: Apply, frame: Frame) -> Value:
         known = np.where(value.valid, known, empty[frame.operations])
         found = found & value.valid
     return Value(BOOL, found, broadcast_array(known, found.shape), value.error)
+
+
+def _lookup(term: Apply, frame: Frame) -> Value:
+    key, keys, values = term.args
+    assert isinstance(keys, Parameter)
+    assert isinstance(values, Parameter)
+    return frame.constants.lookup_tables(keys, values).find(evaluate(key, frame), frame.operations)
 
 
 def _is_null(term: Apply, values: list[Value]) -> Value:
@@ -492,6 +499,7 @@ _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
     "and": _and,
     "or": _or,
     "in": _in,
+    LOOKUP: _lookup,
     "case": _case,
     "coalesce": _coalesce,
     "greatest": _extreme,

@@ -23,7 +23,7 @@ from crescando.engine.scalar.operators import (
     to_common_type,
     to_number,
 )
-from crescando.engine.statement.functions import TEMPORAL, Cause
+from crescando.engine.statement.functions import LOOKUP, TEMPORAL, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import ColumnDef, DataType
 
@@ -52,6 +52,12 @@ def compile_term(term: Term, column_index: Mapping[int, int], parameters: tuple[
         subject = term.args[0]
         tested = compile_term(subject, column_index, parameters)
         return _membership(tested, subject.type, parameters[in_list.index], in_list.type)
+    if term.op == LOOKUP:
+        key, keys, values = term.args
+        assert isinstance(keys, Parameter)
+        assert isinstance(values, Parameter)
+        subject_key = compile_term(key, column_index, parameters)
+        return _lookup(subject_key, parameters[keys.index], parameters[values.index])
     arguments = [compile_term(argument, column_index, parameters) for argument in term.args]
     if term.op in ("and", "or"):
         return _junction(arguments, dominant=term.op == "or")
@@ -122,6 +128,16 @@ def _case(arguments: list[Compiled], kinds: list[DataType], target: DataType) ->
 
     def _converted(value: Any, source: DataType) -> Any:
         return value if type(value) is Cause else to_common_type(value, source, target)
+
+    return run
+
+
+def _lookup(subject: Compiled, keys: tuple[Any, ...], values: tuple[Any, ...]) -> Compiled:
+    table = dict(zip(*([x for x in each if x is not None] for each in (keys, values)), strict=False))
+
+    def run(row: Sequence[Any]) -> Any:
+        key = subject(row)
+        return key if type(key) is Cause else table.get(key)
 
     return run
 

@@ -388,6 +388,12 @@ AGGREGATES = frozenset({"count", "sum", "min", "max", "avg", "count_distinct"})
 
 CAST = "cast"
 
+LOOKUP = "lookup"
+"""``lookup(key, keys, values)``: the item of the list `values` at the last place of `key` in `keys`, or NULL.
+
+NULLs in either list are skipped. Like ``cast``, it is not in `OPERATORS`; `validate` checks its types.
+"""
+
 
 def result_type(op: str, arg_types: Types, target: DataType | None = None) -> DataType:
     """Return an operator's result type; raise `TypeMismatchError` if it is unknown or misapplied.

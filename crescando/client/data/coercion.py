@@ -1,0 +1,111 @@
+"""The conversions that SQL applies to a value that it stores, beyond those of the table API.
+
+They follow PostgreSQL, so that its dumps load: a string is parsed as the column's type, and a number is
+rounded to the column's scale.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import decimal
+import math
+import re
+from decimal import Decimal
+from typing import Any
+
+from crescando.client.data.columns import check_nullable, column_from_array, column_from_list
+from crescando.client.data.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column
+from crescando.errors import TypeMismatchError
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+
+_BOOLEANS = {
+    **dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True),
+    **dict.fromkeys(("f", "false", "n", "no", "off", "0"), False),
+}
+_NUMBER = re.compile(r"[+-]?(\d{1,400}(\.\d{0,400})?|\.\d{1,400})(e[+-]?\d{1,3})?", re.ASCII)
+_NOT_FINITE = re.compile(r"nan|[+-]?inf(inity)?")
+_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
+_ROUNDING = decimal.Context(prec=2 * DIGITS_MAX + 1, rounding=decimal.ROUND_HALF_UP)
+
+
+def coerced(value: Any, kind: DataType) -> Any:
+    """Return a value as a column of type `kind` takes it.
+
+    One that cannot be converted is returned unchanged, and reported with the column's name when it is stored.
+    """
+    if isinstance(value, str):
+        if kind is DataType.STRING:
+            return value
+        try:
+            return _parsed(value, kind) if type(value) is str else value
+        except (ValueError, TypeMismatchError):
+            return value
+    if type(value) is int:
+        if kind is DataType.BOOL and value in (0, 1):
+            return bool(value)
+        return str(value) if kind is DataType.STRING and value.bit_length() <= 256 else value
+    if isinstance(value, (float, Decimal)):
+        return _fraction(value, kind)
+    if type(value) is dt.date and kind.is_timestamp:
+        return AssumedUtc(value.year, value.month, value.day, tzinfo=dt.UTC)
+    if type(value) is dt.datetime and value.tzinfo is None and kind is DataType.TIMESTAMP:
+        return value.replace(tzinfo=dt.UTC)
+    return value
+
+
+def coerced_column(column: Column, target: ColumnDef) -> Column:
+    """Convert a column of a query's result to the type of a table's column."""
+    kinds = column.type, target.type
+    if column.type is target.type or all(kind.is_timestamp for kind in kinds):
+        return check_nullable(Column(target.type, column.values, column.valid, column.dictionary), target)
+    is_rounded = column.type.is_decimal or (column.type is DataType.FLOAT64 and target.type.is_decimal)
+    if all(kind.is_number for kind in kinds) and not is_rounded:
+        return column_from_array(column.values, target, valid=column.valid, takes_whole_floats=True)
+    return column_from_list([coerced(value, target.type) for value in python_values(column)], target)
+
+
+def _fraction(value: float | Decimal, kind: DataType) -> Any:
+    if isinstance(value, float):
+        if kind.is_integer and value.is_integer() and abs(value) < 2**53:
+            return int(value)
+        if kind is DataType.STRING and isinstance(value, Numeral):
+            return format(value.exact, "f")
+        if not (kind.is_decimal and math.isfinite(value)):
+            return value
+        value = as_written(value)
+    if not value.is_finite():
+        return value
+    if kind.is_float and value.adjusted() < 308:
+        return float(value)
+    if kind.is_decimal and value.adjusted() < DIGITS_MAX and scale_of(value) > kind.scale:
+        return value.quantize(Decimal(1).scaleb(-kind.scale), context=_ROUNDING)
+    return value
+
+
+def _parsed(string: str, kind: DataType) -> Any:
+    if kind is DataType.BYTES:
+        if string.startswith("\\x"):
+            return bytes.fromhex(string[2:])
+        return _ESCAPE.sub(_unescaped, string.encode())
+    word = string.strip().lower()
+    if kind is DataType.BOOL:
+        return _BOOLEANS.get(word, string)
+    if kind.is_number:
+        if kind.is_float and _NOT_FINITE.fullmatch(word):
+            return float(word)
+        return _fraction(Decimal(word), kind) if _NUMBER.fullmatch(word) else string
+    moment = parse_datetime(string.strip(), keeps_zone=True)
+    if kind is DataType.DATE:
+        return moment.date()
+    # An offset other than zero is refused for `timestamp_ntz`, where dropping it would lose information.
+    if moment.utcoffset():
+        return string.strip()
+    return moment.replace(tzinfo=dt.UTC if kind is DataType.TIMESTAMP else None)
+
+
+def _unescaped(escape: re.Match[bytes]) -> bytes:
+    if escape[1] is None:
+        raise ValueError("a backslash must be doubled or precede three octal digits")
+    return b"\\" if escape[1] == b"\\" else bytes([int(escape[1], 8)])
