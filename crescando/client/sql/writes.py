@@ -19,6 +19,7 @@ from crescando.client.data.coercion import coerced
 from crescando.client.data.columns import null_column
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
+from crescando.client.execution.defaults import default_expression
 from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult, summarise
@@ -183,6 +184,8 @@ class WriteScope(TableScope):
             for name, target in zip(names, targets, strict=True):
                 if name in seen:
                     raise self._error(target, f"column {name!r} is assigned twice")
+                if (identity := self.schema.column(name).identity) and identity.is_always:
+                    raise self._error(target, f"column {name!r} is GENERATED ALWAYS and cannot be assigned")
                 seen.add(name)
             is_row = right.key == "tuple" or (right.key == "anonymous" and right.this == "row")
             values = right.expressions if is_row and left.key != "column" else [right]
@@ -196,10 +199,11 @@ class WriteScope(TableScope):
 
     def assigned(self, name: str, value: Node) -> Expr:
         """Translate the value that SET assigns to a column."""
+        column = self.schema.column(name)
+        if value.key == "literal" and value.meta.get("value", "") is None:
+            return default_expression(column)
         term = self.expression(value)
-        return (
-            Literal(coerced(term.value, self.schema.column(name).type)) if isinstance(term, Literal) else term
-        )
+        return Literal(coerced(term.value, column.type)) if isinstance(term, Literal) else term
 
     def assignments(self, owner: Node) -> dict[str, Expr]:
         """Translate the SET list of `owner`."""
