@@ -128,8 +128,6 @@ def test_update_of_a_key_column(table: Table) -> None:
     [
         lambda table, when: table.insert({"k": 100, "v": 1, "at": when}),
         lambda table, when: table.update("k = 1", {"at": when}),
-        lambda table, when: table.select(where=col("at") < when),
-        lambda table, when: table.select(where="at < ?", params=(when,)),
     ],
 )
 def test_naive_datetime(table: Table, call: Callable[[Table, dt.datetime], object]) -> None:

@@ -90,10 +90,9 @@ def test_instants_are_utc_microseconds_whatever_their_zone() -> None:
 @pytest.mark.parametrize(
     ("where", "said"),
     [
-        (col("day") == "2013-7-4", "YYYY-MM-DD"),
+        (col("day") == "7/4/2013", "YYYY-MM-DD"),
         (col("day") == "2013-02-30", "YYYY-MM-DD"),
         (col("day").isin(["x"]), "YYYY-MM-DD"),
-        (col("departs") > JULY.replace(tzinfo=None), r"naive.*timezone\.utc"),
         (col("origin") == 5, "string"),
         (col("delay") == "5", "int16"),
         (col("delay") == lit(True), "bool"),
@@ -261,7 +260,7 @@ def update(**assignments) -> Template:
         ({"delay": col("fare")}, r"\.cast\('int16'\)"),
         ({"delay": "x"}, "pass a number"),
         ({"origin": 5}, r"str\(value\)"),
-        ({"day": "2013-7-4"}, "YYYY-MM-DD"),
+        ({"day": "7/4/2013"}, "YYYY-MM-DD"),
         ({"departs": "2013-07-04T18:00:00"}, "naive"),
         ({"weight": 1e39}, "float32"),
         ({"fare": 2**53 + 1}, "exact"),

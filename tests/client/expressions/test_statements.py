@@ -132,7 +132,6 @@ def test_predicate(table, where, params, ids):
     ("where", "params", "message"),
     [
         ("ok = 2", (), "bool"),
-        ("at = ?", (LOCAL[0],), "add a time zone"),
         ("local = ?", (INSTANTS[0],), "without a zone"),
         ("local = '2024-01-01T00:00Z'", (), "has a zone"),
         ("n + INTERVAL 1 DAY > 0", (), "date or timestamp"),

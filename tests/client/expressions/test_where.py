@@ -131,7 +131,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("CAST(a AS varchar(3, 1)) = 'x'", 10, "too many arguments"),
         ("ELSE", 0, "syntax error"),
         ("CAST(EXTRACT(year FROM a AS int)", None, "write CAST"),
-        ("d = DATE '2013-7-4'", 9, "YYYY-MM-DD"),
+        ("d = DATE '7/4/2013'", 9, "YYYY-MM-DD"),
         ("d = TIMESTAMP '2013-07-04 25:00:00'", 14, "not a timestamp"),
         ("a = 'x' ESCAPE '!'", None, "."),
         ("a ILIKE 'x' = b", 12, "chained"),
