@@ -70,6 +70,17 @@ def statement(seed):
     return _Generator(random.Random(seed)).statement()
 
 
+def _update(names, assigned, values, source, where):
+    """Return an UPDATE of `t`, and the query for what it returns."""
+    targets = names[0] if len(names) == 1 else f"({', '.join(names)})"
+    returned = ", ".join(f"t.{name}" for name in dict.fromkeys(["id", *names]))
+    outputs = ", ".join(values if "id" in names else ["t.id", *values])
+    return (
+        f"UPDATE t SET {targets} = {assigned}{source and ' FROM ' + source} {where} RETURNING {returned}",
+        f"SELECT {outputs} FROM t{source and ', ' + source} {where}",
+    )
+
+
 class _Generator:
     """Each expression method takes the aliases in scope and the levels of nesting that remain."""
 
@@ -407,24 +418,51 @@ class _Generator:
             lambda: f"SELECT {self.exact(['t'], 1)} FROM t {operator} SELECT {self.exact(['u'], 1)} FROM u",
         )
 
-    def write(self):
-        self.may_correlate, self.n_subqueries = False, self.one(0, 1, 1, 2)
-        where = f"WHERE {self.subquery_or_predicate()}"
-        if self.rng.random() < 0.5:
-            return f"DELETE FROM t {where} RETURNING id", f"SELECT t.id FROM t {where}"
-        name, value = self.one(
-            lambda: ("n", self.integer(["t"], 2)),
-            lambda: ("p", f"round({self.decimal(['t'], 1)}, 3)"),
-            lambda: ("s", self.string(["t"], 2)),
-            lambda: ("b", self.predicate(["t"], 1)),
-        )
-        return (
-            f"UPDATE t SET {name} = {value} {where} RETURNING id, {name}",
-            f"SELECT t.id, {value} FROM t {where}",
+    def assignment(self, scope):
+        return self.one(
+            lambda: ("n", self.integer(scope, 2)),
+            lambda: ("p", f"round({self.decimal(scope, 1)}, 3)"),
+            lambda: ("s", self.string(scope, 2)),
+            lambda: ("b", self.predicate(scope, 1)),
+            # PostgreSQL checks a key after each row, so the new keys are unlike all old ones.
+            lambda: ("id", f"t.id + 100 * (1 + abs(coalesce({self.column(scope, 'gi')}, 0)))"),
         )
 
+    def write(self):
+        self.may_correlate, self.n_subqueries = self.rng.random() < 0.5, self.one(0, 1, 1, 2)
+        where = f"WHERE {self.subquery_or_predicate()}"
+        if self.rng.random() < 0.4:
+            return f"DELETE FROM t {where} RETURNING id", f"SELECT t.id FROM t {where}"
+        name, value = self.assignment(["t"])
+        return _update([name], value, [value], "", where)
+
+    def joined_write(self):
+        def where(*conditions):
+            return f"WHERE {' AND '.join([*conditions, f'({self.predicate(scope, 1)})'])}"
+
+        def delete():
+            rest = where(self.one("t.g = u.g", "t.m = u.p", "t.s = u.s", "t.i < u.n"))
+            return f"DELETE FROM t USING u {rest} RETURNING t.id", f"SELECT DISTINCT t.id FROM t, u {rest}"
+
+        def update():
+            name, value = self.assignment(scope)
+            # With one partner per row, the result is defined.
+            return _update([name], value, [value], "u", where(f"u.id = {self.column(['t'], 'gin')}"))
+
+        def correlated():
+            names = self.rng.sample("nmxsd", self.one(1, 2))
+            source = f"FROM {self.one(*TABLES)} z WHERE z.g {self.one(*OPERATORS)} t.g"
+            items = [f"{self.one('min', 'max')}(z.{name})" for name in names]
+            if self.rng.random() < 0.5:
+                items, source = [f"z.{name}" for name in names], f"{source} ORDER BY z.id LIMIT 1"
+            values = [f"(SELECT {item} {source})" for item in items]
+            return _update(names, f"(SELECT {', '.join(items)} {source})", values, "", self.where(["t"]))
+
+        scope = ["t", "u"]
+        return self.one(delete, update, update, correlated)
+
     def statement(self):
-        kinds = [self.plain, self.grouped, self.windowed, self.nested, self.derived, self.write]
-        made = self.rng.choices(kinds, [30, 22, 10, 14, 8, 16])[0]()
+        kinds = [self.plain, self.grouped, self.windowed, self.nested, self.derived]
+        made = self.rng.choices([*kinds, self.write, self.joined_write], [30, 22, 10, 14, 8, 11, 5])[0]()
         sql, preview = (made, "") if isinstance(made, str) else made
         return Statement(sql, self.is_portable, preview)
