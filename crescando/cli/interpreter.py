@@ -5,11 +5,15 @@ from __future__ import annotations
 import re
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from crescando import Answer, DataType, Session, TableSchema
+from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
+from crescando.cli.pg_dumps import Sequences
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
+from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
 from crescando.client.sql.ddl import create_table_statement
 from crescando.errors import CrescandoError, StatementError, UnknownTableError
@@ -46,6 +50,12 @@ class Interpreter:
     timer: bool = False
     has_quit: bool = False
     _read_depth: int = 0
+    _sequences: Sequences = field(init=False)
+    _dump: SqliteDump = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._sequences = Sequences(self.session, self.schemas)
+        self._dump = SqliteDump(self.session, self.schemas)
 
     def execute(self, command: str) -> None:
         """Run one statement or dot command and print its result."""
@@ -53,6 +63,10 @@ class Interpreter:
             self.run_file(path)
         elif command.startswith("."):
             self._dot_command(command)
+        elif command.startswith("\\"):
+            _psql_command(command)
+        elif copying.HEADER.match(command):
+            self._status(f"{count_rows(copying.copy(self.session, command, self.schemas()))} affected")
         else:
             self._statement(command)
         sys.stdout.flush()
@@ -72,6 +86,12 @@ class Interpreter:
                     break
         finally:
             self._read_depth -= 1
+        if not self._read_depth and not self.session.in_transaction:
+            self.end_script()
+
+    def end_script(self) -> None:
+        """Enforce the foreign keys that ``PRAGMA foreign_keys=OFF`` has suspended."""
+        self._dump.finish()
 
     def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
         """Return the current schemas, including changes by other sessions."""
@@ -87,7 +107,7 @@ class Interpreter:
     def _statement(self, statement: str) -> None:
         began, verb = time.perf_counter(), keyword(statement)
         try:
-            result = self.session.sql(statement)
+            result = self._run(statement)
         except KeyboardInterrupt:
             is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
                 verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
@@ -105,6 +125,11 @@ class Interpreter:
             self._status(f"{count_rows(result.affected)} affected")
         if self.timer:
             self._status(f"Time: {elapsed_s * 1e3:,.1f} ms")
+
+    def _run(self, statement: str) -> Any:
+        if self._sequences.execute(statement) or self._dump.execute(statement):
+            return None
+        return self.session.sql(self._dump.prepare(statement))
 
     def _status(self, message: str) -> None:
         (print if self.mode == "table" else report)(message)
@@ -156,6 +181,14 @@ class Interpreter:
                 raise StatementError(f"usage: {known} {COMMANDS[known][0]}".rstrip())
             case _:
                 raise StatementError(f"unknown command {name!r}; .help lists the commands")
+
+
+def _psql_command(command: str) -> None:
+    name = command.split()[0]
+    # These only restrict the other backslash commands, none of which exists here.
+    if name not in (r"\restrict", r"\unrestrict"):
+        fix = "choose the store with --db" if name in (r"\c", r"\connect") else ".help lists the commands"
+        raise StatementError(f"the psql command {name:.80} is not supported; {fix}")
 
 
 def _resolve(name: str, tables: tuple[str, ...]) -> str:

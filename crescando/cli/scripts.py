@@ -1,4 +1,7 @@
-"""Read SQL scripts and split them into statements and dot commands, which are lines such as ``.tables``."""
+"""Read SQL scripts and split them into commands.
+
+A command is a statement, a COPY with its data, or a line that begins with a dot or a backslash.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,14 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 
-from crescando.client.sql.parsing import is_complete, split_statements
+from crescando.cli import copying
+from crescando.client.sql.tokens import OPAQUE, is_complete, split_statements
 from crescando.errors import SpecError
 
-_DOT_LINE = re.compile(r"^[ \t]*(\.[A-Za-z].*)", re.MULTILINE)
+_DOT_LINE = re.compile(r"^[ \t]*([.\\][A-Za-z].*)", re.MULTILINE)
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 # Strings, quoted names, line comments and ``.read`` lines, in which ``/*`` opens nothing; or ``/*`` itself.
-_OPAQUE = re.compile(r"""(?m)'[^']*'?|"[^"]*"?|--[^\r\n]*|^[ \t]*\.read\s.*|/\*""")
+_OPAQUE = re.compile(rf"(?m){OPAQUE}|--[^\r\n]*|^[ \t]*\.read\s.*|/\*")
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 
 
@@ -97,8 +101,22 @@ def is_ready(script: str) -> bool:
 
 
 def split_commands(script: str) -> Iterator[tuple[int, str]]:
-    """Yield the statements and dot commands of a script with their line numbers."""
-    line = 1
+    """Yield the commands of a script with their line numbers."""
+    line, start, at = 1, 0, 0
+    # The data of COPY is not SQL, so it is cut out before quotes and comments are interpreted.
+    while header := copying.HEADER.search(script, at):
+        at = header.end()
+        if is_ready(script[start : header.start()]):
+            yield from _split_sql(script[start : header.start()], line)
+            line += script.count("\n", start, header.start())
+            end = copying.END.search(script, at)
+            start = at = end.end() if end else len(script)
+            yield line, script[header.start(1) : at]
+            line += script.count("\n", header.start(), at)
+    yield from _split_sql(script[start:], line)
+
+
+def _split_sql(script: str, line: int) -> Iterator[tuple[int, str]]:
     for sql, dot_command in _sections(script):
         end = 0
         for statement in split_statements(sql):

@@ -29,7 +29,7 @@ KEYWORDS = re.findall(
     FROM FULL GROUP HAVING IF IN INNER INSERT INTEGER INTERSECT INTERVAL INTO IS JOIN KEY LAST LEFT LIKE LIMIT
     MAX MIN NOT NOTHING NULL NULLS OFFSET ON OR ORDER OUTER OVER PARTITION PRIMARY REAL RENAME RETURNING RIGHT
     SELECT SET SMALLINT SUM TABLE TEXT THEN TIMESTAMP TO TRUE UNION UPDATE USING VALUES VARCHAR WHEN WHERE
-    WITH""",
+    WITH CASCADE CHECK CONSTRAINT DEFAULT FOREIGN INDEX REFERENCES TRUNCATE UNIQUE VIEW""",
 )
 _BEFORE_TABLE = {"from", "join", "into", "update", "table", ".schema"}
 _ALIASES = {"help": ".help", "\\?": ".help", "quit": ".quit", "exit": ".quit", "\\q": ".quit"}
@@ -137,3 +137,4 @@ def interact(interpreter: Interpreter, banner: str, files: Sequence[str] = ()) -
             break
     if interpreter.roll_back():
         report("The open transaction was rolled back.")
+    interpreter.end_script()

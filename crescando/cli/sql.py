@@ -50,6 +50,11 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
             action="store_true",
             help="a statement that fails on one row changes no other row (recommended)",
         )
+        command.add_argument(
+            "--continue-on-error",
+            action="store_true",
+            help="report a statement that fails and run the next one; the exit status is still 2",
+        )
         add_target(command, required=False)
         modes = command.add_mutually_exclusive_group()
         for mode, form in (("json", "a JSON array of objects, on one line"), ("csv", "CSV with a header")):
@@ -133,19 +138,23 @@ def _sql(args: argparse.Namespace) -> int:
             open_target(args, create=creates, atomic_statements=args.atomic_statements)
         )
         interpreter = Interpreter(store, args.mode, args.raw, args.max_rows)
-        status = 0
+        n_failed = 0
         for location, command in commands:
             try:
                 interpreter.execute(command)
             except CrescandoError as error:
                 report(f"crescando: {location}{error}")
-                status = 2
-            if status or interpreter.has_quit:
+                n_failed += 1
+            if interpreter.has_quit or (n_failed and not args.continue_on_error):
                 break
+        status = 2 if n_failed else 0
+        if n_failed and args.continue_on_error:
+            report(f"crescando: {n_failed:,} of {len(commands):,} statements failed")
         if interpreter.roll_back():
             hint = "" if status else "; end the script with COMMIT or ROLLBACK"
             report(f"crescando: the open transaction was rolled back{hint}")
             status = 2
+        interpreter.end_script()
     return status
 
 

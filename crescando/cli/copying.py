@@ -1,0 +1,87 @@
+"""Runs ``COPY ... FROM stdin`` with its data, in the text format that pg_dump writes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+
+from crescando import DataType, Session, TableSchema
+from crescando.client.expressions.lexer import unescaped
+from crescando.client.sql.ddl.changes import base_table, find_column
+from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.tokens import Scanner
+from crescando.constraints import quoted
+from crescando.errors import StatementError
+from crescando.schema import ColumnDef
+
+HEADER = re.compile(r"(?im)^[ \t]*(copy\s[^;]{1,65536}?\sfrom\s+stdin\b[^;]*+);[ \t]*(?:\r?\n|\Z)")
+END = re.compile(r"(?m)^\\\.\r?$")
+
+_CELLS_PER_INSERT = 1 << 16
+_BOOLEANS = {"t": True, "true": True, "f": False, "false": False}
+
+
+def copy(session: Session, command: str, schemas: dict[str, TableSchema]) -> int:
+    """Insert the rows that follow a COPY header, and return their number."""
+    header = HEADER.match(command)
+    assert header is not None
+    table, columns = _target(header[1], schemas)
+    if (end := END.search(command, header.end())) is None:
+        raise StatementError("the data of COPY must follow it in a script, and end with the line \\.")
+    lines = command[header.end() : end.start()].split("\n")[:-1]
+    # Every line is converted first, so that a malformed one changes nothing.
+    readers = [(column.name, _reader(column.type)) for column in columns]
+    rows = [_row(line, number, readers) for number, line in enumerate(lines, 1)]
+    names, marks = ", ".join(quoted(each.name) for each in columns), f"({','.join('?' * len(columns))})"
+    head, step = (
+        f"INSERT INTO {quoted(table)} ({names}) OVERRIDING SYSTEM VALUE",
+        _CELLS_PER_INSERT // len(columns),
+    )
+    for start in range(0, len(rows), step):
+        batch = rows[start : start + step]
+        session.sql(f"{head} VALUES {','.join([marks] * len(batch))}", [x for row in batch for x in row])
+    return len(rows)
+
+
+def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[ColumnDef]]:
+    cursor = DdlCursor(header, Scanner(header).tokens)
+    cursor.expect("copy")
+    schema = base_table(cursor.object_name(), schemas)
+    names = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []
+    cursor.expect("from stdin")
+    cursor.accept_any("with ( freeze on )", "with ( freeze )", "with ( format text )")
+    if cursor.peek().kind != "end":
+        raise cursor.unsupported("COPY with options", "use crescando load for CSV")
+    return schema.name, [find_column(schema, each) for each in names] or list(schema.columns)
+
+
+def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object]]]) -> list[object]:
+    fields, values = line.removesuffix("\r").split("\t"), list[object]()
+    if len(fields) != len(readers):
+        raise StatementError(f"row {number} of COPY has {len(fields)} fields instead of {len(readers)}")
+    for field, (name, read) in zip(fields, readers, strict=True):
+        try:
+            values.append(None if field == r"\N" else read(unescaped(field) if "\\" in field else field))
+        except (ValueError, KeyError, ArithmeticError, StatementError):
+            raise StatementError(
+                f"row {number} of COPY: {field!r:.80} does not fit column {name!r}"
+            ) from None
+    return values
+
+
+def _reader(kind: DataType) -> Callable[[str], object]:
+    if kind.is_number:
+        return int if kind.is_integer else float if kind.is_float else Decimal
+    if kind is DataType.BYTES:
+        return _bytes
+    return (lambda field: _BOOLEANS[field.lower()]) if kind is DataType.BOOL else str
+
+
+def _bytes(field: str) -> bytes:
+    """Read the hex format of bytea, or its older escape format."""
+    if field.startswith(r"\x"):
+        return bytes.fromhex(field[2:])
+    return re.sub(
+        rb"\\(\\|[0-3][0-7]{2})", lambda x: x[1] if x[1] == b"\\" else bytes([int(x[1], 8)]), field.encode()
+    )

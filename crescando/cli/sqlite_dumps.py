@@ -1,0 +1,131 @@
+"""The conventions of SQLite's ``.dump``: suspended foreign keys, one transaction, and internal tables."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from crescando import Session, TableSchema
+from crescando.cli.scripts import keyword
+from crescando.client.expressions.lexer import STRING
+from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.parsing import quote_name
+from crescando.client.sql.tokens import OPAQUE, Scanner
+from crescando.constraints import ForeignKey
+from crescando.errors import CrescandoError, StatementError
+
+_FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
+_COUNTER = re.compile(
+    rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)'
+)
+_INTERNAL = re.compile(
+    r'(?i)(?:delete from|create table(?: if not exists)?) "?sqlite_sequence\b|insert into "?sqlite_stat[1-4]\b'
+)
+_VALUE = re.compile(
+    rf"{OPAQUE}|\bchar\((?P<code>10|13)\)|\bunistr\((?P<escaped>{STRING})\)"
+    r"|(?<![\w.])(?P<real>(?=[0-9.]{19})[0-9]+\.[0-9]+)(?![\w.])"
+)
+
+_COMMIT_BYTES = 8 << 20
+"""A dump commits after about this much input, well below the limit on the size of a transaction."""
+
+
+class SqliteDump:
+    """The state between ``PRAGMA foreign_keys=OFF`` and the end of a script."""
+
+    def __init__(self, session: Session, schemas: Callable[[], dict[str, TableSchema]]) -> None:
+        self._session, self._schemas = session, schemas
+        self._is_active = False
+        self._suspended: set[tuple[str, tuple[str, ...]]] = set()
+        self._n_bytes: int | None = None  # Counted once DDL has divided the transaction.
+
+    def execute(self, statement: str) -> bool:
+        """Run a statement if a dump needs it treated specially, and return whether it did."""
+        if found := _FOREIGN_KEYS.fullmatch(statement):
+            if found[1]:
+                self._is_active = True
+            elif not self._session.in_transaction:  # As in SQLite.
+                self.finish()
+        elif found := _COUNTER.fullmatch(statement):
+            table = found[1][1:-1].replace("''", "'")
+            schema = self._schemas().get(table)
+            for name in [each.name for each in schema.columns if each.identity] if schema else ():
+                action = f"ALTER COLUMN {quote_name(name)} RESTART WITH {int(found[2]) + 1}"
+                self._define(f"ALTER TABLE {quote_name(table)} {action}")
+        elif _INTERNAL.match(statement):
+            return not any(name.lower().startswith("sqlite_") for name in self._schemas())
+        elif self._is_active and keyword(statement) in ("CREATE", "ALTER", "DROP"):
+            self._define(statement)
+        else:
+            return False
+        return True
+
+    def prepare(self, statement: str) -> str:
+        """Return a statement with a dump's notation for floats and control characters replaced."""
+        if not self._session.in_transaction:
+            self._n_bytes = None
+        if not self._is_active or keyword(statement) != "INSERT":
+            return statement
+        if self._n_bytes is not None:
+            self._n_bytes += len(statement) + 512
+            if self._n_bytes > _COMMIT_BYTES:
+                self._session.sql("COMMIT")
+                self._begin()
+        return _VALUE.sub(_standard_value, statement)
+
+    def finish(self) -> None:
+        """Enforce the suspended foreign keys. Raise `StatementError` for those that the rows violate."""
+        suspended, self._suspended, self._is_active = self._suspended, set(), False
+        problems = []
+        for schema in self._schemas().values() if suspended else ():
+            for key in schema.constraints:
+                if (key.name, key.columns) in suspended and not key.is_enforced:
+                    try:
+                        self._set_enforcement(schema, [key.name], "ENFORCED")
+                    except CrescandoError as error:
+                        problems.append(f"foreign key {key.name!r} remains NOT ENFORCED: {error}")
+        if problems:
+            raise StatementError("\n".join(problems))
+
+    def _define(self, statement: str) -> None:
+        """Run DDL outside the transaction, since it cannot alter a table that has uncommitted rows."""
+        is_divided = self._is_active and self._session.in_transaction
+        if is_divided:
+            self._session.sql("COMMIT")
+        try:
+            name = _created_table(statement)
+            is_new = name is not None and name.lower() not in map(str.lower, self._session.tables())
+            self._session.sql(statement)
+            # Only the script's own tables are affected: other sessions rely on the constraints of the rest.
+            if name is not None and is_new:
+                schema = self._session.table(name).schema
+                keys = [each for each in schema.enforced if isinstance(each, ForeignKey)]
+                self._suspended.update((each.name, each.columns) for each in keys)
+                self._set_enforcement(schema, [each.name for each in keys], "NOT ENFORCED")
+        finally:
+            if is_divided:
+                self._begin()
+
+    def _begin(self) -> None:
+        self._session.sql("BEGIN")
+        self._n_bytes = 0
+
+    def _set_enforcement(self, schema: TableSchema, names: list[str], state: str) -> None:
+        if names:
+            actions = ", ".join(f"ALTER CONSTRAINT {quote_name(each)} {state}" for each in names)
+            self._session.sql(f"ALTER TABLE {quote_name(schema.name)} {actions}")
+
+
+def _created_table(statement: str) -> str | None:
+    cursor = DdlCursor(statement, Scanner(statement).tokens)
+    is_table = cursor.accept_any("create table if not exists", "create table")
+    return cursor.object_name().name if is_table else None
+
+
+def _standard_value(found: re.Match[str]) -> str:
+    if found["real"]:
+        # SQLite prints a float with 20 digits, so 0.99 would not fit a decimal column.
+        return repr(float(found["real"]))
+    if found["code"]:
+        return f"'{chr(int(found['code']))}'"
+    return f"E{found['escaped']}" if found["escaped"] else found[0]
