@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from dataclasses import dataclass, field
+from graphlib import TopologicalSorter
 from typing import Any
 
 from crescando import Answer, DataType, Session, TableSchema
@@ -16,13 +17,14 @@ from crescando.cli.scripts import keyword, read_script, script_name, split_comma
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
 from crescando.client.sql.ddl import create_table_statement
+from crescando.client.sql.views import create_view_statement
 from crescando.errors import CrescandoError, StatementError, UnknownTableError
 from crescando.types import Position
 
 COMMANDS = {
     ".help": ("", "Show this list"),
-    ".tables": ("", "List the tables"),
-    ".schema": ("[TABLE]", "Show CREATE TABLE for one table or all"),
+    ".tables": ("", "List the tables and views"),
+    ".schema": ("[NAME]", "Show the DDL of one table or view, or of all"),
     ".read": ("FILE", "Run a script file"),
     ".mode": ("table|csv|json", "Set the output format"),
     ".maxrows": ("N", "Show at most N rows in table format; 0 for all"),
@@ -94,8 +96,9 @@ class Interpreter:
         self._dump.finish()
 
     def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
-        """Return the current schemas, including changes by other sessions."""
-        return {name: self.session.table(name).schema for name in self.session.tables(timeout_s=timeout_s)}
+        """Return the current tables and views by name, including changes by other sessions."""
+        catalog = self.session._fetch_catalog(dict, "the request to list tables").result(timeout_s)
+        return {name: catalog[name] for name in sorted(catalog) if not catalog[name].is_hidden}
 
     def roll_back(self) -> bool:
         """Roll back the open transaction, and return whether there was one."""
@@ -147,12 +150,21 @@ class Interpreter:
             print(f"({count_rows(len(answer))})")
 
     def _list_tables(self) -> None:
-        names = self.session.tables()
+        names = tuple(self.schemas())
         if self.mode == "table":
             for name in names:
                 print(printable(name))
         else:
             self._print(Answer.of(Position(0), ("name",), [string_column(DataType.STRING, names, None)]))
+
+    def _print_schemas(self, name: str) -> None:
+        schemas = self.schemas()
+        for each in [_resolve(name, tuple(schemas))] if name else _creation_order(schemas):
+            statement = (create_view_statement if schemas[each].view else create_table_statement)(
+                schemas[each]
+            )
+            # Redirected output must recreate the exact names.
+            print(f"{printable(statement) if sys.stdout.isatty() else statement};")
 
     def _dot_command(self, command: str) -> None:
         name, *arguments = command.rstrip("; \t").split()
@@ -163,12 +175,8 @@ class Interpreter:
                 print(_KEYS.replace(". ", ".\n"))
             case (".tables",):
                 self._list_tables()
-            case (".schema",) | (".schema", _):
-                schemas = self.schemas()
-                for table in [_resolve(each, tuple(schemas)) for each in arguments] or schemas:
-                    statement = create_table_statement(schemas[table]) + ";"
-                    # Redirected output must recreate the exact names.
-                    print(printable(statement) if sys.stdout.isatty() else statement)
+            case ".schema", *_:
+                self._print_schemas(command.rstrip("; \t")[len(name) :].strip())
             case ".mode", ("table" | "csv" | "json") as mode:
                 self.mode = mode
             case ".maxrows", count if re.fullmatch(r"\d{1,18}", count):
@@ -181,6 +189,13 @@ class Interpreter:
                 raise StatementError(f"usage: {known} {COMMANDS[known][0]}".rstrip())
             case _:
                 raise StatementError(f"unknown command {name!r}; .help lists the commands")
+
+
+def _creation_order(schemas: dict[str, TableSchema]) -> list[str]:
+    """Put each view after its sources. A foreign key may precede its target."""
+    sources = {name: [source.table for source in each.view_sources] for name, each in schemas.items()}
+    ordered = [name for name in TopologicalSorter(sources).static_order() if name in schemas]
+    return [name for name in schemas if not schemas[name].view] + [x for x in ordered if schemas[x].view]
 
 
 def _psql_command(command: str) -> None:

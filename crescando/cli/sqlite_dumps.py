@@ -15,11 +15,10 @@ from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
-_COUNTER = re.compile(
-    rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)'
-)
+_COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')
 _INTERNAL = re.compile(
-    r'(?i)(?:delete from|create table(?: if not exists)?) "?sqlite_sequence\b|insert into "?sqlite_stat[1-4]\b'
+    r'(?i)(?:delete from|create table(?: if not exists)?) "?sqlite_sequence\b'
+    r'|insert into "?sqlite_stat[1-4]\b'
 )
 _VALUE = re.compile(
     rf"{OPAQUE}|\bchar\((?P<code>10|13)\)|\bunistr\((?P<escaped>{STRING})\)"

@@ -87,7 +87,9 @@ def test_pg_dump(store, tmp_path):
 
 def test_sqlite_dump_and_the_schema_command(store, tmp_path, capsys):
     load(store, tmp_path, sqlite_dump(SQLITE))
-    assert store.sql('SELECT * FROM "all children"').rows() == [(1, "a\n0.98999999999999999111", Decimal("0.99"))]
+    assert store.sql('SELECT * FROM "all children"').rows() == [
+        (1, "a\n0.98999999999999999111", Decimal("0.99"))
+    ]
     assert store.sql("INSERT INTO child (p) VALUES (1) RETURNING id").rows() == [(3,)]
     with pytest.raises(errors.ConstraintError):
         store.sql("DELETE FROM parent")
@@ -97,7 +99,7 @@ def test_sqlite_dump_and_the_schema_command(store, tmp_path, capsys):
         Interpreter(store).execute(command)
         return capsys.readouterr().out
 
-    assert output(".tables").splitlines() == ["child", "parent", "all children"]
+    assert output(".tables").splitlines() == ["all children", "child", "parent"]
     assert output('.schema "all children"').startswith("CREATE VIEW")
     script = output(".schema")
     load(store, tmp_path, f"DROP TABLE child, parent CASCADE; {script}")

@@ -8,12 +8,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from crescando.client.alteration import definitions
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.sql.translate import find_table
 from crescando.constraints import Constraint, ForeignKey, Identity, Unique
 from crescando.errors import RefusedError, SpecError
-from crescando.schema import ColumnDef, HashPartition, TableSchema
+from crescando.schema import ColumnDef, TableSchema
 
 Change = Callable[[TableSchema, Catalog], TableSchema]
 """Returns the changed schema, or raises. The catalog supplies the tables that foreign keys reference."""
@@ -128,16 +129,10 @@ def with_constraint_changed(schema: TableSchema, old: str, **fields: Any) -> Tab
 
 
 def without_constraint(schema: TableSchema, name: str) -> TableSchema:
-    """Remove a constraint or an index. The partition key goes with the primary key that implied it."""
-    if name == schema.key_name:
-        is_implied = schema.partition_key == schema.primary_key[0] and schema.partition == HashPartition()
-        placed_by = "" if is_implied else schema.partition_key
-        return replace(schema, primary_key=(), primary_key_name="", partition_key=placed_by)
-    return replace(
-        schema,
-        constraints=tuple(each for each in schema.constraints if each.name != name),
-        indexes=tuple(each for each in schema.indexes if each.name != name),
-    )
+    """Remove a constraint or an index."""
+    indexes = tuple(each for each in schema.indexes if each.name != name)
+    is_index = indexes != schema.indexes
+    return replace(schema, indexes=indexes) if is_index else definitions.without_constraint(schema, name)
 
 
 def index_name(schema: TableSchema, columns: Sequence[str]) -> str:

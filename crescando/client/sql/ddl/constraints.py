@@ -13,8 +13,9 @@ from crescando.client.integrity.checks import canonical_check
 from crescando.client.sql.ddl import changes
 from crescando.client.sql.ddl.changes import Change
 from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.ddl.expressions import standard_sql
+from crescando.client.sql.ddl.expressions import standard_sql, with_names_quoted
 from crescando.constraints import ACTIONS, Check, ForeignKey, Identity, Index, Unique, quoted
+from crescando.errors import SpecError, StatementError
 from crescando.schema import TableSchema
 
 _ATTRIBUTES: dict[str, dict[str, bool]] = {
@@ -60,9 +61,7 @@ def read_constraint(cursor: DdlCursor, name: str, column: ColumnName | None = No
         sql = standard_sql(cursor, cursor.expression())
         cursor.expect(")")
         fields = read_attributes(cursor, "a check", "is_enforced", "is_valid")
-        return lambda schema, _: changes.with_constraint(
-            schema, Check(canonical_check(sql, schema), name, **fields)
-        )
+        return lambda schema, _: _with_check(schema, Check(sql, name, **fields))
     if column is not None:
         return _foreign_key(cursor, name, [column]) if cursor.accept("references") else None
     if cursor.accept("foreign key"):
@@ -106,6 +105,17 @@ def key_column(cursor: DdlCursor) -> ColumnName:
     cursor.accept_any("asc", "desc")
     cursor.accept_any("nulls first", "nulls last")
     return name
+
+
+def _with_check(schema: TableSchema, check: Check) -> TableSchema:
+    # The names are quoted at once, since a later action of the statement may rename or drop a column.
+    try:
+        sql = canonical_check(check.expression, schema)
+    except (SpecError, StatementError):
+        if check.is_enforced:
+            raise
+        sql = with_names_quoted(check.expression, schema)
+    return changes.with_constraint(schema, replace(check, expression=sql))
 
 
 def _key_columns(cursor: DdlCursor) -> list[ColumnName]:

@@ -8,13 +8,15 @@ from typing import Any
 
 from msgspec import structs
 
+from crescando.client.alteration import prepared_schema
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.constant import to_stored
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.expression import ColumnName, resolve
+from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.client.expressions.lexer import number, unquoted
 from crescando.client.sql.ddl import changes
+from crescando.client.sql.ddl.alter import apply_changes
 from crescando.client.sql.ddl.columns import Column, read_column
 from crescando.client.sql.ddl.constraints import is_table_constraint, read_table_constraint
 from crescando.client.sql.ddl.cursor import DdlCursor
@@ -23,7 +25,7 @@ from crescando.client.sql.parsing import parse
 from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
-from crescando.constraints import Unique, quoted
+from crescando.constraints import Constraint, ForeignKey, Unique, quoted
 from crescando.errors import CrescandoError, RefusedError, RowsRejectedError
 from crescando.schema import ColumnDef, HashPartition, RangePartition, TableSchema
 
@@ -114,9 +116,8 @@ class CreateTable(SqlPlan):
         schema = changes.applied(self._changes, schema, catalog)
         # As in PostgreSQL, UNIQUE on the primary key adds nothing; here it would slow every write.
         implied = Unique(schema.primary_key)
-        schema = structs.replace(schema, constraints=tuple(x for x in schema.constraints if x != implied))
-        schema.validate()
-        return schema
+        constraints = tuple(each for each in schema.constraints if each != implied)
+        return prepared_schema(structs.replace(schema, constraints=constraints))
 
     def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
@@ -129,8 +130,10 @@ class CreateTable(SqlPlan):
             raise RefusedError(f"a table named {name!r} already exists")
         if context.parsed.tree is not None:
             answer = plan_query(context, context.parsed.tree).run(run, params)
+        schema = self._schema(name, answer, context.catalog)
+        _resolve_references(run, context.catalog, schema)
         run.check()
-        creation = run.dispatcher.backend.create_table(self._schema(name, answer, context.catalog))
+        creation = run.dispatcher.backend.create_table(schema)
         try:
             # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
             (run if answer is None else StatementRun(run.dispatcher, run.dispatcher.timeout_s)).wait(creation)
@@ -140,6 +143,23 @@ class CreateTable(SqlPlan):
             raise
         if answer is not None:
             _fill(run, name, answer)
+
+
+def _resolve_references(run: StatementRun, catalog: Catalog, new: TableSchema) -> None:
+    """Correct the case of names in foreign keys that were declared before the table that they reference."""
+
+    def resolved(key: Constraint) -> Constraint:
+        if not isinstance(key, ForeignKey) or key.table in catalog or key.table.lower() != new.name.lower():
+            return key
+        columns = tuple(resolve(Identifier(each), new.column_names) for each in key.references)
+        return structs.replace(key, table=new.name, references=columns)
+
+    def change(schema: TableSchema, _: Catalog) -> TableSchema:
+        return structs.replace(schema, constraints=tuple(map(resolved, schema.constraints)))
+
+    for table in catalog.values():
+        if any(resolved(each) != each for each in table.constraints):
+            apply_changes(run, table.name, [change])
 
 
 def _starting_at(schema: TableSchema, start: int) -> TableSchema:

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from crescando.client.expressions.expression import ColumnName, Identifier
 from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Token, TokenCursor, syntax_error, unquoted
+from crescando.client.expressions.lexer import Token, TokenCursor, unquoted
 from crescando.client.sql.parsing import SCHEMAS
 from crescando.constraints import quoted
 from crescando.errors import SqlError
@@ -93,8 +93,6 @@ class DdlCursor(TokenCursor):
         """Return tokens as SQL without comments, with standard quotes around names and strings."""
         parts = []
         for before, token in pairwise([tokens[0], *tokens]):
-            if token.kind == "other":
-                raise syntax_error(self.text, token)
             has_gap = before.start + len(before.text) < token.start or "keyword" in (before.kind, token.kind)
             parts.append(" " * (has_gap and before.text != "(" and token.text != ")"))
             if token.kind == "string":

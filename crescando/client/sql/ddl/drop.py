@@ -1,17 +1,15 @@
-"""DROP TABLE."""
+"""DROP TABLE and TRUNCATE."""
 
 from __future__ import annotations
 
+from crescando.client.alteration import drop_tables, truncate_tables
 from crescando.client.binder.template import Params
 from crescando.client.expressions.expression import resolve
+from crescando.client.sql.ddl.changes import base_table
 from crescando.client.sql.ddl.cursor import DdlCursor
 from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
-from crescando.client.sql.translate import find_table
-from crescando.errors import (
-    RefusedError,
-    UnknownTableError,
-)
+from crescando.errors import RefusedError, UnknownTableError
 
 
 class DropTable(SqlPlan):
@@ -21,22 +19,39 @@ class DropTable(SqlPlan):
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._tables = cursor.listed(cursor.object_name)
-        # Nothing can depend on a table, so both mean the same.
-        any(map(cursor.accept, ("cascade", "restrict")))
+        self._cascades = cursor.cascades()
+
+    def run(self, run: StatementRun, params: Params) -> None:
+        self.values(params)
+        while names := self._names(run):
+            run.check()
+            try:
+                drop_tables(run.dispatcher, names, self._cascades, run.left_s)
+                return
+            except (RefusedError, UnknownTableError):
+                # Another session may have dropped one of them first.
+                if self._names(run) == names:
+                    raise
+
+    def _names(self, run: StatementRun) -> list[str]:
+        catalog = run.catalog()
+        found = [x for x in self._tables if not self._may_be_missing or resolve(x, tuple(catalog)) in catalog]
+        return list(dict.fromkeys(base_table(each, catalog).name for each in found))
+
+
+class Truncate(SqlPlan):
+    is_write = True
+
+    def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
+        super().__init__(context)
+        cursor.accept("table")
+        self._tables = cursor.listed(cursor.table_name)
+        self._restarts = cursor.accept_any("restart identity", "continue identity") == "restart identity"
+        self._cascades = cursor.cascades()
 
     def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
         catalog = run.catalog()
-        tables = [
-            x for x in self._tables if not self._may_be_missing or resolve(x, tuple(catalog)) in catalog
-        ]
+        names = list(dict.fromkeys(base_table(each, catalog).name for each in self._tables))
         run.check()
-        names = dict.fromkeys([find_table(each, catalog).name for each in tables])
-        for name in names:
-            run.dispatcher.before_ddl(name)
-        for name in names:
-            try:
-                run.wait(run.dispatcher.backend.drop_table(name))
-            except (RefusedError, UnknownTableError):
-                if not self._may_be_missing or name in run.catalog():
-                    raise
+        truncate_tables(run.dispatcher, names, self._cascades, self._restarts, run.left_s)

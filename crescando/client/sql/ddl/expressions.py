@@ -29,6 +29,13 @@ _NULL = re.compile(rf"null{_CAST}*")
 _LIKES = {"~~": "LIKE", "!~~": "NOT LIKE", "~~*": "ILIKE", "!~~*": "NOT ILIKE"}
 
 
+class _Scanner(Scanner):
+    """Accepts any operator, for an expression that is only recorded."""
+
+    def _keeps(self, token: Token) -> bool:
+        return True
+
+
 def default_of(cursor: DdlCursor, tokens: list[Token]) -> str | Identity:
     """Return the SQL of a default, which is empty for NULL; or the identity that replaces a sequence."""
     sql = cursor.sql(_without_parentheses(tokens))
@@ -59,8 +66,8 @@ def standard_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
 
 
 def with_names_quoted(sql: str, schema: TableSchema) -> str:
-    """Put the exact names of the columns in an index's expression in double quotes."""
-    tokens, parts, copied = Scanner(sql).tokens, [], 0
+    """Put the exact names of the columns in double quotes, in an expression that is never evaluated."""
+    tokens, parts, copied = _Scanner(sql).tokens, [], 0
     for at, token in enumerate(tokens[:-1]):
         is_other = tokens[at + 1].text == "(" or tokens[at - 1].text.lower() in ("::", "as", "collate")
         if token.kind not in ("word", "quoted") or is_other:

@@ -26,8 +26,10 @@ def create_table_statement(schema: TableSchema) -> str:
         label = schema.primary_key_name and f"CONSTRAINT {quote_name(schema.primary_key_name)} "
         lines.append(f"{label}PRIMARY KEY {_names(schema.primary_key)}")
     indexes = []
+    # A referenced key must exist as soon as its table does.
+    referenced = [set(each.key.references) for each in schema.referenced_by]
     for each in schema.constraints:
-        if isinstance(each, Unique) and each.is_index:
+        if isinstance(each, Unique) and each.is_index and set(each.columns) not in referenced:
             text = f"CREATE UNIQUE INDEX {quote_name(each.name)} ON {table} {_names(each.columns)}"
             indexes.append(text + " NOT ENFORCED" * (not each.is_enforced))
         else:

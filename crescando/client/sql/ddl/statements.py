@@ -8,8 +8,9 @@ from crescando.client.expressions.lexer import unquoted
 from crescando.client.sql.ddl.alter import AlterTable
 from crescando.client.sql.ddl.create import CreateTable
 from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.ddl.drop import DropTable
+from crescando.client.sql.ddl.drop import DropTable, Truncate
 from crescando.client.sql.ddl.ignored import Ignored, plan_maintenance, plan_setting
+from crescando.client.sql.ddl.indexes import CreateIndex, DropIndex, RenameIndex
 from crescando.client.sql.ddl.views import CreateView, DropView
 from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.errors import SqlError
@@ -18,6 +19,10 @@ _PLANNERS: dict[str, Callable[[PlanContext, DdlCursor], SqlPlan]] = {
     **dict.fromkeys(("create table", "create unlogged table"), CreateTable),
     "alter table": AlterTable,
     "drop table": DropTable,
+    "truncate": Truncate,
+    **dict.fromkeys(("create index", "create unique index"), CreateIndex),
+    "alter index": RenameIndex,
+    "drop index": DropIndex,
     **dict.fromkeys(("create view", "create or replace view"), CreateView),
     "drop view": DropView,
     "comment on": Ignored,
