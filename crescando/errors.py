@@ -237,7 +237,7 @@ OUTDATED = "a table was altered or dropped by another statement; retry"
 """The refusal of a redefinition that was prepared for other versions; part of the wire protocol."""
 
 LOCKED = "a table is locked by a schema change or a bulk load"
-"""Prefix of the refusal of DDL that has to wait for a lock; part of the wire protocol."""
+"""Prefix of the refusal of a write or DDL that has to wait for a lock; part of the wire protocol."""
 
 MEMORY_FULL = "not enough memory for this write"
 """Prefix of the refusal that clients raise as `MemoryFullError`; part of the wire protocol."""

@@ -383,6 +383,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return self.name.startswith(HIDDEN)
 
     @property
+    def is_constrained(self) -> bool:
+        """Whether it has an enforced constraint or is referenced by one, which makes every write atomic."""
+        return self.has_rules and bool(self.referenced_by or self.enforced)
+
+    @property
     def key_name(self) -> str:
         """The name of the primary key constraint; empty if there is none."""
         return (self.primary_key_name or f"{self.name}_pkey") if self.primary_key else ""

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 import msgspec
 
 from crescando.client.alteration import alter_table, prepared_schema
+from crescando.client.atomic.order import SessionOrder
 from crescando.client.binder.arguments import Columns, Where
 from crescando.client.binder.template import Params
 from crescando.client.bulk.load import Load, StagedPart
@@ -106,6 +107,7 @@ class Session:
     ) -> None:
         self._dispatcher = Dispatcher(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
         self._dispatcher.atomic_statements = atomic_statements
+        self._dispatcher.order = SessionOrder(self._dispatcher)
         backend.timeout_s = self._dispatcher.timeout_s
         self.name = name
         self._executor: Executor | None = None
@@ -191,6 +193,7 @@ class Session:
     def _drain_sql(self, end_s: float) -> None:
         if self._executor is not None:
             self._executor.close(max(0.0, end_s - time.monotonic()))
+        self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
@@ -756,6 +759,7 @@ class Session:
         self._drain_sql(end)
         if self._dispatcher.refuse_new_work():
             self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+            self._dispatcher.order.close()
             self._dispatcher.unread.close()
             if self._on_close is not None:
                 self._on_close()
@@ -767,6 +771,7 @@ class Session:
             return
         if self._executor is not None:
             self._executor.wait_for_queue(None)
+        dispatcher.order.drain(None)
         listed: Future[list[Callable[[], bool]]] = Future()
 
         def list_writes() -> None:
@@ -943,6 +948,7 @@ class Store(Session, Generic[C]):
         for session in sessions:
             session.close(max(0.0, end - time.monotonic()))
         self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+        self._dispatcher.order.close()
         self._dispatcher.unread.close()
         self._shutdown(max(0.0, end - time.monotonic()))
 

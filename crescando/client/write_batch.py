@@ -8,23 +8,21 @@ applied, and the whole write batch is rebound and resent.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
+from crescando.client.execution.batches import BatchSource, combine_writes, rows_of
+from crescando.client.execution.dispatcher import Dispatcher, Rebindable
 from crescando.client.execution.handles import WriteBatchHandle, WriteHandle
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
-from crescando.engine.statement.ranges import merge_neighbours, union
-from crescando.engine.statement.shape import STEPS_MAX, Column, Kind, Row
+from crescando.engine.statement.shape import STEPS_MAX, Kind
 from crescando.errors import RefusedError, StatementError
-from crescando.protocol.requests import BatchStep, Request, WriteOutcome
-from crescando.schema import TableSchema
+from crescando.protocol.requests import Request, WriteOutcome
 
 V = TypeVar("V")
 
@@ -136,26 +134,11 @@ class BatchDispatcher(Dispatcher):
         if self._requests:
             self._end_reason = "submitting the write batch failed"
             combined = checked_size(combine_writes(self._requests), self._home.backend.request_bytes_max)
-            self._operation = self._home.send_one(combined, _BatchSource(self._sources), self._inputs)
+            self._operation = self._home.send_one(combined, BatchSource(self._sources), self._inputs)
 
     def abandon(self, reason: str) -> None:
         """End the write batch without sending it."""
         self._end_reason = reason
-
-
-@dataclass(frozen=True, slots=True)
-class _BatchSource:
-    """The `Rebindable` of a write batch."""
-
-    sources: Sequence[Rebindable]
-
-    @property
-    def schemas(self) -> list[TableSchema]:
-        return [schema for source in self.sources for schema in source.schemas]
-
-    def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
-        writes = zip(self.sources, inputs, strict=True)
-        return combine_writes([source.rebind(each, catalog)[0] for source, each in writes]), None
 
 
 class BatchedWrite:
@@ -197,7 +180,8 @@ class WriteBatch:
     write batch cannot read; express conditions in the predicates of its writes.
 
     There is no rollback after sending: a rejected row keeps its values while all other rows are written.
-    Call ``batch.handle.result()`` to detect this.
+    Call ``batch.handle.result()`` to detect this. A batch that writes to a table with constraints, or
+    assigns a key column, is all-or-nothing.
 
     ``Transaction`` is an alias of this class.
     """
@@ -261,21 +245,3 @@ class WriteBatch:
 
 
 Transaction = WriteBatch
-
-
-def combine_writes(requests: Sequence[Request]) -> Request:
-    """Combine writes into one request that covers all their key ranges."""
-    first, *others = requests
-    ranges = first.ranges
-    for other in others:
-        ranges = union(ranges, other.ranges)
-    then = tuple(BatchStep(other.shape, other.parameters, other.schema) for other in others)
-    return Request(first.shape, first.parameters, merge_neighbours(ranges), steps=then, schema=first.schema)
-
-
-def rows_of(request: Request) -> int:
-    """Return the number of rows that a request supplies."""
-    if type(request.parameters) is Row:
-        return 1
-    has_rows = request.shape.kind in (Kind.INSERT, Kind.UPSERT)
-    return len(request.parameters[0]) if has_rows and isinstance(request.parameters[0], Column) else 0

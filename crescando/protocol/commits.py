@@ -14,6 +14,9 @@ import msgspec
 
 from crescando.engine.base import Partials
 from crescando.engine.expressions.row_hash import WORD
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.errors import LOCKED
+from crescando.schema import TableSchema
 from crescando.types import Scope
 
 CERTIFIED = -2
@@ -46,3 +49,28 @@ def digests_of(page: Partials) -> list[int]:
         if limb < 2:  # Higher digits of 32 bits vanish modulo 2**64; the last ones are counts.
             digests[bisect_right(offsets, group) - 1] += digit << 32 * limb
     return [each & WORD for each in digests]
+
+
+def needs_commit(shape: Shape, schema: TableSchema) -> bool:
+    """Return whether a write could violate a constraint or assigns a key, and so needs a commit."""
+    if shape.kind is Kind.DELETE:
+        return bool(schema.referenced_by)
+    if shape.columns and (schema.enforced or shape.kind is Kind.INSERT):
+        return bool(schema.enforced)
+    written = shape.columns or [each.column for each in shape.assignments]
+    names = {column.name for column in schema.columns if column.id in written}
+    if shape.columns:
+        names -= schema.key_columns
+    constrained = [each.columns for each in schema.enforced] + [
+        x.key.references for x in schema.referenced_by
+    ]
+    return any(map(names.intersection, (schema.key_columns, *constrained)))
+
+
+def unwritable(schema: TableSchema) -> str:
+    """Return why a table takes no writes at this version, or an empty string."""
+    if schema.view:
+        return f"{schema.name!r} is a view and cannot be written; write to its tables"
+    if schema.locked_by:
+        return f"{LOCKED}: {schema.name!r}; retry when that has ended"
+    return ""

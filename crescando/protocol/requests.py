@@ -304,6 +304,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """The schema to which it was bound. Not sent; the client checks it, since a new cluster reuses ids."""
     pin: PinReplicas | None = None
     """The pin that a read sees instead of the live tables; `isolation` is then ignored."""
+    is_atomic: bool = False
+    """Whether a write is one statement that must change all its rows or none. The dispatcher ensures that."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -21,7 +21,6 @@ from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
     ClosedError,
-    KeyUpdateError,
     PredicateError,
     ReadFailedError,
     RowsRejectedError,
@@ -277,7 +276,6 @@ def test_tables_without_a_key_refuse_upsert() -> None:
         (lambda t: t.select(where="id = ?"), PredicateError),
         (lambda t: t.update(None, {}), PredicateError),
         (lambda t: t.update(None, [1]), PredicateError),
-        (lambda t: t.update(None, {"id": 1}), KeyUpdateError),
         (lambda t: t.update(None, {"nope": 1}), UnknownColumnError),
         (lambda t: t.update(None, {"delay": "x"}), TypeMismatchError),
         (lambda t: t.update(None, "delay = 1, delay = 2"), PredicateError),

@@ -116,13 +116,6 @@ def test_and_instead_of_ampersand(table: Table, predicate: Callable[[], object])
         table.select(where=predicate())
 
 
-def test_update_of_a_key_column(table: Table) -> None:
-    with pytest.raises(errors.KeyUpdateError, match="k"):
-        table.update("k = 1", {"k": 2})
-    with pytest.raises(errors.KeyUpdateError, match="k"):
-        table.update("k = 1", "k = k + 1")
-
-
 @pytest.mark.parametrize(
     "call",
     [

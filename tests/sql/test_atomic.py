@@ -14,10 +14,10 @@ import sqlalchemy
 import crescando
 from crescando import dbapi
 from crescando.cli.main import main
-from crescando.client.sql import atomic, rejections
+from crescando.client.atomic import updates, write
+from crescando.client.atomic.order import SessionOrder
 from crescando.errors import (
     ConflictError,
-    InvariantError,
     OperationError,
     ReadFailedError,
     RowsRejectedError,
@@ -153,10 +153,10 @@ def test_guards_agree_with_the_engine(storages, replication, seed):
 
 
 def test_the_comparison_finds_a_guard_that_ignores_conversions(monkeypatch):
-    monkeypatch.setattr(rejections, "_as_type", lambda term, kind: term)
+    monkeypatch.setattr(updates, "_as_type", lambda term, kind: term)
     with (
         crescando.open(atomic_statements=True) as store,
-        pytest.raises(InvariantError, match="rejected rows"),
+        pytest.raises(AssertionError),
     ):
         compare(store, 1, 400)
 
@@ -177,9 +177,9 @@ def store(cluster):
 
 @pytest.fixture
 def commits(monkeypatch):
-    sent, send = [], atomic.send_guarded
-    monkeypatch.setattr(atomic, "send_guarded", lambda *args: sent.append(args[1]) or send(*args))
-    monkeypatch.setattr(atomic, "retrying", None)
+    sent, send = [], SessionOrder._send
+    monkeypatch.setattr(SessionOrder, "_send", lambda *args: sent.append(args[2]) or send(*args))
+    monkeypatch.setattr(write.TransactionDispatcher, "commit_steps", None)
     return sent
 
 
@@ -279,25 +279,25 @@ def test_statements_keep_their_order(store):
 
 
 def test_a_write_is_sent_again_if_the_cause_has_disappeared(store, monkeypatch):
-    error = rejections.Rejections.error
+    raise_cause = updates.UpdateGuard.raise_cause
 
-    def after_delete(self, run):
-        store.table("t").delete(where="id = 0").result()
-        return error(self, run)
+    def after_delete(*args):
+        store.session("other").sql("DELETE FROM t WHERE id = 0")
+        return raise_cause(*args)
 
-    monkeypatch.setattr(rejections.Rejections, "error", after_delete)
+    monkeypatch.setattr(updates.UpdateGuard, "raise_cause", after_delete)
     assert store.sql("UPDATE t SET n = n / n").affected == 19
 
 
 def test_a_write_survives_schema_changes(store, monkeypatch):
-    send, added = atomic.send_guarded, ["x", "y", "z"]
+    send, added = write.guarded_write, ["x", "y", "z"]
 
     def after_change(*args):
         if added:
             store.session("other").sql(f"ALTER TABLE t ADD COLUMN {added.pop()} INTEGER")
         return send(*args)
 
-    monkeypatch.setattr(atomic, "send_guarded", after_change)
+    monkeypatch.setattr(write, "guarded_write", after_change)
     assert store.sql("UPDATE t SET n = n + 1").affected == 20
     assert (total(store), added) == ((20, 210), [])
 
@@ -307,8 +307,11 @@ def test_a_lasting_refusal_ends_at_the_timeout(store, monkeypatch):
         return certification.Failed(steps[0].number, steps[0].position, (), "conflict", (), "a bulk load")
 
     monkeypatch.setattr(certification, "_refusal", sealed)
-    with pytest.raises((ConflictError, crescando.errors.DeadlineError), match="had no effect"):
-        store.sql("REPLACE INTO t (id, n) VALUES (1, 0), (2, 0)", timeout_s=0.2)
+    statement = "REPLACE INTO t (id, n) VALUES (1, 0), (2, 0)"
+    with pytest.raises(ConflictError, match="had no effect: a bulk load"):
+        store.session("impatient", timeout_s=0.2).sql(statement, timeout_s=30)
+    with pytest.raises(crescando.errors.DeadlineError, match="cancelled"):
+        store.sql(statement, timeout_s=0.2)
     assert total(store) == (20, 190)
 
 

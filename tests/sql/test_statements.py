@@ -70,7 +70,7 @@ MISTAKES = {
     "INSERT INTO t (id, ID) VALUES (3, 3)": "twice",
     "INSERT INTO t (id) VALUES (1)": "duplicate key",
     "INSERT INTO t (id) VALUES (3) ON CONFLICT (a) DO NOTHING": "primary key",
-    "UPDATE t SET id = 5": "cannot be updated",
+    "UPDATE t SET id = 5": "duplicate key",
     "UPDATE t SET a = 1, a = 2": "twice",
     "UPDATE t SET a = (SELECT a FROM t)": "2 rows",
     "DELETE FROM t RETURNING s + 1": "takes numbers",

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import chain, groupby
 from typing import Any
 
+from msgspec.structs import replace
+
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.fast_bind import FastFill, fast_fill, signature_of
 from crescando.client.binder.key_ranges import RangeResolver
@@ -41,7 +43,7 @@ from crescando.engine.statement.shape import (
     Sort,
 )
 from crescando.engine.validate import validate_shape, with_name_check
-from crescando.errors import KeyUpdateError, StatementError, TypeMismatchError
+from crescando.errors import StatementError, TypeMismatchError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Isolation, Request, RequestBatch
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
@@ -157,7 +159,9 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> BoundPlan:
         limit=None if template.limit is None else binder.limit(template.limit),
         returning=bind_returning(template.returning, schema),
     )
-    validate_shape(shape, schema)
+    # No engine assigns a key. The client deletes and inserts such rows, so it validates them as keyless.
+    is_keyless = any(name in schema.key_columns for name, _ in template.assignments)
+    validate_shape(shape, replace(schema, partition_key="", primary_key=()) if is_keyless else schema)
     shape = with_name_check(shape, schema)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
     prunes = shape.kind is Kind.READ or not carries_positions(schema)
@@ -190,11 +194,6 @@ def _aggregate(binder: Binder, name: str, call: AggregateCall) -> Aggregate:
 
 def _assignment(binder: Binder, schema: TableSchema, name: str, term: Expr) -> Assignment:
     column = schema.column(name)
-    if name in schema.key_columns:
-        raise KeyUpdateError(
-            f"column {name!r} is part of the key of table {schema.name!r} and cannot be updated; "
-            "delete the row and insert a new one"
-        )
     return Assignment(column.id, binder.assignment(column, term))
 
 
@@ -243,6 +242,7 @@ class Prepared:
         self._caller_keys = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
         self._keys = (*self._caller_keys, *constants)
         self._isolation = template.isolation
+        self._assigns_key = any(name in schema.key_columns for name, _ in template.assignments)
         self._plans: dict[tuple[type, ...], BoundPlan] = {}
         self._fast: dict[tuple[type, ...] | None, tuple[BoundPlan, FastFill]] = {}
         if self._keys:
@@ -257,10 +257,12 @@ class Prepared:
         request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
         if plan.may_be_long and not are_short(parameters):
             checked_size(request, self._bytes_max)
-        return request
+        return replace(request, is_atomic=True) if self._assigns_key else request
 
     def requests(self, params_list: Sequence[Params]) -> Sequence[Request]:
         """Return one request per set of values, or raise `StatementError`. The list must not be empty."""
+        if self._assigns_key:
+            return list(map(self.request, params_list))
         batches: list[RequestBatch] = []
         for part in yielding_slices(len(params_list)):
             batches += self._batches(params_list[part])

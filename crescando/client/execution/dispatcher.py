@@ -18,15 +18,18 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
 from crescando.client.execution.backend import Backend, OperationFuture
+from crescando.client.execution.batches import BatchSource, combine_writes
+from crescando.client.execution.batches import Catalog as Catalog
+from crescando.client.execution.batches import Rebindable as Rebindable
 from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.together import ConsistentReads
 from crescando.client.execution.unread import UnreadWrites
@@ -34,8 +37,9 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import yielding_slices
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
-from crescando.errors import ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
-from crescando.protocol.requests import Request, SchemaChanged
+from crescando.engine.statement.shape import Kind
+from crescando.errors import LOCKED, ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
+from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 
 RENEWALS_PER_LEASE = 3
@@ -69,18 +73,17 @@ class LeaseRenewals:
             return True
 
 
-Catalog = Mapping[str, TableSchema]
+class WriteOrder(Protocol):
+    """Runs the writes that may have to observe rules; see `atomic.order`."""
 
+    def submit(self, request: Request, pending: Pending) -> None:
+        """Submit a write in the session's order."""
 
-class Rebindable(Protocol):
-    """The statement that an operation came from, bound to `schemas`."""
+    def drain(self, timeout_s: float | None) -> None:
+        """Wait until all writes that need several steps are decided."""
 
-    @property
-    def schemas(self) -> Sequence[TableSchema]: ...
-
-    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
-        """Return the request for a newer catalog and, for a read, the function that builds its result."""
-        ...
+    def close(self) -> None:
+        """Stop waiting between attempts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +96,10 @@ class _Rebound:
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, Finish[Any] | None]:
         return self.origin.rebind(inputs, catalog)
+
+    @property
+    def skips_duplicates(self) -> bool:
+        return getattr(self.origin, "skips_duplicates", False)
 
 
 RESENDS_MAX = 64
@@ -128,6 +135,9 @@ class Dispatcher:
     atomic_statements = False
     """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
 
+    order: WriteOrder
+    """Set by the session."""
+
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend
         self.timeout_s = timeout_s
@@ -145,6 +155,14 @@ class Dispatcher:
     def home(self) -> Dispatcher:
         """The session's own dispatcher; subclasses return the one that they wrap."""
         return self
+
+    @cached_property
+    def unordered(self) -> Dispatcher:
+        """A dispatcher of the session whose operations never wait behind its all-or-nothing writes.
+
+        Those writes use it themselves. So must the holder of a lock, since they may be waiting for that lock.
+        """
+        return _Unordered(self) if self.home is self else self.home.unordered
 
     @property
     def in_flight(self) -> int:
@@ -222,6 +240,8 @@ class Dispatcher:
         if len(requests) == 1:
             return (self.send_one(requests[0], sources[0], inputs[0]),)
         self.check_usable()
+        if any(map(_has_rules, [requests[0]] if isinstance(requests, RequestBatch) else requests)):
+            return self._send_with_rules(requests, sources, inputs)
         operations: list[OperationFuture] = []
         for span in yielding_slices(len(requests)):
             sent = list(map(SentOperation, sources[span], inputs[span], repeat(self)))
@@ -238,6 +258,22 @@ class Dispatcher:
             operations += sent
         return operations
 
+    def _send_with_rules(
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> Sequence[OperationFuture]:
+        schema = requests[0].schema
+        if requests[0].shape.columns and schema is not None and schema.is_constrained:
+            # The parts of one large insert, which must succeed or fail together.
+            return (self.send_one(combine_writes(requests), BatchSource(sources), inputs),)
+        return list(map(self.send_one, requests, sources, inputs))
+
+    def resend(self, request: Request, pending: Pending) -> None:
+        """Pass one operation to the backend, or to `order` if it may have to observe rules."""
+        if _has_rules(request):
+            self.order.submit(request, pending)
+        else:
+            self.backend.submit_batch((request,), (pending,), may_defer=True)
+
     def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
         """Like `send` for one operation, which may wait briefly to share a message with others.
 
@@ -246,7 +282,10 @@ class Dispatcher:
         if self._is_closed or self._generation != _forks.generation:
             self.check_usable()
         sent = SentOperation(source, inputs, self)
-        self.backend.submit_batch((request,), (sent,), may_defer=True)
+        if request.shape.kind is not _READ and _has_rules(request):
+            self.order.submit(request, sent)
+        else:
+            self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
 
     def send_together(self, requests: Sequence[Request]) -> Any:
@@ -270,10 +309,56 @@ class Dispatcher:
 
     def before_ddl(self, table: str | None) -> None:
         """Called before a table is created (None), altered or dropped; a transaction may refuse."""
+        self.home.order.drain(self.timeout_s)
 
     def fetch_tables(self, fetch: Any) -> Any:
         """Run a query's `sql.analytic.extracts.ExtractFetch`: read its tables in one consistent state."""
         return fetch.at_one_position(self)
+
+
+class _Unordered(Dispatcher):
+    """See `Dispatcher.unordered`. It is created with the session, while that has its own backend."""
+
+    def __init__(self, session: Dispatcher) -> None:
+        super().__init__(session.backend, session.timeout_s)
+        self._session, self.statements, self.lock = session, session.statements, session.lock
+        self.unread, self.renewals = session.unread, session.renewals
+
+    @property
+    def unordered(self) -> Dispatcher:
+        return self
+
+    @property
+    def order(self) -> WriteOrder:  # type: ignore[override]
+        return self._session.order
+
+    @property
+    def is_closed(self) -> bool:
+        return self._session.is_closed
+
+    def check_usable(self) -> None:
+        self._session.check_usable()
+
+    def before_ddl(self, table: str | None) -> None:
+        pass
+
+    def nonce(self) -> bytes:
+        return self._session.nonce()
+
+    def spawn(self, steps: Steps[None], name: str) -> None:
+        self._session.spawn(steps, name)
+
+
+_READ = Kind.READ
+
+
+def _has_rules(request: Request) -> bool:
+    """Return whether a request is a write that may need more than to be sent."""
+    if request.shape.kind is _READ or (schema := request.schema) is None:
+        return False
+    if schema.has_rules or request.is_atomic:
+        return True
+    return bool(request.steps) and any(x.schema is not None and x.schema.has_rules for x in request.steps)
 
 
 class SentOperation(Pending, gc=False, eq=False):
@@ -288,6 +373,7 @@ class SentOperation(Pending, gc=False, eq=False):
     inputs: Any
     _dispatcher: Dispatcher
     _retry: Promise[tuple[SentOperation, Finish[Any] | None]] | None = None
+    is_withdrawn: bool = False
 
     def peek(self) -> Any:
         return self._value
@@ -313,6 +399,13 @@ class SentOperation(Pending, gc=False, eq=False):
             retry.result()[0].cancel()
         else:
             self._dispatcher.backend.cancel((self,))
+
+    def withdraw(self, *, is_abandoned: bool) -> None:
+        """Prevent further attempts of an all-or-nothing write. One that has been sent may still succeed."""
+        self.is_withdrawn = True
+        retry = self._retry
+        if retry is not None and retry.done() and retry.exception() is None:
+            retry.result()[0].withdraw(is_abandoned=is_abandoned)
 
     def outcome_steps(self) -> Steps[Any]:
         yield self
@@ -363,7 +456,8 @@ class SentOperation(Pending, gc=False, eq=False):
                 retry.set_exception(refusal)
                 return
             count = source.count if isinstance(source, _Rebound) else 0
-            if count and (is_unchanged or count == RESENDS_MAX):
+            # A lock leaves the version unchanged, and may have been released by now.
+            if count == RESENDS_MAX or (count and is_unchanged and LOCKED not in str(refusal)):
                 message = (
                     f"the table changed twice or more while the operation was in flight: {refusal}; retry"
                 )
@@ -372,7 +466,7 @@ class SentOperation(Pending, gc=False, eq=False):
             request, finish = source.rebind(inputs, catalog)
             schemas = [catalog[schema.name] for schema in source.schemas]
             pending = SentOperation(_Rebound(source, schemas, count + 1), inputs, self._dispatcher)
-            self._dispatcher.backend.submit_batch((request,), (pending,), may_defer=True)
+            self._dispatcher.resend(request, pending)
             retry.set_result((pending, finish))
         except (StatementError, PluginError) as error:
             retry.set_exception(error)

@@ -338,7 +338,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
             return None
 
     def cancel(self) -> None:
-        """Withdraw a transaction's write that has not run yet. Any other write cannot be cancelled."""
+        """Withdraw a write that waits in a transaction or for another attempt; no other can be."""
         self._withdraw(is_abandoned=False)
 
     def _abandon(self) -> None:

@@ -1,4 +1,4 @@
-"""The errors that report violated constraints. Values are physical, in the order of the constraint's columns."""
+"""The errors that report violated constraints. Values are physical, one per column of the constraint."""
 
 from __future__ import annotations
 

@@ -11,12 +11,12 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
 from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.batches import writes_of
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
@@ -24,7 +24,8 @@ from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.commit import commit, leave_snapshot, validate_read_only
-from crescando.client.serializable.layout import TableLayout
+from crescando.client.serializable.enforcement import Enforcement
+from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import DEFAULT_MODE, Mode
 from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
 from crescando.client.serializable.read_point import ReadPoint, Repeats
@@ -32,6 +33,7 @@ from crescando.client.serializable.reads import ReadSet
 from crescando.client.serializable.savepoints import Savepoints
 from crescando.client.serializable.sender import Sender
 from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     DeadlineError,
@@ -45,10 +47,13 @@ from crescando.errors import (
     StatementError,
     TransactionTooLargeError,
 )
+from crescando.protocol.commits import unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 
 V = TypeVar("V")
+
+_Write = Callable[[Sequence[Request], bool], Steps[list[Count]]]
 
 _ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
 
@@ -151,6 +156,7 @@ class TransactionDispatcher(Dispatcher):
         self._read_point = ReadPoint(self._sender, self._overlays.values())
         self._savepoints = Savepoints(self._overlays.values(), self._worker_handles, self._failed)
         self._n_writing = 0
+        self._enforcement: Enforcement | None = None
 
     @property
     def home(self) -> Dispatcher:
@@ -182,6 +188,7 @@ class TransactionDispatcher(Dispatcher):
         if self.is_retried:
             raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
         self._check_writable()
+        super().before_ddl(table)
         if table in self._overlays or self._sender.snapshot is not None:
             wait(self._before_ddl(table), self.timeout_s, what="the transaction", flush=self.backend.flush)
 
@@ -251,7 +258,7 @@ class TransactionDispatcher(Dispatcher):
     ) -> list[OperationFuture]:
         """Queue requests on one table as one atomic statement."""
         self.check_usable()
-        parts = list(map(_split_steps, requests))
+        parts = list(map(writes_of, requests))
         is_write = parts[0][0].shape.kind is not Kind.READ
         if is_write:
             self._check_writable()
@@ -387,22 +394,18 @@ class TransactionDispatcher(Dispatcher):
         return overlay
 
     def _overlay(self, request: Request) -> Overlay:
-        schema = request.schema
-        assert schema is not None
+        assert request.schema is not None
+        return self._overlay_of(request.schema)
+
+    def _overlay_of(self, schema: TableSchema) -> Overlay:
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             if overlay is not None and overlay.is_used:
                 self._fatal = ConflictError(_ALTERED)
                 raise self._fatal
             kind = KeyedOverlay if schema.primary_key else KeylessOverlay
-            overlay = self._overlays[schema.name] = kind(self._layout(schema), ReadSet(self._sender))
+            overlay = self._overlays[schema.name] = kind(layout_of(self, schema), ReadSet(self._sender))
         return overlay
-
-    def _layout(self, schema: TableSchema) -> TableLayout:
-        layout: TableLayout | None = self.statements.get(("layout", id(schema)))
-        if layout is None:
-            self.cache(("layout", id(schema)), layout := TableLayout(schema))
-        return layout
 
     def _execute(
         self,
@@ -428,7 +431,7 @@ class TransactionDispatcher(Dispatcher):
                 raise ConflictError(_ALTERED) from None
         # The statement was planned for another version of the table than the transaction sees.
         rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
-        parts = [_split_steps(request) for request, _ in rebound]
+        parts = [writes_of(request) for request, _ in rebound]
         outcomes = yield from self._run(None, parts, sources[0], is_recorded)
         return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
 
@@ -440,7 +443,28 @@ class TransactionDispatcher(Dispatcher):
             if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
             overlay = self._prefetch(parts)
-        return (yield from _run_statement(overlay, parts, source))
+        if parts[0][0].shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
+            return (yield from _run_statement(overlay, parts, source, self._writer(overlay)))
+        return (yield from _run_statement(overlay, parts, source, overlay.write))
+
+    def _writer(self, overlay: Overlay) -> _Write:
+        """Return the function that executes writes on a table with rules."""
+        schema = overlay.layout.schema
+        if schema.view:
+            raise StatementError(unwritable(schema))
+        if not schema.is_constrained:
+            return overlay.write
+        if self._enforcement is None:
+            self._enforcement = Enforcement(self._overlay_of, self.catalog, self._refreshed_catalog)
+        return partial(self._enforcement.write, overlay)
+
+    def write_steps(self, writes: list[Request], source: Rebindable) -> Steps[list[WriteOutcome]]:
+        """Execute writes on one table as a statement, for a caller that has this transaction to itself.
+
+        Unlike `send`, this raises `SchemaChanged` instead of rebinding.
+        """
+        self.has_written = True
+        return (yield from self._run(None, [[each] for each in writes], source, True))
 
     def advance(self) -> Waitable | None:
         """Run queued statements until one must wait; return what it waits for."""
@@ -503,11 +527,19 @@ class TransactionDispatcher(Dispatcher):
             for statement in self._failed:
                 if statement.error is not None and statement.is_write and not statement.is_seen:
                     raise statement.error
+            if self._enforcement is not None:
+                yield from self._verify_deferred(self._enforcement)
         except _RECOVERABLE:
             yield from self.verify_steps()
             raise
         self._is_ended = True
         return (yield from self._finish(has_writes=True))
+
+    def _verify_deferred(self, enforcement: Enforcement) -> Steps[None]:
+        try:
+            yield from enforcement.verify_deferred()
+        except (SchemaChanged, ReadLostError, ReadCancelledError) as error:
+            raise self._translated(error) from None
 
     def verify_steps(self) -> Steps[None]:
         """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
@@ -562,15 +594,9 @@ class TransactionDispatcher(Dispatcher):
                 handle.cancel()
 
 
-def _split_steps(request: Request) -> list[Request]:
-    """Split a multi-step request into one request per step."""
-    if not request.steps:
-        return [request]
-    others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.steps)
-    return [replace(request, steps=()), *others]
-
-
-def _run_statement(overlay: Overlay, parts: list[list[Request]], source: Rebindable) -> Steps[list[Any]]:
+def _run_statement(
+    overlay: Overlay, parts: list[list[Request]], source: Rebindable, write: _Write
+) -> Steps[list[Any]]:
     outcomes: list[Any] = []
     try:
         if parts[0][0].shape.kind is Kind.READ:
@@ -578,7 +604,7 @@ def _run_statement(overlay: Overlay, parts: list[list[Request]], source: Rebinda
                 outcomes.append((yield from overlay.read(request)))
         else:
             requests = list(chain.from_iterable(parts))
-            counts = iter((yield from overlay.write(requests, getattr(source, "skips_duplicates", False))))
+            counts = iter((yield from write(requests, getattr(source, "skips_duplicates", False))))
             position = overlay.reads.position
             outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
     except _RECOVERABLE:

@@ -7,13 +7,17 @@ values, as the engine stores them: for example, a date is a number of days.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from itertools import chain, product, repeat
+from operator import itemgetter
 from typing import Any
 
 from crescando.client.binder.key_ranges import RangeResolver
+from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.inserts import place_rows
 from crescando.client.expressions.parameters import literal_type
+from crescando.client.integrity.checks import BoundCheck
+from crescando.constraints import Check
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.partition import carries_positions, with_positions
@@ -54,25 +58,46 @@ class TableLayout:
         self.types = tuple(column.type for column in schema.columns)
         self.indices = {column: index for index, column in enumerate(self.ids)}
         self.key_indices = [schema.column_names.index(name) for name in schema.primary_key]
-        refs = list(map(ColumnRef, self.ids, self.types))
+        self.placing_indices = frozenset(self.indices_of(schema.key_columns))
+        self.refs = refs = list(map(ColumnRef, self.ids, self.types))
         self._key = [refs[index] for index in self.key_indices]
         self._all_columns = tuple(map(Projection, schema.column_names, refs))
         self._key_cache: dict[int, tuple[Shape, list[Parameter], Term | None]] = {}
-        self._by_key = self.shape(Kind.READ, self._key_condition("="), projections=self._all_columns)
-        self._by_keys = self.shape(Kind.READ, self._key_condition("in"), projections=self._all_columns)
+        self._by_key = self.shape(
+            Kind.READ, conjunction(_tests("=", self._key)), projections=self._all_columns
+        )
+        self._by_keys = self.shape(
+            Kind.READ, conjunction(_tests("in", self._key)), projections=self._all_columns
+        )
         self._last_named: tuple[Request | None, Any] = None, None
         self._resolver = RangeResolver(schema, self._by_key.where)
+        self._shapes: dict[Hashable, Shape] = {}
+        self.checks = [BoundCheck(each, schema) for each in schema.enforced if isinstance(each, Check)]
 
     def shape(self, kind: Kind, where: Term | None = None, **clauses: Any) -> Shape:
         """Return a shape that is valid for this version of the table only."""
         return Shape(kind, self.schema.id, self.schema.version, where, names=-1, **clauses)
 
-    def _key_condition(self, op: str, *others: Term) -> Term | None:
-        tests = (
-            condition(op, column, Parameter(index, literal_type(column.type), op == "in"))
-            for index, column in enumerate(self._key)
-        )
-        return conjunction((*tests, *others))
+    def shared_shape(self, kind: Kind, where: Term | None, **clauses: Any) -> Shape:
+        """Like `shape`, but return the same object again, by which its encoding and its check are cached."""
+        key = kind, where, *clauses.items()
+        if (shape := self._shapes.get(key)) is None:
+            if len(self._shapes) >= _KEY_CACHE_MAX:
+                self._shapes.clear()
+            shape = self._shapes[key] = self.shape(kind, where, **clauses)
+        return shape
+
+    def indices_of(self, names: Iterable[str]) -> tuple[int, ...]:
+        """Return the positions of columns in a row."""
+        return tuple(map(self.schema.column_names.index, names))
+
+    def changes_keys(self, shape: Shape) -> bool:
+        """Return whether an update or delete may change a key, a unique value or a reference."""
+        schema = self.schema
+        if shape.kind is Kind.DELETE:
+            return bool(schema.referenced_by)
+        keys = schema.key_columns.union(*(x.columns for x in schema.enforced if not isinstance(x, Check)))
+        return any(schema.columns[self.indices[each.column]].name in keys for each in shape.assignments)
 
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
@@ -123,20 +148,25 @@ class TableLayout:
         return [constants[column] for column in self._key] if is_full_key else [], conjunction(rest)
 
     def key_predicate(self, keys: Collection[Values], seed: int) -> Predicate:
-        """Return a predicate that selects these distinct keys.
+        """Return a predicate that selects these distinct keys; see `among`."""
+        where, parameters = self.among(self.key_indices, list(zip(*keys, strict=True)), seed)
+        return self._by_keys.where if len(parameters) == len(self._key) else where, parameters
+
+    def among(self, indices: Sequence[int], columns: Sequence[Values], seed: int) -> Predicate:
+        """Return a predicate that selects distinct combinations of values, given as one tuple per column.
 
         One IN list per column matches every combination of their values. There is no IN for rows, so the
-        unwanted combinations are excluded by a hash of the key; a random `seed` makes collisions improbable.
+        unwanted combinations are excluded by a hash; a random `seed` makes collisions improbable.
         """
-        columns = list(zip(*keys, strict=True))
-        lists = tuple(tuple(dict.fromkeys(each)) for each in columns)
-        if math.prod(map(len, lists)) == len(keys):
-            return self._by_keys.where, lists
-        values = [as_value(list(each), ref.type) for each, ref in zip(columns, self._key, strict=True)]
+        refs = [self.refs[index] for index in indices]
+        lists = tuple(tuple(dict.fromkeys(each)) for each in columns) if len(refs) > 1 else tuple(columns)
+        if math.prod(map(len, lists)) == len(columns[0]):
+            return conjunction(_tests("in", refs)), lists
+        values = [as_value(list(each), literal_type(x.type)) for each, x in zip(columns, refs, strict=True)]
         hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
-        hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *self._key), DataType.INT64)
+        hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *refs), DataType.INT64)
         exact = condition("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
-        return self._key_condition("in", exact), (*lists, seed, tuple(hashes))
+        return conjunction((*_tests("in", refs), exact)), (*lists, seed, tuple(hashes))
 
     def read_key(self, key: Values) -> Request:
         """Return a request that reads one row by key."""
@@ -176,6 +206,26 @@ class TableLayout:
         # ranges.
         ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, parameters)
         return Request(self.shape(Kind.DELETE, where), parameters, ranges, schema=schema)
+
+
+def layout_of(dispatcher: Dispatcher, schema: TableSchema) -> TableLayout:
+    """Return the session's layout of a table."""
+    layout: TableLayout | None = dispatcher.statements.get(("layout", id(schema)))
+    if layout is None:
+        dispatcher.cache(("layout", id(schema)), layout := TableLayout(schema))
+    return layout
+
+
+def _tests(op: str, columns: Sequence[ColumnRef]) -> list[Term]:
+    """Compare each column with the parameter at its index."""
+    return [condition(op, x, Parameter(at, literal_type(x.type), op == "in")) for at, x in enumerate(columns)]
+
+
+def projector(layout: TableLayout, indices: Sequence[int]) -> Callable[[Values], Values]:
+    """Return the function that extracts some columns of a row as a dict key."""
+    if any(layout.types[index].is_float for index in indices):
+        return lambda row: hashable(map(row.__getitem__, indices))
+    return itemgetter(*indices) if len(indices) > 1 else itemgetter(slice(indices[0], indices[0] + 1))
 
 
 def hashable(values: Iterable[Any]) -> Values:

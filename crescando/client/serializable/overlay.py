@@ -8,20 +8,21 @@ those that the transaction wrote and, in a table without a key, also those that 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain, count, groupby
 from typing import Any
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from crescando.client.execution.batches import rows_of
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
-from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding
+from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding, projector
 from crescando.client.serializable.reads import ReadSet, RecordedRead
 from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.serializable.sender import Sender
-from crescando.client.write_batch import rows_of
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import merge_neighbours, union
@@ -60,7 +61,13 @@ class Overlay:
         Whether a statement has returned a result or a row error. A schema change is then a conflict.
     has_all_rows : bool
         Whether the client has fetched the whole table.
+    changes : list or None
+        If set, writes append the rows that they change.
+    n_fetches : int
+        Increases whenever `unfetched` begins to exclude more rows.
     """
+
+    n_fetches = 0
 
     def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
         self.layout, self.reads = layout, reads
@@ -69,6 +76,8 @@ class Overlay:
         self._rows: dict[Any, Values | None] = {}
         self._undo: list[tuple[Any, Values | None]] = []
         self._n_expanded = 0
+        self.changes: list[RowChange] | None = None
+        self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
 
     def mark(self) -> Mark:
         """Return the current state, for `revert`."""
@@ -78,6 +87,7 @@ class Overlay:
         """Undo the writes since a mark. Their reads remain, since the application may have acted on them."""
         n_logged, n_undo, self._n_expanded = mark
         for key, row in reversed(self._undo[n_undo:]):
+            self._count(self._rows[key], None if row is _ABSENT else row)
             self._rows[key] = row
             if row is _ABSENT:
                 del self._rows[key]
@@ -229,7 +239,52 @@ class Overlay:
 
     def _set(self, key: Any, row: Values | None) -> None:
         self._undo.append((key, self._rows.get(key, _ABSENT)))
+        if self._counts:
+            self._count(self._rows.get(key), row)
         self._rows[key] = row
+
+    def _count(self, before: Values | None, after: Values | None) -> None:
+        for project, counts in self._counts.values():
+            # A rejected row holds its cause until the statement is undone.
+            if type(before) is tuple:
+                counts[project(before)] -= 1
+            if type(after) is tuple:
+                counts[project(after)] += 1
+
+    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+        """Return how many local rows have each combination of values in some columns."""
+        if indices not in self._counts:
+            project = projector(self.layout, indices)
+            self._counts[indices] = project, Counter(map(project, filter(None, self._rows.values())))
+        return self._counts[indices][1]
+
+    def is_written(self, key: Values) -> bool:
+        """Return whether a local row replaces the stored row with this primary key."""
+        return key in self._rows
+
+    def unfetched(self, request: Request) -> Request:
+        """Restrict a read to exclude the local rows that `is_written` cannot identify."""
+        return request
+
+    def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
+        """Replace each row that `delete` matches by a function of it."""
+        where, local = yield from self._candidates(delete)
+        matching = self._matching(where, delete.parameters, local)
+        return (yield from self._move(delete, [(key, row, transform(row)) for key, row, _ in matching]))
+
+    def _move(self, request: Request, changes: list[RowChange]) -> Steps[Count]:
+        """Apply an update that no engine can execute, by deleting its rows and inserting new ones."""
+        if changes and not any(type(after) is Cause for _, _, after in changes):
+            changes = yield from self._replace_rows(request, changes)
+        return self._write_result(request.shape, changes)
+
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        yield from ()
+        for key, _, _ in changes:
+            self._set(key, None)
+        self.log.append(self.layout.delete(request.shape.where, request.parameters))
+        self.log.append(self.layout.write(Kind.INSERT, [after for _, _, after in changes]))
+        return changes
 
     def _update_or_delete(self, request: Request) -> Steps[Count]:
         """Apply an update or delete to the local rows."""
@@ -248,6 +303,9 @@ class Overlay:
                     after[index] = cast_for_column(columns[index], term(row), kind)
                 after = smallest_cause(after) or tuple(after)
             changes.append((key, row, after))
+        if any(index in self.layout.placing_indices for index, _, _ in assignments):
+            return (yield from self._move(request, changes))
+        for key, _, after in changes:
             self._set(key, after)
         if changes:
             self.log.append(request)
@@ -256,6 +314,8 @@ class Overlay:
     def _write_result(self, shape: Shape, changes: list[RowChange]) -> Count:
         """Return the result of a write, or raise its row errors."""
         schema, indices = self.layout.schema, self.layout.indices
+        if self.changes is not None:
+            self.changes += changes
         rejected = [
             Rejection(key if schema.primary_key else (), after.message)
             for key, _, after in changes
@@ -391,6 +451,24 @@ class KeyedOverlay(Overlay):
             self.log.append(request if is_all else layout.write(Kind.INSERT, [x for _, _, x in changes]))
         return result
 
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        rows = [after for _, _, after in changes]
+        keys = list(map(self.layout.key_of, rows))
+        if keys == [key for key, _, _ in changes]:
+            self.log.append(self.layout.write(Kind.UPSERT, rows))
+        else:
+            if unknown := [key for key in dict.fromkeys(keys) if key not in self._base]:
+                found = yield from self._finish_lookup(self._start_lookup(unknown))
+                self._base.update((key, found.get(key)) for key in unknown)
+            counts, vacated = Counter(keys), {key for key, _, _ in changes}
+            taken = [x for x in counts if x not in vacated and self._rows.get(x, self._base[x]) is not None]
+            if duplicates := taken or [key for key, n_rows in counts.items() if n_rows > 1]:
+                return [(key, None, Cause.DUPLICATE_KEY) for key in duplicates]
+            yield from super()._replace_rows(request, changes)
+        for key, row in zip(keys, rows, strict=True):
+            self._set(key, row)
+        return changes
+
     def writes(self) -> list[Request]:
         """Return the logged writes if they are few, and otherwise their net effect."""
         log = _coalesced(self.log)
@@ -437,6 +515,15 @@ class KeylessOverlay(Overlay):
     def _split_local(self) -> tuple[list[Predicate], LocalRows]:
         return self._fetched, self._local_rows()
 
+    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+        """See `Overlay.local_counts`."""
+        self._local_rows()
+        return super().local_counts(indices)
+
+    def unfetched(self, request: Request) -> Request:
+        """See `Overlay.unfetched`."""
+        return _exclude(request, self._fetched)
+
     def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
         """See `Overlay.fetch`."""
         if not self.has_all_rows:
@@ -444,6 +531,8 @@ class KeylessOverlay(Overlay):
             stored = yield from self._fetch_stored(where, parameters, self._fetched)
             self._rows.update(zip(self._numbers, stored, strict=False))
             self._fetched.append((where, parameters))
+            self._counts.clear()
+            self.n_fetches += 1
             self.has_all_rows = where is None
         return self._local_rows()
 
@@ -451,7 +540,7 @@ class KeylessOverlay(Overlay):
         yield from ()
         if n_rows := rows_of(request):
             self.log.append(request)
-        if not request.shape.returning:
+        if not request.shape.returning and self.changes is None:
             return Count(FULL_RING, n_rows, 0)
         return self._write_result(
             request.shape, [((), None, row) for row in self.layout.inserted_rows(request)]

@@ -2,8 +2,8 @@
 
 A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
 and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
-later statements join it until it is empty, so that a session reads its own writes. A guarded write holds the
-queue too, since it may have to be sent again. Between BEGIN and its end, statements go to the transaction's
+later statements join it until it is empty, so that a session reads its own writes.
+Between BEGIN and its end, statements go to the transaction's
 dispatcher. A dispatcher belongs to a transaction if it is not its own `home`.
 """
 

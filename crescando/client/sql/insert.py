@@ -26,6 +26,7 @@ from crescando.client.data.constant import AssumedUtc
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.arbiters import Arbiters
+from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.defaults import supplied_error, with_defaults
 from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
 from crescando.client.execution.outcome import WriteResult
@@ -37,7 +38,7 @@ from crescando.client.sql.plans import ParamValues, PlanContext, constant
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.translate import check_args
 from crescando.client.sql.writes import WritePlan, WriteScope, coerced
-from crescando.client.write_batch import BATCH_ROWS_MAX, combine_writes
+from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import with_name_check

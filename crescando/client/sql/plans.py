@@ -69,7 +69,7 @@ class SqlPlan:
         raise NotImplementedError
 
     def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
-        """Like `submit`, but send nothing and return None if the statement could fail half way."""
+        """Like `submit`, but all-or-nothing. Send nothing and return None if that needs a worker."""
         return self.submit(dispatcher, params)
 
     def run(self, run: StatementRun, params: Any) -> Any:

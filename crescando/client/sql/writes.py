@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import msgspec
 
+from crescando.client.atomic.infallible import is_total
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
@@ -20,10 +21,9 @@ from crescando.client.data.columns import null_column
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.clauses import RowEvaluator, bind_outputs
 from crescando.client.execution.defaults import default_expression
-from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
-from crescando.client.execution.outcome import WriteResult, summarise
-from crescando.client.execution.together import TableChangedError
+from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
@@ -33,9 +33,8 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
-from crescando.client.sql.atomic import can_guard, run_guarded, run_in_transaction
+from crescando.client.serializable.retry import retrying
 from crescando.client.sql.correlation import outer_column
-from crescando.client.sql.infallible import is_all_or_nothing, is_total
 from crescando.client.sql.plans import (
     Binding,
     ParamValues,
@@ -46,14 +45,12 @@ from crescando.client.sql.plans import (
     indented,
 )
 from crescando.client.sql.quantified import LeftOperand, quantified
-from crescando.client.sql.rejections import Outputs, Rejections, writes_of
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.translate import COMPARISONS, TableScope, check_args, is_constant_query
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
-    InvariantError,
     OperationError,
     ReadFailedError,
     RowsRejectedError,
@@ -317,7 +314,10 @@ class WritePlan(RequestPlan):
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the subqueries and then the write."""
         if not self.subqueries.count or isinstance(params, ParamValues):
-            return self._run_atomic(run, params) if run.is_atomic else super().run(run, params)
+            is_atomic = run.is_atomic or (
+                self.schema.is_constrained and run.dispatcher.home is run.dispatcher
+            )
+            return self._run_atomic(run, params) if is_atomic else super().run(run, params)
         values = self.resolved(run, params)
         return self.specialized(values).run(run, values)
 
@@ -335,65 +335,37 @@ class WritePlan(RequestPlan):
 
     def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> WriteHandle | None:
         """See `SqlPlan.submit_atomic`."""
-        return self._send_unguarded(dispatcher, self.request(params), params)
-
-    def needs_guards(self, request: Request, params: Any) -> bool:
-        """Return whether the write could fail after it has changed a row."""
-        return not is_all_or_nothing(self._home, request) or self._fallible_outputs(params) is not None
-
-    def _send_unguarded(self, dispatcher: Dispatcher, request: Request, params: Any) -> WriteHandle | None:
-        if self.needs_guards(request, params):
+        if self._has_fallible_outputs(params):
             return None
+        request = msgspec.structs.replace(self.request(params), is_atomic=True)
         compute = self._computation(params) if self._computed else None
-        flight = dispatcher.send_one(request, _Unguarded(self), params)
+        flight = dispatcher.send_one(request, _AtomicSource(self), params)
         if self.skips_duplicates or compute:
             flight = _SkippingFlight(flight, self.skips_duplicates)
         return _AtomicHandle(self._home, self.schema, request.shape.returning, (flight,), compute)
 
     def _run_atomic(self, run: StatementRun, params: Any) -> WriteResult:
-        plan = self
-        for _ in range(RESENDS_MAX):
-            try:
-                return plan._attempt_atomic(run, params)
-            except TableChangedError:
-                plan = plan.replanned(self._home.backend.catalog())
-        raise TableChangedError
-
-    def _attempt_atomic(self, run: StatementRun, params: Any) -> WriteResult:
         run.check()
-        request = self.request(params)
-        if (handle := self._send_unguarded(run.dispatcher, request, params)) is not None:
+        if (handle := self.submit_atomic(run.dispatcher, params)) is not None:
             run.track(handle)
             return handle.result(run.left_s)
-        compute = self._computation(params) if self._computed else None
-        outputs, returning = self._fallible_outputs(params), request.shape.returning
+        request, compute = self.request(params), self._computation(params)
 
-        def in_transaction(dispatcher: Dispatcher) -> WriteResult:
+        def attempt(dispatcher: Dispatcher) -> WriteResult:
+            run.check()
             flight = dispatcher.send_one(request, self, params)
-            sent = dispatcher.track(WriteHandle(self._home, self.schema, returning, (flight,)))
+            sent = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
             return _with_computed(sent.result(run.left_s), compute)
 
-        is_insert = bool(request.steps or request.shape.columns)
-        if (outputs and is_insert) or not can_guard(self._home, request):
-            result: WriteResult = run_in_transaction(run, in_transaction)
-            return result
-        rejections = Rejections(self._home, writes_of(request), self.skips_duplicates, outputs)
-        outcome = run_guarded(run, request, rejections)
-        if self.skips_duplicates:
-            outcome = _without_duplicates(outcome)
-        result = summarise(self.schema, (outcome,), returning)
-        if result.rejected:
-            raise InvariantError(f"the guarded write at position {result.position} rejected rows")
-        return _computed_after_write(result, compute)
+        return retrying(run.dispatcher, attempt, run.left_s)
 
-    def _fallible_outputs(self, params: Any) -> Outputs | None:
-        """Return the RETURNING expressions that can fail, if any."""
+    def _has_fallible_outputs(self, params: Any) -> bool:
+        """Return whether a RETURNING expression can fail, which only a transaction can undo."""
         if not self._computed:
-            return None
+            return False
         inputs = [(each.name, self.schema.column(each.column).type) for each in self.returning]
-        terms, parameters = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
-        fallible = [term for term in terms if not is_total(term)]
-        return Outputs(fallible, parameters) if fallible else None
+        terms, _ = bind_outputs(inputs, [term for _, term in self._computed], self.values(params))
+        return not all(map(is_total, terms))
 
     def _computation(self, params: Params) -> Callable[[Answer], Answer]:
         values, names = self.values(params), [each.name for each in self.returning]
@@ -503,8 +475,8 @@ class _AtomicHandle(_ComputedHandle, gc=False, eq=False):
 
 
 @dataclass(slots=True)
-class _Unguarded:
-    """The `Rebindable` of an atomic write that was sent without guards."""
+class _AtomicSource:
+    """The `Rebindable` of an all-or-nothing statement."""
 
     plan: WritePlan
 
@@ -512,11 +484,12 @@ class _Unguarded:
     def schemas(self) -> Sequence[TableSchema]:
         return self.plan.schemas
 
+    @property
+    def skips_duplicates(self) -> bool:
+        return self.plan.skips_duplicates
+
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
-        request, _ = self.plan.rebind(inputs, catalog)
-        if self.plan.replanned(catalog).needs_guards(request, inputs):
-            raise TableChangedError
-        return request, None
+        return msgspec.structs.replace(self.plan.rebind(inputs, catalog)[0], is_atomic=True), None
 
 
 class UpdateOrDelete(WritePlan):

@@ -18,9 +18,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.engine.base import Failed, Results
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.engine.statement.shape import Kind, Operation, Parameter, Shape
 from crescando.engine.write_results import Count, Written
-from crescando.protocol.commits import CONFLICT, CommitCertificate
+from crescando.protocol.commits import CONFLICT, CommitCertificate, unwritable
 from crescando.roles.membership import submit_config
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admission, Admitted
@@ -241,6 +241,11 @@ def _refusal(steps: Sequence[Operation], config: StoreConfig) -> Failed | None:
         schema = config.catalog.by_id(step.shape.table)
         if schema is None or schema.version != step.shape.schema_version:
             return Failed(first.number, first.position, (), "schema", (), "a table was altered or dropped")
+        # A transaction that only validates its reads ends in a write that matches no row.
+        is_void = isinstance(step.shape.where, Parameter) and step.parameters == (False,)
+        if schema.has_rules and step.shape.kind is not Kind.READ and not is_void and unwritable(schema):
+            kind = "invalid" if schema.view else CONFLICT
+            return Failed(first.number, first.position, (), kind, (), unwritable(schema))
         # Keys reserved by a load would reject rows, which no read could foresee.
         if step.shape.columns and any(x.is_sealed and x.table == schema.id for x in config.loads.open):
             reason = f"a bulk load into table {schema.name!r} is being committed; run the transaction again"

@@ -4,12 +4,13 @@ Invariants:
 
 - Operations are queued in delivery order.
 - A malformed operation fails at its log position without affecting the others.
+- Outside a commit, no write that could violate a constraint is queued.
 - Reads that bypass the log get negated numbers, which cannot collide with those of logged messages.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import pairwise
 from typing import Any
 
@@ -20,12 +21,19 @@ from crescando.engine.statement.shape import (
     CallPayload,
     Kind,
     Operation,
+    Shape,
     decode_call,
     decode_parameters,
     decode_row,
     decode_shapes,
 )
-from crescando.protocol.commits import CERTIFIED, CommitCertificate, decode_certificate
+from crescando.protocol.commits import (
+    CERTIFIED,
+    CommitCertificate,
+    decode_certificate,
+    needs_commit,
+    unwritable,
+)
 from crescando.protocol.feeds import CUT, decode_cut
 from crescando.protocol.loads import ORDERED_CHUNK, ChunkEntry, decode_chunk
 from crescando.roles.limits import StorageLimits
@@ -39,6 +47,7 @@ from crescando.roles.storage.scheduler.admission import Admission
 from crescando.roles.storage.scheduler.batches import OperationBatch
 from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, DecodedShape, ShapeCache, decode_runs
 from crescando.routing.batch import Delivery
+from crescando.schema import TableSchema
 from crescando.types import MessageKind, ProcessId, Scope
 
 _CONFIG, _READ, _WRITE = int(MessageKind.CONFIG), int(MessageKind.READ), int(MessageKind.WRITE)
@@ -96,6 +105,29 @@ class DeliveryDecoder:
         self._stage = stage
         self._certify = certify
         self._transaction_refusal = transaction_refusal
+        self._with_rules: dict[int, TableSchema] = {}
+
+    def set_tables(self, tables: Iterable[TableSchema]) -> None:
+        """Record the catalog at the position of the last configuration message."""
+        self._with_rules = {each.id: each for each in tables if each.has_rules}
+
+    def _broken_rule(self, shape: Shape) -> tuple[str, str] | None:
+        """Return the kind and message of the failure if the rules of its table forbid an ordinary write."""
+        schema = self._with_rules.get(shape.table)
+        if schema is None or shape.kind is _READ_KIND:
+            return None
+        if shape.schema_version != schema.version:
+            return "schema", f"table {schema.name!r} was altered"
+        if reason := unwritable(schema):
+            return "invalid" if schema.view else "schema", reason
+        if needs_commit(shape, schema):
+            return "invalid", f"a write to table {schema.name!r} must verify its constraints in a commit"
+        return None
+
+    def _refuse(self, sender: ProcessId, number: int, at: int, scope: Scope, kind: str, reason: str) -> None:
+        failed = Failed(number, at, scope, kind, (), reason)
+        self._outcome_cache(sender).keep_failed(failed, self._records_max)
+        self._fail(sender, failed)
 
     def take(self, delivery: Delivery) -> None:
         """Queue messages from the log."""
@@ -126,8 +158,10 @@ class DeliveryDecoder:
         for start, run in decode_runs(delivery, shapes.__getitem__):
             if reads_at is None or run.is_read:
                 self._take_each(delivery, done, start, shapes, reads_at)
-                self._queue(run, reads_at)
-                done = start + len(run)
+                done = start
+                if run.is_read or not self._broken_rule(run.shape):
+                    self._queue(run, reads_at)
+                    done += len(run)
         self._take_each(delivery, done, len(delivery.number), shapes, reads_at)
 
     def _take_each(
@@ -154,6 +188,8 @@ class DeliveryDecoder:
                         operation = Operation(at, sender, number, known.shape, parameters, scopes[scope])
                 except _UNDECODABLE:
                     call = None
+            if self._with_rules and operation is not None and self._broken_rule(operation.shape):
+                operation = None
             if operation is not None and high - low <= LARGE_BYTES:
                 plain.append(operation)
                 n_bytes += high - low
@@ -171,9 +207,7 @@ class DeliveryDecoder:
             elif kind == _CONFIG:
                 self._apply(delivery, index)
             elif refusal := self._take_compound(delivery, index, call, shapes, high - low):
-                failed = Failed(number, at, scopes[scope], "invalid", (), refusal)
-                self._outcome_cache(sender).keep_failed(failed, self._records_max)
-                self._fail(sender, failed)
+                self._refuse(sender, number, at, scopes[scope], "invalid", refusal)
         if plain:
             self._queue(OperationBatch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
 
@@ -192,7 +226,7 @@ class DeliveryDecoder:
     def _take_compound(
         self, delivery: Delivery, index: int, call: CallPayload | None, shapes: _DeliveryShapes, n_bytes: int
     ) -> str:
-        """Queue a write batch, commit, load chunk or feed cut. Return the reason for a refusal, or ""."""
+        """Queue or refuse any message but a valid single operation. Return why it is invalid, or ""."""
         if call is None or delivery.kind.item(index) != (_READ if call.shape == CUT else _WRITE):
             return MALFORMED
         at, number, scope = (
@@ -218,8 +252,14 @@ class DeliveryDecoder:
             return MALFORMED
         if certificate and not (self._certify and is_commit(certificate, [each.shape for each in steps])):
             return MALFORMED
-        if steps and (refusal := self._transaction_refusal([each.shape.table for each in steps])):
+        if (certificate or len(steps) > 1) and (
+            refusal := self._transaction_refusal([each.shape.table for each in steps])
+        ):
             return refusal
+        for each_step in () if certificate else steps:
+            if broken := self._broken_rule(each_step.shape):
+                self._refuse(delivery.sender, number, at, scope, *broken)
+                return ""
         self._outcome_cache(delivery.sender).scopes[number] = scope, cut is None
         n_bytes += OPERATION_BYTES * len(steps)
         if cut:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from crescando.client.write_batch import combine_writes
+from crescando.client.execution.batches import combine_writes
 from crescando.engine.statement.partition import position_of, ring_positions
 from crescando.engine.statement.ranges import key_ranges, ranges_of_positions
 from crescando.engine.statement.shape import (

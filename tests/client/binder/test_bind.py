@@ -15,7 +15,6 @@ from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter
 from crescando.errors import (
-    KeyUpdateError,
     PredicateError,
     StatementError,
     TypeMismatchError,
@@ -287,9 +286,8 @@ def test_assignments_are_typed_and_kept() -> None:
     ]
 
 
-def test_key_columns_are_not_updated() -> None:
-    with pytest.raises(KeyUpdateError, match="'id'"):
-        Prepared(update(id=1), BOUND)
+def test_an_update_of_a_key_column_is_atomic() -> None:
+    assert Prepared(update(id=1), BOUND).request(()).is_atomic
 
 
 def test_null_is_refused_for_a_column_that_is_not_nullable() -> None:

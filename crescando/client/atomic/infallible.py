@@ -1,4 +1,4 @@
-"""Decides whether a write can fail half way. Those that cannot need no guard; see `atomic`.
+"""Decides whether a write can fail half way. Those that cannot need no guard; see `write`.
 
 The analysis is conservative and cached per shape. Only expressions without columns are evaluated per request.
 """
@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.write_batch import rows_of
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.scalar.terms import cast_for_column, compile_term
 from crescando.engine.statement.functions import TEMPORAL, Cause
@@ -127,7 +127,7 @@ def has_invalid_values(insert: Request | BatchStep) -> bool:
 
 
 def is_all_or_nothing(dispatcher: Dispatcher, request: Request) -> bool:
-    """Return whether the request of a SQL write changes at most one row, or can reject none."""
+    """Return whether the request of one statement changes at most one row, or can reject none."""
     if type(request.parameters) is Row:
         return True
     if not request.steps and not request.shape.columns:

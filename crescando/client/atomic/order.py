@@ -1,0 +1,206 @@
+"""Keep all-or-nothing writes in the session's order, although they may take several attempts.
+
+While one is undecided, `SessionOrder` stands in for the session's backend and holds what follows.
+
+Invariants:
+
+- Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
+- Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
+- Only one thread at a time advances the queue, and it never waits.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, cast
+
+from crescando.client.atomic.write import WITHOUT_EFFECT, AtomicWrite, is_plain
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise, fail
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ClosedError, ReadCancelledError
+from crescando.protocol.requests import Request
+
+_ORDERED = frozenset(
+    {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
+    | {"redefine", "rename_column", "take_snapshot"}
+)
+"""The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
+
+
+@dataclass(slots=True)
+class _Held:
+    """A call of the backend that waits for its turn; `promises` fail if it cannot be made."""
+
+    call: Callable[[], None]
+    promises: Sequence[Any]
+
+
+class SessionOrder:
+    """The queue of a session's all-or-nothing writes and of the operations behind them. It is thread-safe."""
+
+    def __init__(self, session: Dispatcher) -> None:
+        self._session, self._unordered, self._backend = session, session.unordered, session.backend
+        self._lock = threading.Lock()
+        self._waiting: deque[AtomicWrite | _Held] = deque()
+        self._sent: deque[AtomicWrite] = deque()
+        self._is_running = self._is_advancing = self._is_due = False
+        self._idle = threading.Event()
+        self._idle.set()
+        self._paused: Promise[None] | None = None
+
+    def submit(self, request: Request, pending: Pending) -> None:
+        """Submit a write that may have to observe rules."""
+        if is_plain(self._session, request):
+            self._session.backend.submit_batch((request,), (pending,), may_defer=True)
+        else:
+            self._enqueue(AtomicWrite(self._unordered, request, pending))
+
+    def drain(self, timeout_s: float | None) -> None:
+        """Wait until all writes are decided and everything else has been sent."""
+        self._idle.wait(timeout_s)
+
+    def close(self) -> None:
+        """End the backoff of a write, whose next attempt then finds the session closed."""
+        if (paused := self._paused) is not None:
+            paused.set_result(None)
+
+    # The members of `Backend` that differ while operations are held.
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._backend, name)
+        return partial(self._hold_request, member) if name in _ORDERED else member
+
+    @property
+    def in_flight(self) -> int:
+        """See `Backend.in_flight`."""
+        held = (len(each.promises) if type(each) is _Held else 1 for each in self._waiting.copy())
+        return self._backend.in_flight + sum(held) + self._is_running
+
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        """See `Backend.submit_batch`."""
+        self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
+
+    def cancel(self, pendings: tuple[Pending, ...]) -> None:
+        """See `Backend.cancel`. A read that is held is cancelled as soon as it has been sent."""
+        if sent := tuple(each for each in pendings if each.number):
+            self._backend.cancel(sent)
+        if held := tuple(each for each in pendings if each not in sent):
+            self._enqueue(_Held(partial(self._backend.cancel, held), ()))
+
+    def _hold_request(self, method: Callable[..., Any], *arguments: Any) -> Future[Any]:
+        done: Future[Any] = Future()
+
+        def on_done(inner: Any) -> None:
+            error = inner.exception()
+            done.set_result(inner.result()) if error is None else done.set_exception(error)
+
+        self._enqueue(_Held(lambda: method(*arguments).add_done_callback(on_done), (done,)))
+        return done
+
+    # The queue.
+
+    def _enqueue(self, entry: AtomicWrite | _Held) -> None:
+        with self._lock:
+            self._waiting.append(entry)
+            self._idle.clear()
+            self._session.backend = cast("Backend", self)
+        self._advance()
+
+    def _advance(self, _: object = None) -> None:
+        with self._lock:
+            self._is_due = True
+            if self._is_advancing:
+                return
+            self._is_advancing = True
+        try:
+            while True:
+                self._is_due = False
+                while not self._is_running and self._step():
+                    pass
+                with self._lock:
+                    if not self._is_due:
+                        if not (self._waiting or self._sent or self._is_running):
+                            self._session.backend = self._backend
+                            self._idle.set()
+                        self._is_advancing = False
+                        return
+        except BaseException:
+            self._is_advancing = False  # The next operation or outcome continues the queue.
+            raise
+
+    def _step(self) -> bool:
+        """Complete or start one entry; return False if all must wait."""
+        sent = self._sent
+        if sent and (first := cast("Pending", sent[0].sent)).done():
+            if first.exception() is None:
+                Pending.notify_all(Pending.fulfil_all([sent.popleft().pending], [first.result()]))
+                return True
+            if cast("Pending", sent[-1].sent).done():
+                self._start(list(sent))
+            return False
+        if not self._waiting:
+            return False
+        entry = self._waiting[0]
+        if isinstance(entry, AtomicWrite) and entry.commit is not None:
+            self._send(entry, entry.commit)
+        elif sent:
+            return False
+        elif isinstance(entry, AtomicWrite):
+            self._start([entry])
+        else:
+            try:
+                entry.call()
+            except (ClosedError, ReadCancelledError) as error:
+                for each in entry.promises:
+                    fail(each, error)
+        self._waiting.popleft()
+        return True
+
+    def _send(self, write: AtomicWrite, commit: Request) -> None:
+        write.sent = sent = Pending()
+        self._sent.append(write)
+        try:
+            self._backend.submit_batch((commit,), (sent,))
+        except ClosedError as error:
+            sent.fail(error)
+        write.pending.number = sent.number
+        sent.add_done_callback(self._advance)
+
+    def _start(self, writes: list[AtomicWrite]) -> None:
+        self._is_running = True
+        self._sent.clear()
+        self._session.spawn(self._run(writes), "crescando-write")
+
+    def _run(self, writes: list[AtomicWrite]) -> Steps[None]:
+        """Complete writes one by one, once the outcomes of all their first attempts are known."""
+        attempts = [each.sent for each in writes if each.sent is not None]
+        yield from attempts
+        committed = [at for at, x in enumerate(attempts) if not isinstance(x.exception(), WITHOUT_EFFECT)]
+        last = max(committed, default=-1)
+        for index, write in enumerate(writes):
+            try:
+                outcome = yield from write.steps(self._pause, is_overtaken=index < last)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                write.pending.set_exception(error)
+            else:
+                Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
+        self._is_running = False
+        self._advance()
+
+    def _pause(self, seconds: float) -> Steps[None]:
+        self._paused = paused = Promise[None]()
+        self._session.check_usable()
+        with suppress(ClosedError):
+            self._backend.call_later(seconds, partial(paused.set_result, None))
+            yield paused

@@ -1,0 +1,70 @@
+"""Requests that consist of several writes, which take effect at one log position."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from crescando.client.execution.merge import Finish
+from crescando.engine.statement.ranges import merge_neighbours, union
+from crescando.engine.statement.shape import Column, Kind, Row
+from crescando.protocol.requests import BatchStep, Request
+from crescando.schema import TableSchema
+
+Catalog = Mapping[str, TableSchema]
+
+
+class Rebindable(Protocol):
+    """The statement that an operation came from, bound to `schemas`."""
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]: ...
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
+        """Return the request for a newer catalog and, for a read, the function that builds its result."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class BatchSource:
+    """The `Rebindable` of combined writes, whose inputs are a list."""
+
+    sources: Sequence[Rebindable]
+
+    @property
+    def schemas(self) -> list[TableSchema]:
+        return [schema for source in self.sources for schema in source.schemas]
+
+    def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
+        writes = zip(self.sources, inputs, strict=True)
+        return combine_writes([source.rebind(each, catalog)[0] for source, each in writes]), None
+
+
+def combine_writes(requests: Sequence[Request]) -> Request:
+    """Combine writes into one request that covers all their key ranges."""
+    first, *others = requests
+    ranges = first.ranges
+    for other in others:
+        ranges = union(ranges, other.ranges)
+    then = tuple(BatchStep(other.shape, other.parameters, other.schema) for other in others)
+    is_atomic = any(each.is_atomic for each in requests)
+    return replace(first, ranges=merge_neighbours(ranges), steps=then, is_atomic=is_atomic)
+
+
+def writes_of(request: Request) -> list[Request]:
+    """Split a request into its writes. Each keeps the key ranges of the whole."""
+    if not request.steps:
+        return [request]
+    others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.steps)
+    return [replace(request, steps=()), *others]
+
+
+def rows_of(request: Request) -> int:
+    """Return the number of rows that a request supplies."""
+    if type(request.parameters) is Row:
+        return 1
+    has_rows = request.shape.kind in (Kind.INSERT, Kind.UPSERT)
+    return len(request.parameters[0]) if has_rows and isinstance(request.parameters[0], Column) else 0
