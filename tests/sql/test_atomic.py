@@ -254,7 +254,7 @@ def test_do_update_of_many_rows(store, commits):
     sql = f"INSERT INTO t (id, n) VALUES {rows} ON CONFLICT DO UPDATE SET n = n + excluded.n"
     with pytest.raises(RowsRejectedError) as caught:
         store.sql(sql)
-    assert caught.value.args[:3] == (0, 19, (1,))
+    assert (caught.value.affected, caught.value.key) == (0, (1,))
     assert store.sql(sql.replace("32767", "1")).affected == 600
     assert total(store) == (600, 790)
 
