@@ -15,6 +15,7 @@ from crescando.backend.config import ConfigRequests, PollCheck
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.promise import fail, resolve
 from crescando.errors import (
+    LOCKED,
     ClosedError,
     NoQuorumError,
     OperationError,
@@ -38,6 +39,9 @@ from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
 from crescando.transport.base import Transport
+
+LOCK_POLL_S = 0.05
+"""Pause before DDL is resent to a locked table."""
 
 
 class CatalogRequests(ConfigRequests):
@@ -113,7 +117,8 @@ class CatalogRequests(ConfigRequests):
                 resolve(done, catalog)
             return done.done()
 
-        self._change_catalog(message, done, is_redefined)
+        # Whoever redefines a table may hold a lock, and would deadlock by waiting for another.
+        self._change_catalog(message, done, is_redefined, waits=all(x.view for x in (*tables, *dropped)))
         return done
 
     def _alter(self, message: ColumnMessage) -> Future[None]:
@@ -143,11 +148,29 @@ class CatalogRequests(ConfigRequests):
         done: Future[Any],
         check: PollCheck[Catalog],
         on_refused: Callable[[RefusedError], None] | None = None,
+        *,
+        waits: bool = True,
     ) -> None:
-        """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`."""
+        """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`.
+
+        With `waits`, a message that meets a lock is resent for up to `timeout_s`.
+        """
+        agenda = self._loop.scheduler
+        end_s = agenda.now_s() + self.timeout_s
+
+        def send() -> None:
+            try:
+                self._schedule(partial(self._configure, message, on_decided), done)
+            except ClosedError as error:
+                fail(done, error)
 
         def on_decided(completion: Completion) -> None:
-            if on_refused is not None and isinstance(completion.error, RefusedError):
+            is_locked = isinstance(completion.error, RefusedError) and completion.error.reason.startswith(
+                LOCKED
+            )
+            if is_locked and waits and agenda.now_s() < end_s:
+                agenda.call_at(agenda.now_s() + LOCK_POLL_S, send)
+            elif on_refused is not None and isinstance(completion.error, RefusedError):
                 on_refused(completion.error)
             elif completion.error is not None:
                 fail(done, completion.error)

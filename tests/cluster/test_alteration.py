@@ -23,6 +23,11 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.routing import BaseConfig, Refusal
+from crescando.routing.catalog import Catalog
+from crescando.routing.control import CreateTable, DropTable, Redefine
+from crescando.spec import ClusterSpec
+from crescando.types import ProcessId
 from tests.scale import full_only, scaled
 
 SETTINGS = {"ring": {"storages": 3, "replication": 2}, "kv": {"engine": "kv"}}
@@ -322,3 +327,57 @@ def test_invalid_definitions_are_refused(store):
     with pytest.raises(RefusedError, match="reserved"):
         store.create_table(schema_of("crescando$copy$0", {"id": [1]}))
     assert store.tables() == ()
+
+
+class ByInitial(BaseConfig, frozen=True):
+    """Stores tables whose names start with "a" on s1, others on s2; "a_fixed" cannot be altered."""
+
+    def destset(self, access):
+        if access.kind == "create":
+            return ["s1" if access.table.startswith("a") else "s2"]
+        if access.table == "archived" and access.kind == "write":
+            raise Refusal("it is read-only")
+        return access.nodes
+
+    def check_ddl(self, action, table):
+        if table == "a_fixed" or action == "drop":
+            raise Refusal(f"cannot {action} {table}")
+
+
+def test_routing_plugin_sees_rewrites_and_renames_as_changes_of_one_table():
+    with crescando.open(spec=ClusterSpec(storages=2, routing=ByInitial)) as store:
+        fixed, table = filled(store, "a_fixed", {"id": [1]}, "id"), filled(store, "a", {"id": [1]})
+        alter(store, "a", keyed("id"))
+        table.add_constraint(ForeignKey("id", "a_fixed"))
+        assert [process.node for process, _ in store.cluster.replicas("a")] == ["s1"]
+        with pytest.raises(RefusedError, match="cannot alter a_fixed"):
+            alter(store, "a_fixed", column("id", type=DataType.INT32))
+        with pytest.raises(RefusedError, match="different nodes"):
+            store.create_table(schema_of("b", {"a": [1]}), constraints=[ForeignKey("a", "a")])
+        with pytest.raises(RefusedError, match="different nodes"):
+            filled(store, "b", {"a": [1]}).add_constraint(ForeignKey("a", "a"))
+        with pytest.raises(RefusedError, match="read-only"):
+            store.rename_table("a", "archived").delete(None).result()
+        assert (fixed.count(), sorted(catalog(store))) == (1, ["a_fixed", "archived", "b"])
+
+
+def test_only_the_owner_changes_a_locked_table_until_it_is_gone():
+    owner, other = ProcessId("c1", "client"), ProcessId("c2", "client")
+    before = Catalog().after(CreateTable(schema_of("t", {"id": [1]}, "id")))
+    held = before.after(Redefine((replace(before.table("t"), locked_by=other),)), owner)
+    table, copy = held.table("t"), CreateTable(schema_of("crescando$copy$0", {"id": [1]}))
+    assert table.locked_by == owner
+    child = replace(schema_of("c", {"t": [1]}), constraints=(ForeignKey("t", "t"),))
+    for message, sender in [
+        (Redefine((replace(table, locked_by=None),)), other),
+        (Redefine((), ((table.id, table.version),)), other),
+        (Redefine((table,)), owner),
+        (DropTable("t"), owner),
+        (CreateTable(child), other),
+        (copy, other),
+    ]:
+        with pytest.raises(Refusal, match=r"locked|reserved"):
+            held.after(message, sender)
+    copying = held.after(copy, owner)
+    assert copying.among({owner}) is copying
+    assert copying.among({other}).tables == (replace(before.table("t"), version=3),)
