@@ -362,7 +362,7 @@ def test_routing_plugin_sees_rewrites_and_renames_as_changes_of_one_table():
 
 
 def test_only_the_owner_changes_a_locked_table_until_it_is_gone():
-    owner, other = ProcessId("c1", "client"), ProcessId("c2", "client")
+    owner, other = ProcessId("client", "c1"), ProcessId("client", "c2")
     before = Catalog().after(CreateTable(schema_of("t", {"id": [1]}, "id")))
     held = before.after(Redefine((replace(before.table("t"), locked_by=other),)), owner)
     table, copy = held.table("t"), CreateTable(schema_of("crescando$copy$0", {"id": [1]}))
