@@ -119,10 +119,7 @@ class _Runner:
                 self._wrong(query, f"{rows[:9]}, not {query.expected[:9]}")
 
     def statement(self, statement):
-        # There are no secondary indexes; the corpus does not depend on the uniqueness that they enforce.
-        sql = re.sub(r"(CREATE|DROP) (UNIQUE )?INDEX .*| UNIQUE", "", statement.sql)
-        if not sql:
-            return
+        sql = statement.sql
         self.collect(0)
         self.tally.statements += 1
         try:
