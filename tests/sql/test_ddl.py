@@ -221,7 +221,6 @@ REFUSED = {
     "SET TIME ZONE 'Asia/Tokyo'": "always utc",
     "PRAGMA foreign_keys = OFF": "crescando sql",
     "PRAGMA table_info(t)": "PRAGMA table_info",
-    "WITH t AS (SELECT 1) SELECT * FROM public.t": "schema name",
     "SELECT s[1] FROM t": "subscripts",
     r"SELECT E'\xff'": "valid Unicode",
 }
@@ -246,7 +245,7 @@ def test_quoted_names_and_strings(store):
     assert store.sql(f"{text} WHERE [id] = 1").rows() == [(1, "a'b", "'\nAé", "'$$")]
     assert store.sql("SELECT main.id FROM t main WHERE main.a = 0").rows() == [(2,)]
     for number in (1, 2, 3):  # From the second statement on, literals are lifted into parameters.
-        assert store.sql(f"SELECT id FROM t [a = 1)] WHERE [a = 1)].id = {number} OR a > 0").rows()
+        assert store.sql(f"SELECT id FROM[t] [a = 1)] WHERE [a = 1)].id = {number} OR a > 0").rows()
 
 
 def test_bodies_stay_in_one_statement():

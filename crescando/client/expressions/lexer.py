@@ -36,8 +36,12 @@ SPACE = r"(?:[\s\ufeff]++|--[^\r\n]*+|/\*(?:[^*]++|\*(?!/))*+\*/)"
 STRING = r"'(?:[^']++|'')*+'"
 ESCAPED = r"[Ee]'(?:[^'\\]++|\\[\s\S]|'')*+'"
 DOLLAR_TAG = r"\$(?:[^\W\d]\w*+)?\$"
+_BEFORE_NAME = "|".join(
+    rf"(?<=\b{word}\[)"
+    for word in ("as", "by", "exists", "from", "into", "join", "on", "references", "select", "table", "view")
+)
 # A subscript or a list of constants is an error, not a name.
-BRACKETED = r"""(?<![\w)\]"])\[(?![-+0-9\s,.:]*+\]|\s*+['?])[^\][\r\n]++\]"""
+BRACKETED = rf"""\[(?:(?<![\w)\]"]\[)|(?i:{_BEFORE_NAME}))(?![-+0-9\s,.:]*+\]|\s*+['?])[^\][\r\n]++\]"""
 QUOTED = rf'(?:"(?:[^"]++|"")++"|`(?:[^`]++|``)++`|{BRACKETED})'
 NUMBER = r"(?>(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?![\w.])"
 TYPED = rf"(?i:x|(?:date|timestamp|timestamptz)\s*+){STRING}"

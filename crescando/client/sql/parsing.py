@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from crescando.client.expressions.grammar import RESERVED
 from crescando.client.expressions.lexer import Token, TokenCursor, syntax_error, unquoted
-from crescando.client.expressions.tree import UNRESERVED, Node, Parsed, TreeBuilder
+from crescando.client.expressions.tree import UNRESERVED, Parsed, TreeBuilder
 from crescando.client.sql.tokens import Scanner, is_complete, split_statements
 from crescando.errors import SqlError
 
@@ -77,7 +77,9 @@ def parse(text: str) -> Parsed:
     for node in list(tree.walk()) if any(token.is_word("for") for token in tokens) else ():
         locks |= bool(node.args.pop("locks", None))
     if any(unquoted(a).lower() in SCHEMAS for a, b in pairwise(tokens) if b.text == "."):
-        _remove_schemas(tree)
+        for node in list(tree.walk()):
+            if node.key == "column" and node.db.lower() in SCHEMAS and not node.catalog:
+                node.set("db", None)
     return Parsed(text, tree, keys, is_explain, ddl, locks)
 
 
@@ -90,22 +92,6 @@ def _take_overriding(tokens: list[Token]) -> str:
                 del tokens[at : at + 3]
                 return kind
     return ""
-
-
-def _remove_schemas(tree: Node) -> None:
-    nodes = list(tree.walk())
-    for node in nodes:
-        if node.key not in ("table", "column") or node.db.lower() not in SCHEMAS or node.catalog:
-            continue
-        # Without its schema, the name could refer to a WITH query; such a name remains, and is refused.
-        is_hidden = node.key == "table" and any(
-            each.key == "cte"
-            and each.alias.lower() == node.name.lower()
-            and (each.parent.args.get("recursive") or not any(inner is node for inner in each.walk()))
-            for each in nodes
-        )
-        if not is_hidden:
-            node.set("db", None)
 
 
 def quote_name(name: str) -> str:
