@@ -320,6 +320,17 @@ def test_rewrite_that_ends_before_the_swap_leaves_the_old_table(store, monkeypat
     assert rows(table) == [(1,), (1,), (2,)]
 
 
+def test_change_that_would_abort_its_own_transaction_is_refused(store):
+    filled(store, "p", {"id": [1]}, primary_key="id")
+    filled(store, "c", {"p": [1]})
+    with store.begin() as tx:
+        tx.sql("INSERT INTO p VALUES (2)")
+        with pytest.raises(StatementError, match="'p' cannot be altered"):
+            tx.table("c").add_constraint(ForeignKey("p", "p"))
+        tx.commit()
+    assert (store.table("p").count(), store.table("c").schema.constraints) == (2, ())
+
+
 def test_invalid_definitions_are_refused(store):
     for constraints in ([Unique("x")], [Check("x > 0")], [Check("id > ?")], ["id > 0"], Unique("id")):
         with pytest.raises((SpecError, StatementError)):

@@ -14,7 +14,7 @@ from crescando.client.execution.locks import Locked, holding, is_contention, pau
 from crescando.client.expressions.expression import Expr
 from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
 from crescando.engine.statement.shape import Column
-from crescando.errors import DeadlineError, RefusedError
+from crescando.errors import DeadlineError, RefusedError, SnapshotExpiredError
 from crescando.schema import TableSchema
 
 T = TypeVar("T")
@@ -26,6 +26,7 @@ class SchemaChange:
     def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
         dispatcher.check_usable()
         self.dispatcher, self.backend, self._what = dispatcher.home, dispatcher.backend, what
+        self._before_ddl = dispatcher.before_ddl
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._end_s = time.monotonic() + self._timeout_s
         self._is_submitted = False
@@ -50,7 +51,10 @@ class SchemaChange:
                         raise
                     self._is_submitted, obstacle = False, f" ({error.reason})"
                 self.result(next(waits))
-        except DeadlineError:
+        except (DeadlineError, SnapshotExpiredError) as error:
+            # A pin reports a read that runs out of time as a replica that does not respond.
+            if isinstance(error, SnapshotExpiredError) and time.monotonic() < self._end_s:
+                raise
             if self._is_submitted:
                 raise timeout_error(self._what, self._timeout_s) from None
             expired = DeadlineError(
@@ -59,6 +63,14 @@ class SchemaChange:
             )
             expired.applied = "no"
             raise expired from None
+
+    def announce(self, names: Iterable[str]) -> None:
+        """Let the session's held writes finish, or its transaction object, before tables get new versions.
+
+        Not to be called under a lock, for which those writes would wait.
+        """
+        for name in dict.fromkeys(names):
+            self._before_ddl(name)
 
     def wait(self, steps: Steps[T]) -> T:
         """Return the result of steps."""

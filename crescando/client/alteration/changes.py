@@ -51,7 +51,7 @@ def alter_table(
         If a name is taken, or a foreign key or view would be left without its target.
     """
     statement = SchemaChange(dispatcher, timeout_s, f"the change of table {name!r}")
-    dispatcher.before_ddl(name)
+    statement.announce([name])
 
     def attempt(catalog: Catalog) -> None:
         old = table_of(catalog, name)
@@ -67,6 +67,7 @@ def alter_table(
         changed = {each.id: each for each in (new, *referrers)}
         new = changed.pop(old.id)
         needed = requirements({**catalog, **{x.name: x for x in changed.values()}}, old, new, using or ())
+        statement.announce([*needed.relinked, *needed.other_tables, *(x.name for x in changed.values())])
         if not needed.needs_rows:
             statement.commit([new, *changed.values()], views)
             return
@@ -140,8 +141,7 @@ def drop_tables(dispatcher: Dispatcher, names: Iterable[str], cascade: bool, tim
     """Drop all of these tables or none; with `cascade`, also the foreign keys and views that use them."""
     names = list(dict.fromkeys(names))
     statement = SchemaChange(dispatcher, timeout_s, f"the removal of {_listed(names)}")
-    for name in names:
-        dispatcher.before_ddl(name)
+    statement.announce(names)
 
     def attempt(catalog: Catalog) -> None:
         dropped = {name: _require_table(table_of(catalog, name)) for name in names}
@@ -151,6 +151,8 @@ def drop_tables(dispatcher: Dispatcher, names: Iterable[str], cascade: bool, tim
             changed |= {each.name: each for each in referrers}
             dropped |= {each.name: each for each in views}
         require_unlocked((*dropped.values(), *changed.values()))
+        keys = [each for table in dropped.values() for each in table.enforced if isinstance(each, ForeignKey)]
+        statement.announce([*changed, *(each.table for each in keys)])
         if dropped:
             statement.commit([x for x in changed.values() if x.name not in dropped], list(dropped.values()))
 
@@ -177,8 +179,7 @@ def truncate_tables(
         for table in tables:
             submit_once(dispatcher, table.name, (), _delete_all, None, None).result(statement.left_s)
         return
-    for name in names:
-        dispatcher.before_ddl(name)
+    statement.announce(names)
 
     def attempt(catalog: Catalog) -> None:
         with statement.locking(_truncated(catalog, names, cascade)) as held:

@@ -71,6 +71,8 @@ class Requirements:
         The constraints to validate, each with the new definition of the table that declares it.
     identities : list of ColumnDef
         The new identity columns, whose counters must pass their values.
+    relinked : list of str
+        The other tables whose foreign keys, or list of referencing ones, change.
     """
 
     table: TableSchema
@@ -78,6 +80,7 @@ class Requirements:
     not_null: list[ColumnDef]
     constraints: list[tuple[TableSchema, Constraint]]
     identities: list[ColumnDef]
+    relinked: list[str]
 
     @property
     def needs_rows(self) -> bool:
@@ -137,6 +140,7 @@ def requirements(
         [x for x in new.columns if not x.nullable and before.get(x.name, x).nullable],
         constraints,
         [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)],
+        [name for name, each in after.items() if name != new.name and each != catalog[name]],
     )
 
 
