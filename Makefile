@@ -104,6 +104,10 @@ TRANSACTION_SEEDS ?= 1000
 soak-transactions: $(READY) ## Simulate transactions and feeds under faults (TRANSACTION_SEEDS=1000)
 	$(BIN)/python -m crescando.testing soak --world transactions --seeds $(TRANSACTION_SEEDS)
 
+CONSTRAINT_SEEDS ?= 1000
+soak-constraints: $(READY) ## Simulate racing writes and loads on constrained tables (CONSTRAINT_SEEDS=1000)
+	$(BIN)/python -m crescando.testing soak --world constraints --seeds $(CONSTRAINT_SEEDS)
+
 ROUNDS ?= 200
 soak-elastic: $(READY) ## Simulate a crash at each stage of each ring change (ROUNDS=200)
 	$(BIN)/python -m crescando.testing soak-elastic --rounds $(ROUNDS)

@@ -13,6 +13,7 @@ from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.simulation.cluster import SimulatedCluster
+from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS, run_constraint_seed
 from crescando.testing.simulation.elastic import (
     ELASTIC_KINDS,
     ElasticCluster,
@@ -20,13 +21,9 @@ from crescando.testing.simulation.elastic import (
     run_elastic_seed,
 )
 from crescando.testing.simulation.run import SPAN_S, run_seed
+from crescando.testing.simulation.session_runs import TRANSACTION_KINDS, draw_transaction_faults
 from crescando.testing.simulation.stages import STEPS
-from crescando.testing.simulation.transactions import (
-    TRANSACTION_KINDS,
-    TRANSACTION_SITUATIONS,
-    draw_transaction_faults,
-    run_transaction_seed,
-)
+from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS, run_transaction_seed
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,5 +86,8 @@ WORLDS: dict[str, WorldSpec] = {
     ),
     "transactions": WorldSpec(
         run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS
+    ),
+    "constraints": WorldSpec(
+        run_constraint_seed, draw_transaction_faults, TRANSACTION_KINDS, CONSTRAINT_SITUATIONS
     ),
 }

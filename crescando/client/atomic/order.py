@@ -14,7 +14,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -53,8 +53,6 @@ class SessionOrder:
         self._waiting: deque[AtomicWrite | _Held] = deque()
         self._sent: deque[AtomicWrite] = deque()
         self._is_running = self._is_advancing = self._is_due = False
-        self._idle = threading.Event()
-        self._idle.set()
         self._paused: Promise[None] | None = None
 
     def submit(self, request: Request, pending: Pending) -> None:
@@ -64,9 +62,16 @@ class SessionOrder:
         else:
             self._enqueue(AtomicWrite(self._unordered, request, pending))
 
+    def barrier(self) -> Future[None]:
+        """Return a future that completes when the writes submitted so far are decided."""
+        done: Future[None] = Future()
+        self._enqueue(_Held(partial(done.set_result, None), ()))
+        return done
+
     def drain(self, timeout_s: float | None) -> None:
-        """Wait until all writes are decided and everything else has been sent."""
-        self._idle.wait(timeout_s)
+        """Block on a `barrier`."""
+        if self._session.backend is not self._backend:
+            wait([self.barrier()], timeout_s)
 
     def close(self) -> None:
         """End the backoff of a write, whose next attempt then finds the session closed."""
@@ -113,7 +118,6 @@ class SessionOrder:
     def _enqueue(self, entry: AtomicWrite | _Held) -> None:
         with self._lock:
             self._waiting.append(entry)
-            self._idle.clear()
             self._session.backend = cast("Backend", self)
         self._advance()
 
@@ -132,7 +136,6 @@ class SessionOrder:
                     if not self._is_due:
                         if not (self._waiting or self._sent or self._is_running):
                             self._session.backend = self._backend
-                            self._idle.set()
                         self._is_advancing = False
                         return
         except BaseException:

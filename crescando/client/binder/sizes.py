@@ -59,8 +59,16 @@ def bytes_of(parameter: object) -> int:
     if isinstance(parameter, bytes):
         return len(parameter)
     if isinstance(parameter, tuple):
-        return _NUMBER_BYTES * len(parameter) + bytes_of_all(parameter)
+        return _NUMBER_BYTES * len(parameter) + _bytes_of_items(parameter)
     return 0
+
+
+def _bytes_of_items(items: tuple[Any, ...]) -> int:
+    # Long lists have one type, and need no call per item.
+    kinds = set(map(type, items))
+    if kinds <= {int, float, bool, type(None)}:
+        return 0
+    return bytes_of("".join(items)) if kinds == {str} else bytes_of_all(items)
 
 
 def bytes_of_all(parameters: Iterable[object]) -> int:

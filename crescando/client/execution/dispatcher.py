@@ -79,8 +79,11 @@ class WriteOrder(Protocol):
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write in the session's order."""
 
+    def barrier(self) -> Future[None]:
+        """Return a future that completes when the writes submitted so far need no further attempt."""
+
     def drain(self, timeout_s: float | None) -> None:
-        """Wait until all writes that need several steps are decided."""
+        """Block on a `barrier`."""
 
     def close(self) -> None:
         """Stop waiting between attempts."""
