@@ -7,7 +7,7 @@ functions are implemented in ``crescando.engine.statement.partition``.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -496,6 +496,18 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             raise SpecError(f"range bounds {partition!r} do not fit the type {kind.value}")
         if not partition.low < partition.high:  # type: ignore[operator]
             raise SpecError(f"range bounds must be ascending, not {partition!r}")
+
+
+def sources_of(tables: Mapping[str, TableSchema], views: Iterable[TableSchema]) -> list[str]:
+    """Return the names of those `tables` that some views use, directly or through other views."""
+    found: dict[str, None] = {}
+    pending = list(views)
+    for view in pending:
+        for source in view.view_sources:
+            if source.table in tables and source.table not in found:
+                found[source.table] = None
+                pending.append(tables[source.table])
+    return list(found)
 
 
 def dependent_views(

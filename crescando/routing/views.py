@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from crescando.constraints import ViewSource
 from crescando.routing.base import Refusal
-from crescando.schema import TableSchema
+from crescando.schema import TableSchema, sources_of
 
 
 def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> set[str]:
@@ -22,13 +22,8 @@ def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) ->
         for source in view.view_sources:
             if source.table in old and old[source.table] != new.get(source.table):
                 _check_source(view, source, old[source.table], new.get(source.table))
-    pending = [each for each in before if each.view and new.get(each.name) != each]
-    below: set[str] = set()
-    for each in pending:
-        names = {source.table for source in each.view_sources if source.table in old} - below
-        below |= names
-        pending += [old[name] for name in names]
-    return {name for name in below if not old[name].view}
+    changed = (each for each in before if each.view and new.get(each.name) != each)
+    return {name for name in sources_of(old, changed) if not old[name].view}
 
 
 def _check_source(view: TableSchema, source: ViewSource, old: TableSchema, new: TableSchema | None) -> None:

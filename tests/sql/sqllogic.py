@@ -16,6 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import crescando
+from crescando.client.sql.parsing import split_statements
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
 from tests.sql.sqllogic_format import Query, is_right, read_file
 
@@ -123,7 +124,8 @@ class _Runner:
         self.collect(0)
         self.tally.statements += 1
         try:
-            self._store.sql(sql)
+            for each in split_statements(sql):
+                self._store.sql(each)
         except CrescandoError as error:
             if not statement.is_error:
                 self._failed(statement, error)

@@ -3,10 +3,12 @@
 import random
 import re
 import sqlite3
+import sys
 
 import pytest
 
 import crescando
+from crescando.client.sql.analytic import database
 from crescando.client.sql.describe import describe
 from crescando.client.sql.expansion import NESTING_MAX
 from crescando.client.sql.parsing import parse
@@ -266,12 +268,34 @@ def test_other_sessions_notice_a_changed_view(store):
                 store.sql(f"CREATE OR REPLACE VIEW v AS {replacement}")
                 assert other.sql(query).rows() == [(expected,)]
         other.sql(queries[0])
+        store.sql("CREATE OR REPLACE VIEW v AS SELECT id AS k, age AS a FROM users WHERE id = 1")
+        assert other.sql_nowait(queries[0]).result().rows() == [(30,)]
         store.sql("CREATE OR REPLACE VIEW v AS SELECT k, a, b FROM t")
         assert sorted(other.sql_nowait(queries[0]).result().rows()) == [(10,), (20,)]
         assert other.sql("SELECT * FROM w WHERE k = 1").rows() == [(1, 10)]
         store.sql("DROP VIEW IF EXISTS nope, v CASCADE")
         with pytest.raises(UnknownTableError):
             other.sql(queries[0])
+
+
+def test_changing_a_view_does_not_lose_a_transaction(store):
+    store.sql("CREATE VIEW v AS SELECT k FROM t")
+    with store.begin() as transaction:
+        transaction.sql("SELECT * FROM v")
+        transaction.sql("CREATE OR REPLACE VIEW v AS SELECT k FROM t WHERE k > 1")
+        transaction.sql("INSERT INTO t (k) VALUES (3)")
+        with pytest.raises(StatementError, match="uncommitted writes"):
+            transaction.sql("DROP VIEW v")
+    assert store.sql("SELECT sum(k) FROM v").rows() == [(5,)]
+
+
+def test_merged_views_need_no_duckdb(store, monkeypatch):
+    monkeypatch.setitem(sys.modules, "duckdb", None)
+    monkeypatch.setattr(database, "_instances", {})
+    store.sql("CREATE VIEW v AS SELECT who, sum(a) AS a FROM t JOIN adults ON id = k GROUP BY who")
+    assert store.sql("SELECT * FROM v").rows() == [("Ann", 10)]
+    with pytest.raises(StatementError, match="DuckDB"):
+        store.sql("SELECT count(*) FROM v")
 
 
 def test_a_table_that_became_a_view_is_not_read_as_empty(store):

@@ -136,7 +136,9 @@ class Select(TableScope):
             raise self._error(node, "SELECT needs at least one output column")
         self.is_distinct = bool(args.get("distinct"))
         self.items = self.outputs(node.expressions)
-        self.where = None if self.view is None else self.view.where
+        self.where: Expr | None = None if self.view is None else self.view.where
+        self.group_by: list[Expr]
+        self.having: Expr | None
         if self.view is not None and self.view.is_grouped:
             self._filter_groups(self.view, self.clause(node, "where"))
         else:
@@ -208,8 +210,7 @@ class Select(TableScope):
 
     def _filter_groups(self, view: Select, predicate: Expr | None) -> None:
         """Take over the groups of a view. Storage applies the conditions on their keys."""
-        self.group_by: list[Expr] = view.group_by
-        self.having: Expr | None = view.having
+        self.group_by, self.having = view.group_by, view.having
         for each in () if predicate is None else conjuncts(predicate):
             # HAVING, or a condition on an aggregate, may guard one that can fail.
             if view.group_by and not has_aggregate(each) and _is_comparison(each):
@@ -529,7 +530,8 @@ class _TableQuery(RequestPlan):
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
         with suppress(UnmergeableError):
             new = self.replanned(catalog)
-            if new.schema.name == self.schema.name:
+            # A view may now read another table. The dispatcher looks up the old one for a further resend.
+            if self.schema.name in catalog and not is_system_table(new.schema):
                 return new._bind(inputs)
         raise TableChangedError
 

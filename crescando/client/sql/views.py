@@ -10,6 +10,7 @@ from dataclasses import replace as with_fields
 
 from msgspec.structs import replace
 
+from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.sql.analytic import Cancellation
@@ -24,7 +25,7 @@ from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.tokens import Scanner
 from crescando.errors import RefusedError, SqlError, StatementError, UnknownTableError, counted
-from crescando.schema import ColumnDef, TableSchema, dependent_views
+from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 
 
 def create_view(
@@ -40,8 +41,9 @@ def create_view(
     """Create or replace a view whose query is ``statement[start:]``; `columns` rename its first outputs."""
     parsed = _query_of(statement, start)
     run.dispatcher.before_ddl(None)
-    while True:
-        catalog = run.catalog()
+    change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
+
+    def attempt(catalog: Catalog) -> None:
         exact = resolve(name, tuple(catalog))
         if (old := catalog.get(exact)) is not None:
             if may_exist:
@@ -50,18 +52,28 @@ def create_view(
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, start)
+        if old is not None:
+            new = _replacement(old, view)
+            if new != old:
+                _before_change(run, catalog, [old])
+                change.commit([new])
+            return
         run.check()
         try:
-            if old is None:
-                run.wait(run.dispatcher.backend.create_table(view))
-            else:
-                run.dispatcher.before_ddl(exact)
-                run.wait(run.dispatcher.backend.redefine([_replacement(old, view)]))
+            run.wait(run.dispatcher.backend.create_table(view))
         except RefusedError:
-            if run.catalog().get(exact) == old:  # Otherwise another session changed the name first.
+            if exact not in (catalog := run.catalog()):
                 raise
-        else:
-            return
+            attempt(catalog)  # Another session has taken the name.
+
+    change.run(attempt)
+
+
+def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSchema]) -> None:
+    """Let a transaction refuse or prepare for the new versions that the tables below these views will get."""
+    for name in sources_of(catalog, views):
+        run.dispatcher.before_ddl(name)
+    run.check()
 
 
 def _query_of(statement: str, start: int) -> Parsed:
@@ -121,19 +133,15 @@ def drop_views(
     run: StatementRun, names: Sequence[ColumnName], *, may_be_missing: bool = False, cascade: bool = False
 ) -> None:
     """Drop views in one step; with `cascade`, also the views that use them."""
-    catalog = run.catalog()
-    while views := _dropped(catalog, names, may_be_missing, cascade):
-        for each in views:
-            run.dispatcher.before_ddl(each.name)
-        run.check()
-        try:
-            run.wait(run.dispatcher.backend.redefine((), views))
-        except RefusedError:
-            catalog = run.catalog()
-            if _dropped(catalog, names, may_be_missing, cascade) == views:
-                raise
-        else:
-            return
+    run.dispatcher.before_ddl(None)
+    change = SchemaChange(run.dispatcher, run.left_s, f"the removal of view {names[0].name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        if views := _dropped(catalog, names, may_be_missing, cascade):
+            _before_change(run, catalog, views)
+            change.commit((), views)
+
+    change.run(attempt)
 
 
 def _dropped(
