@@ -174,6 +174,43 @@ def test_a_change_between_the_query_and_the_write_is_not_lost(store, monkeypatch
     assert store.sql("UPDATE t SET n = n + m FROM u WHERE w = 'x' AND id = 1 RETURNING n").rows() == [(107,)]
 
 
+@pytest.mark.parametrize(
+    ("sql", "unrelated"),
+    [
+        ("UPDATE t SET n = n + m FROM u WHERE id = k AND w = 'x'", "UPDATE t SET n = 0 WHERE id = 3"),
+        ("UPDATE t SET n = n + m FROM (VALUES (1, 5)) v(k, m) WHERE k = t.id", "DELETE FROM t WHERE id = 3"),
+        ("UPDATE t SET n = n + (SELECT min(m) FROM u WHERE k = id)", "UPDATE u SET w = 'other'"),
+    ],
+)
+def test_unrelated_writers_cause_no_conflict(store, sql, unrelated):
+    with store.begin() as transaction:
+        transaction.sql(sql)
+        store.sql(unrelated)
+
+    assert store.sql("SELECT n FROM t WHERE id = 1").rows() == [(15,)]
+
+
+@pytest.mark.parametrize(
+    "swap", ["UPDATE p SET {0} = 3 - {0}", "UPDATE p SET {0} = o.{0} FROM p o WHERE o.id = 3 - p.id"]
+)
+@pytest.mark.parametrize("key", ["PRIMARY KEY", "UNIQUE"])
+def test_swapped_keys_cascade_as_updates(shared, swap, key):
+    shared.sql("DROP TABLE IF EXISTS c, p")
+    shared.sql(f"CREATE TABLE p (id INT {key}, code INT UNIQUE, s TEXT)")
+    shared.sql("CREATE TABLE c (p INT REFERENCES p (id) ON UPDATE CASCADE ON DELETE CASCADE, s TEXT)")
+    shared.sql("INSERT INTO p VALUES (1, 1, 'a'), (2, 2, 'b')")
+    shared.sql("INSERT INTO c VALUES (1, 'a'), (2, 'b')")
+
+    assert [shared.sql(swap.format(column)).affected for column in ("id", "code")] == [2, 2]
+    for column in ("id", "code"):
+        with pytest.raises(errors.RowsRejectedError):
+            shared.sql(f"UPDATE p SET {column} = c.p FROM c WHERE c.s = 'a'")
+    assert rows(shared.sql("SELECT * FROM p")) == [(1, 1, "b"), (2, 2, "a")]
+    assert rows(shared.sql("SELECT * FROM c")) == [(1, "b"), (2, "a")]
+    shared.sql("DELETE FROM p USING c WHERE c.p = id AND c.s = 'a'")
+    assert rows(shared.sql("SELECT * FROM c")) == [(1, "b")]
+
+
 def test_concurrent_increments(store):
     def add(number):
         with store.session(f"adder-{number}") as session:

@@ -10,6 +10,7 @@ agree in those are treated alike, so duplicates need no special handling.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, NoReturn
 
@@ -32,6 +33,7 @@ from crescando.client.serializable.layout import TableLayout, _shifted, conditio
 from crescando.client.serializable.overlay import CHANGED_MAX
 from crescando.client.serializable.retry import retrying
 from crescando.client.sql.analytic import FUNCTIONS
+from crescando.client.sql.analytic.extracts import KEYS_MAX
 from crescando.client.sql.correlation import outer_column
 from crescando.client.sql.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.client.sql.running import StatementRun
@@ -103,6 +105,58 @@ def _sources(node: Node) -> list[Node]:
     return items
 
 
+@dataclass(frozen=True, slots=True)
+class _JoinKeys:
+    """The values that an equijoin allows in a column of the target.
+
+    If they are few, the query reads only those rows, so that writers of other rows cause no conflict.
+    """
+
+    context: PlanContext
+    column: Node
+    type: DataType
+    query: SqlPlan
+
+    @staticmethod
+    def of(context: PlanContext, node: Node, scope: TableScope) -> _JoinKeys | None:
+        from sqlglot import exp
+
+        def uses_target(each: Node) -> bool:
+            return outer_column(each, context.catalog, [scope.label], scope.names) is not None
+
+        sources, where = _sources(node), node.args.get("where")
+        if len(sources) != 1 or not where or uses_target(sources[0]):
+            return None
+        whole = where.this.unnest()
+        conjuncts = list(whole.flatten()) if whole.key == "and" else [whole]
+        pairs = [(each.this, each.expression) for each in conjuncts if each.key == "eq"]
+        for own, other in (*pairs, *(pair[::-1] for pair in pairs)):
+            if not (own.key == other.key == "column" and uses_target(own)) or uses_target(other):
+                continue
+            if (name := resolve(name_of(context.parsed, own.this), scope.names)) in scope.names:
+                select = exp.Select(expressions=[other.copy()], distinct=exp.Distinct())
+                select.set("joins", sources[0].args.pop("joins", None))
+                select.set("from_", exp.From(this=sources[0]))
+                select.set("with_", node.args["with_"].copy() if node.args.get("with_") else None)
+                select = select.where(*(x.copy() for x in conjuncts if not uses_target(x))).limit(
+                    KEYS_MAX + 1
+                )
+                return _JoinKeys(context, own, scope.schema.column(name).type, plan_query(context, select))
+        return None
+
+    def narrowed(self, select: Node, run: StatementRun, params: Params) -> SqlPlan | None:
+        """Return `select` restricted to the current values, unless they are many or of another type."""
+        from sqlglot import exp
+
+        keys: Answer = self.query.run(run, params)
+        kind = keys.types[0]
+        if len(keys) > KEYS_MAX or not (kind is self.type or (kind.is_integer and self.type.is_integer)):
+            return None
+        listed = exp.Literal.number(0)
+        listed.meta["value"] = tuple(key for (key,) in keys.rows()) or (None,)
+        return plan_query(self.context, select.where(exp.In(this=self.column.copy(), expressions=[listed])))
+
+
 class _JoinedReturning(ReturningScope):
     """Translates RETURNING. The columns of other tables, in `foreign`, come from the query."""
 
@@ -160,7 +214,8 @@ class JoinedWrite(WritePlan):
             self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
         )
         self._binding = Binding(context.dispatcher, template, self.schema)
-        self._query = plan_query(context, self._select(node, scope.label, foreign))
+        self._tree = self._select(node, scope.label, foreign)
+        self._query, self._join_keys = plan_query(context, self._tree), _JoinKeys.of(context, node, scope)
         self._is_bare_star = [each.key == "star" for each in foreign]
         self.subqueries.count = 1
 
@@ -262,7 +317,8 @@ class JoinedWrite(WritePlan):
     def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
-        answer: Answer = self._query.run(run, params)
+        narrowed = self._join_keys and self._join_keys.narrowed(self._tree, run, params)
+        answer: Answer = (narrowed or self._query).run(run, params)
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:
