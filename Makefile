@@ -166,6 +166,9 @@ bench-transactions: kernels ## Serializable transfers against PostgreSQL, and th
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.transactions $(BENCH)
 
+bench-constraints: kernels ## Batches of inserts with UNIQUE and FOREIGN KEY against the same without them
+	$(BIN)/python -m benchmarks.constraints $(BENCH)
+
 bench-spark: $(READY) ## Spark loads and extracts against Parquet and PostgreSQL (requires Java 17)
 	$(INSTALL) -e '.[bench-spark]'
 	$(BIN)/python -m benchmarks.spark $(BENCH)

@@ -94,7 +94,7 @@ class _Findings:
 
 
 class _Application:
-    """Writers and an auditor on one session, so that its writes also queue behind each other and its locks."""
+    """Writers and an auditor on one session, whose writes thus also wait for its own locks."""
 
     def __init__(self, connection: SimulatedBackend, findings: _Findings) -> None:
         self._findings, self._count = findings, connection.world.count
