@@ -56,7 +56,7 @@ def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
     if namespace in ("", information_schema.SCHEMA, "main"):
         return find_table(name, catalog)
     if namespace != information_schema.NAME:
-        raise parsed.error(table, f"the schema {table.db!r} is not supported; all tables are in public")
+        raise parsed.error(table, f"the schema name {table.db!r} is not supported; all tables are in public")
     if (exact := resolve(name, tuple(information_schema.TABLES))) not in information_schema.TABLES:
         known = ", ".join(information_schema.TABLES)
         raise parsed.error(table, f"information_schema.{exact} is not supported; it has {known}")
