@@ -26,7 +26,7 @@ from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ClosedError, ReadCancelledError
+from crescando.errors import ClosedError
 from crescando.protocol.requests import Request
 
 _ORDERED = frozenset(
@@ -103,14 +103,14 @@ class SessionOrder:
         if held := tuple(each for each in pendings if each not in sent):
             self._enqueue(_Held(partial(self._backend.cancel, held), ()))
 
-    def _hold_request(self, method: Callable[..., Any], *arguments: Any) -> Future[Any]:
+    def _hold_request(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Future[Any]:
         done: Future[Any] = Future()
 
         def on_done(inner: Any) -> None:
             error = inner.exception()
             done.set_result(inner.result()) if error is None else done.set_exception(error)
 
-        self._enqueue(_Held(lambda: method(*arguments).add_done_callback(on_done), (done,)))
+        self._enqueue(_Held(lambda: method(*arguments, **options).add_done_callback(on_done), (done,)))
         return done
 
     # The queue.
@@ -164,7 +164,7 @@ class SessionOrder:
         else:
             try:
                 entry.call()
-            except (ClosedError, ReadCancelledError) as error:
+            except Exception as error:  # noqa: BLE001  # The waiters receive it.
                 for each in entry.promises:
                     fail(each, error)
         self._waiting.popleft()

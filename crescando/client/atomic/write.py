@@ -32,6 +32,7 @@ from crescando.errors import (
     CountUnknownError,
     OperationError,
     ReadCancelledError,
+    ReadLostError,
     RefusedError,
     StatementError,
 )
@@ -128,7 +129,7 @@ class AtomicWrite:
                 if sent is None and getattr(self.pending, "is_withdrawn", False):
                     raise ReadCancelledError("the statement was cancelled and had no effect")
                 return (yield from self._attempt() if sent is None else _outcome(sent))
-            except ConflictError as error:
+            except (ConflictError, ReadLostError) as error:
                 reason = str(error)
                 if reason != CONFLICT_MESSAGE or self.commit is None:
                     yield from self._follow_schema()
