@@ -167,7 +167,7 @@ class NotSupportedError(SqlError):
 
 
 class KeyUpdateError(StatementError):
-    """An update assigns a column of the partition key or primary key."""
+    """An engine received an update of a key column. The client executes such updates itself."""
 
 
 class FileError(CrescandoError):
