@@ -315,7 +315,10 @@ class Load:
         self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
     ) -> Steps[LoadOutcome]:
         """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
-        dispatcher, names = self._dispatcher, sorted({self.ticket.table, *self._plan.rules.related})
+        # The session's later writes may wait for the lock, so nothing here may wait behind them.
+        dispatcher, names = self._dispatcher.unordered, sorted({self.ticket.table, *self._plan.rules.related})
+        if (ordered := self._dispatcher.backend) is not dispatcher.backend:
+            yield ordered.redefine(())  # Changes nothing, but follows the session's undecided writes.
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
@@ -343,7 +346,7 @@ class Load:
         else:
             return self._set_outcome(REPEAT)
         try:
-            yield from Validation(self._dispatcher, self._plan, tables).steps(evidence)
+            yield from Validation(self._dispatcher.unordered, self._plan, tables).steps(evidence)
         except (ConstraintError, ConflictError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
@@ -438,7 +441,10 @@ class Load:
                 pending = self._pendings[kind, lock] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
                 request = Request(shape, (), (FULL_RING,), load=end, schema=self._schema)
-                self._dispatcher.backend.submit_batch((request,), (pending,))
+                # The session's undecided writes may be waiting for the lock or the reserved keys.
+                is_blocking = lock or kind == "publish"
+                dispatcher = self._dispatcher.unordered if is_blocking else self._dispatcher
+                dispatcher.backend.submit_batch((request,), (pending,))
             return pending
 
 

@@ -121,7 +121,6 @@ def stored_rows(
             if is_distinct
             else Template(Kind.READ, where, outputs)
         )
-        # Not through the dispatcher: while the lock is held, the session's writes wait and must be overtaken.
         pending = Pending()
         dispatcher.backend.submit_batch((Prepared(template, table).request(params),), (pending,))
         yield pending.outcome

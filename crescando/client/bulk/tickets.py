@@ -215,6 +215,8 @@ def make_begin(
     if write not in ("insert", "overwrite") and not schema.primary_key:
         raise StatementError(f"table {schema.name!r} has no primary key to {write} by")
     names = _columns_of(schema, write, columns)
+    if write == "update" and set(names) == schema.key_columns:
+        raise StatementError(f"an update of table {schema.name!r} needs a column besides the key; add one")
     plan = LoadPlan(schema, write, rule, names)
     plan.check_actions()
     ids = tuple(schema.column(name).id for name in plan.staged)
