@@ -103,7 +103,7 @@ def export_file(
     if not isinstance(table, str | Table | Answer):
         raise FileError(f"expected a table name, Table or Answer to export, not {type(table).__name__}")
     table = table.name if isinstance(table, Table) else table
-    if isinstance(table, str) and store.table_nowait(table).result().schema.view:
+    if isinstance(table, str) and table in store.views():
         table = store.sql(f"SELECT * FROM {quoted(table)}")
     n_rows = 0
 

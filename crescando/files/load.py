@@ -219,8 +219,6 @@ def load_file(
     except SpecError as error:
         raise FileError(str(error)) from None
     existing = _find_table(store, table)
-    if existing and existing.view:
-        raise FileError(f"{existing.name!r} is a view; load the file into one of its tables")
     table = existing.name if existing else table
     if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
         raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")

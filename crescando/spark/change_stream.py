@@ -26,7 +26,7 @@ from crescando.schema import TableSchema
 from crescando.spark.change_rows import change_rows, change_schema, chunks, rewound_rows
 from crescando.spark.connections import connected
 from crescando.spark.options import StreamOptions
-from crescando.spark.reading import arrow_schema, check_not_view, parse_where
+from crescando.spark.reading import arrow_schema, parse_where
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -68,7 +68,6 @@ def stream_schema(options: StreamOptions) -> StructType:
     """Look up the table, check the predicate, and return the schema of the stream."""
     with connected(options.target, options.timeout_s) as store:
         table = store.table(options.table, timeout_s=options.timeout_s)
-        check_not_view(table.schema)
         table.prepare_select(None, parse_where(options.where))
         return change_schema(table.schema, options.columns)
 

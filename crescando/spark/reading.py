@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.binder.arguments import expr
 from crescando.client.expressions.expression import Expr, col
-from crescando.errors import SnapshotExpiredError, StatementError
+from crescando.errors import SnapshotExpiredError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
@@ -59,15 +59,7 @@ class ReadPartition:
 def fetch_schema(options: ReadOptions) -> TableSchema:
     """Fetch the schema of the table to read. Raise `UnknownTableError` if it does not exist."""
     with connected(options.target, options.timeout_s) as store:
-        schema = store.table_nowait(options.table).result(options.timeout_s).schema
-    check_not_view(schema)
-    return schema
-
-
-def check_not_view(schema: TableSchema) -> None:
-    """Raise `StatementError` for a view, which has no rows of its own to scan or follow."""
-    if schema.view:
-        raise StatementError(f"{schema.name!r} is a view; read its tables, and define the view in Spark")
+        return store.table_nowait(options.table).result(options.timeout_s).schema
 
 
 def parse_where(where: str | Expr | None) -> Expr | None:

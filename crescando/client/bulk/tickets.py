@@ -210,8 +210,6 @@ def make_begin(
         raise StatementError(f"rule applies only to write='insert'; omit it for write={write!r}")
     if isinstance(lease_s, bool) or not isinstance(lease_s, (int, float)) or not 0 < lease_s <= LEASE_S_MAX:
         raise StatementError(f"lease_s must be between 0 and {LEASE_S_MAX:.0f}, not {lease_s!r}")
-    if schema.view:
-        raise StatementError(f"{schema.name!r} is a view; load the rows into one of its tables")
     if write not in ("insert", "overwrite") and not schema.primary_key:
         raise StatementError(f"table {schema.name!r} has no primary key to {write} by")
     names = _columns_of(schema, write, columns)

@@ -409,7 +409,7 @@ def test_a_view_is_exported_but_not_split_or_loaded(store, tmp_path):
             pinned.parts("coded")
     with pytest.raises(StatementError, match="is a view"):
         store.begin_load("coded", job=next(JOBS))
-    with pytest.raises(crescando.errors.CrescandoError, match="is a view"):
+    with pytest.raises(StatementError, match="is a view"):
         crescando.load_file(store, tmp_path / "out.csv", "coded")
     store.sql("DROP VIEW coded")
 
