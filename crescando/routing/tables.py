@@ -473,6 +473,9 @@ class TableConfig:
         schema = self.tables[-1]
         original = self.catalog.original(schema)
         if original is not schema:
+            # Rewriting or truncating a table writes to it.
+            if is_strict and isinstance(reason := self._tables[original.id].write, str):
+                raise Refusal(reason)
             return self._with(tables=self._tables | {schema.id: self._tables[original.id]})
         live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
         try:

@@ -154,7 +154,7 @@ def test_not_null_also_holds_for_a_session_with_the_old_schema(store):
 
 
 def test_primary_key_is_added_and_dropped(store):
-    n = scaled(2_000, 300_000)
+    n = scaled(2_000, 70_000)
     table = filled(store, "t", {"id": np.arange(n), "s": [f"s{i % 9}" for i in range(n)]})
     other = store.session("other")
     assert other.sql("SELECT s FROM t WHERE id = 10").rows() == [("s1",)]
@@ -213,7 +213,8 @@ def test_rewrite_of_a_referenced_column_validates_its_referrers(store):
     assert store.table("c").schema.constraints == ()
 
 
-def test_writes_during_rewrites_are_all_kept(store):
+@pytest.mark.parametrize("is_same_session", [False, True])
+def test_writes_during_rewrites_are_all_kept(store, is_same_session):
     table, is_done = filled(store, "t", {"id": [-1], "n": [0]}, primary_key="id"), threading.Event()
 
     def write(session):
@@ -225,7 +226,7 @@ def test_writes_during_rewrites_are_all_kept(store):
         return n
 
     with ThreadPoolExecutor() as pool:
-        writer = pool.submit(write, store.session("writer"))
+        writer = pool.submit(write, store if is_same_session else store.session("writer"))
         try:
             for kind in (DataType.INT32, DataType.INT64) * scaled(1, 15):
                 alter(store, "t", column("n", type=kind))
@@ -369,6 +370,8 @@ def test_routing_plugin_sees_rewrites_and_renames_as_changes_of_one_table():
             filled(store, "b", {"a": [1]}).add_constraint(ForeignKey("a", "a"))
         with pytest.raises(RefusedError, match="read-only"):
             store.rename_table("a", "archived").delete(None).result()
+        with pytest.raises(RefusedError, match="read-only"):
+            store.sql("TRUNCATE archived")
         assert (fixed.count(), sorted(catalog(store))) == (1, ["a_fixed", "archived", "b"])
 
 

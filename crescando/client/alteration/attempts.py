@@ -21,11 +21,15 @@ T = TypeVar("T")
 
 
 class SchemaChange:
-    """One statement of DDL, which `what` names in errors."""
+    """One statement of DDL, which `what` names in errors.
+
+    Its requests bypass the session's held writes, which may be waiting for its lock.
+    """
 
     def __init__(self, dispatcher: Dispatcher, timeout_s: float | None, what: str) -> None:
         dispatcher.check_usable()
-        self.dispatcher, self.backend, self._what = dispatcher.home, dispatcher.backend, what
+        self.dispatcher = dispatcher.unordered
+        self.backend, self._what = self.dispatcher.backend, what
         self._before_ddl = dispatcher.before_ddl
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._end_s = time.monotonic() + self._timeout_s

@@ -173,7 +173,7 @@ def truncate_tables(
     names = list(names)
     statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {_listed(names)}")
     if dispatcher is not dispatcher.home:
-        tables = _truncated(statement.result(dispatcher.backend.refresh_catalog()), names, cascade)
+        tables = _truncated(statement.result(statement.backend.refresh_catalog()), names, cascade)
         if restart_identity and any(column.identity for table in tables for column in table.columns):
             raise StatementError("RESTART IDENTITY cannot be rolled back; run it outside a transaction")
         for table in tables:

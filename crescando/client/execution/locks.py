@@ -2,6 +2,9 @@
 
 A lock is the field `locked_by` in the catalog. A locked table keeps its version, so that version identifies
 one acquisition: whatever its holder submits for that version is refused once the lock is lost.
+
+The holder must use `Dispatcher.unordered`, as this module does, since the session's other calls may be held
+behind a write that waits for the lock.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ def pauses(dispatcher: Dispatcher) -> Iterator[Future[None]]:
     pause_s = PAUSE_S_MIN
     while True:
         over: Future[None] = Future()
-        dispatcher.backend.call_later(pause_s, partial(resolve, over, None))
+        dispatcher.unordered.backend.call_later(pause_s, partial(resolve, over, None))
         yield over
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
@@ -74,7 +77,9 @@ def try_lock_steps(dispatcher: Dispatcher, schemas: Iterable[TableSchema]) -> St
     wanted = {each.name: each for each in schemas}
     require_unlocked(wanted.values())
     expected = {name: replace(each, version=each.version + 1) for name, each in wanted.items()}
-    request = dispatcher.backend.redefine([replace(each, locked_by=_SENDER) for each in wanted.values()])
+    request = dispatcher.unordered.backend.redefine(
+        [replace(each, locked_by=_SENDER) for each in wanted.values()]
+    )
 
     def abandon(request: Future[Catalog]) -> None:
         if not isinstance(request.exception(), RefusedError):
@@ -102,7 +107,7 @@ def lock_steps(
     """
     waits, fixed = pauses(dispatcher), () if callable(names) else tuple(names)
     while True:
-        lookup = dispatcher.backend.refresh_catalog()
+        lookup = dispatcher.unordered.backend.refresh_catalog()
         yield lookup
         catalog = lookup.result()
         schemas = [table_of(catalog, name) for name in (names(catalog) if callable(names) else fixed)]
@@ -123,13 +128,15 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
             request.exception(), RefusedError | ClosedError
         ):
             with suppress(ClosedError):
-                dispatcher.backend.call_later(PAUSE_S_MAX, again)
+                dispatcher.unordered.backend.call_later(PAUSE_S_MAX, again)
 
     def again() -> None:
         release(dispatcher, schemas)
 
     try:
-        request = dispatcher.backend.redefine([replace(each, locked_by=None) for each in schemas.values()])
+        request = dispatcher.unordered.backend.redefine(
+            [replace(each, locked_by=None) for each in schemas.values()]
+        )
     except ClosedError:
         return None
     request.add_done_callback(repeat_if_lost)
@@ -138,7 +145,7 @@ def release(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Futur
 
 def unlock_steps(dispatcher: Dispatcher, schemas: Mapping[str, TableSchema]) -> Steps[None]:
     """Release a lock, unless it has ended already. This raises no error."""
-    versions = {each.id: each.version for each in dispatcher.backend.catalog().values()}
+    versions = {each.id: each.version for each in dispatcher.unordered.backend.catalog().values()}
     is_held = any(x.id in versions and versions[x.id] <= x.version for x in schemas.values())
     if is_held and (request := release(dispatcher, schemas)) is not None:
         yield request
@@ -158,6 +165,7 @@ def holding(dispatcher: Dispatcher, schemas: Locked) -> Iterator[Locked]:
 def locked(dispatcher: Dispatcher, names: Iterable[str], timeout_s: float | None) -> Iterator[Locked]:
     """Lock tables for a ``with`` block, which receives their schemas as locked. Reads continue."""
     names, seconds = tuple(names), checked_timeout(timeout_s, dispatcher.timeout_s)
+    dispatcher.home.order.drain(seconds)
     with closing(lock_steps(dispatcher, names)) as steps:
         try:
             schemas = wait(steps, seconds, what="the request for a lock")

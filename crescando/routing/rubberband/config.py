@@ -524,7 +524,7 @@ class Rubberband:
                 | SetCounter()
             ):
                 after = self._with_catalog(self.catalog.after(body, message.sender))
-                return self._share_cover(after), frozenset()
+                return (self if after is self else self._share_cover(after)), frozenset()
             case ReportHeadroom():
                 after = replace(self, headroom=self.headroom.after(message.sender, body))
                 return (self if after == self else self._share_cover(after)), frozenset()
@@ -572,7 +572,7 @@ class Rubberband:
         return (self if after == self else self._share_cover(after)), suspected
 
     def _with_catalog(self, catalog: Catalog) -> Self:
-        if catalog is self.catalog:
+        if catalog == self.catalog:
             return self
         return replace(self, catalog=catalog, loads=loads_after(self.loads, self.catalog, catalog))
 
