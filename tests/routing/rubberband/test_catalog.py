@@ -80,7 +80,7 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
         (CreateTable(TableSchema("c", (), "k")), "invalid schema"),
         (CreateTable(TableSchema("c", (ColumnDef("k", DataType.BOOL, False),), "q")), "no column 'q'"),
         (CreateTable(TableSchema("c", (ColumnDef("k", DataType.INT64),), "k")), "nullable=False"),
-        (CreateTable(TableSchema("c d", (ColumnDef("k", DataType.INT64, False),), "k")), "not an identifier"),
+        (CreateTable(TableSchema("", (ColumnDef("k", DataType.INT64, False),), "k")), "non-empty"),
         (
             CreateTable(TableSchema("c", KEY, "k", partition=HashPartition(version=2))),
             "version 2 is not supported",
