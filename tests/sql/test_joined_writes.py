@@ -32,6 +32,7 @@ STATEMENTS = [
     "UPDATE t SET s = v.w FROM u LEFT JOIN u v ON v.m = u.m + 1, t o WHERE u.m = o.id + 4 AND o.id = t.id",
     "WITH c AS (SELECT k, count(*) AS n FROM u GROUP BY k) UPDATE t SET n = c.n * ? FROM c WHERE k = g",
     "WITH c AS (SELECT * FROM u) DELETE FROM t WHERE g IN (SELECT k FROM c WHERE m < n + ?)",
+    "UPDATE t SET id = id + 10 * m, g = m FROM u WHERE k = g AND m > 5 RETURNING id",
     "DELETE FROM t WHERE NOT EXISTS (SELECT 1 FROM u WHERE k = g) RETURNING *",
     "DELETE FROM t WHERE id > (SELECT min(id) FROM t x WHERE x.s = t.s)",
 ]
