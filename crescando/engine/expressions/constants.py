@@ -7,7 +7,7 @@ Python call per operation. The conversion also checks the parameters' types.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any
 
@@ -36,6 +36,8 @@ class InLists:
     offsets: I64
     values: Value
     has_null: NDArray[np.bool_]
+    indexes: dict[tuple[DataType, int | None], tuple[I64, I64]] = field(default_factory=dict)
+    """The cache of `in_list`, by the tested type and the operation."""
 
 
 class LookupTables:

@@ -32,20 +32,34 @@ def list_keys(value: Value, lists: InLists) -> tuple[I64, I64]:
 
 def is_member(value: Value, lists: InLists, operations: I64 | int) -> Mask:
     """Return whether each value is in its operation's list; arbitrary on NULL and ERROR rows."""
-    keys, owners = list_keys(value, lists)
     data = value.data.astype(np.int64) if value.type.is_textual else order_keys(value.data)
     if isinstance(operations, int):
-        return _contains(np.unique(keys[owners == operations]), data)
-    distinct = np.unique(keys)
-    if len(distinct) == 0:
+        return _contains(_index(value, lists, operations)[0], data)
+    keys, pairs = _index(value, lists, None)
+    if len(keys) == 0:
         return np.zeros(len(operations), np.bool_)
-    # Number the keys densely, so that an (operation, key) pair fits one integer.
-    index = np.searchsorted(distinct, data)
-    index[index == len(distinct)] = 0
-    present = distinct[index] == data
-    pairs = np.unique(owners * len(distinct) + np.searchsorted(distinct, keys))
-    member: Mask = present & _contains(pairs, operations * len(distinct) + index)
+    index = np.searchsorted(keys, data)
+    index[index == len(keys)] = 0
+    member: Mask = (keys[index] == data) & _contains(pairs, operations * len(keys) + index)
     return member
+
+
+def _index(value: Value, lists: InLists, operation: int | None) -> tuple[I64, I64]:
+    """Return the sorted keys of one operation or of all, and for all also their (operation, key) pairs.
+
+    They are built once for all blocks of a scan, except for strings, whose keys depend on the dictionary.
+    """
+    found = lists.indexes.get((value.type, operation))
+    if found is None:
+        keys, owners = list_keys(value, lists)
+        # Sorting is much faster than np.unique, and the searches allow duplicates.
+        ordered = np.sort(keys if operation is None else keys[owners == operation])
+        # A key's first position numbers it densely enough that a pair fits one integer.
+        pairs = owners * len(ordered) + np.searchsorted(ordered, keys) if operation is None else ordered[:0]
+        found = ordered, np.sort(pairs)
+        if not value.type.is_textual:
+            lists.indexes[value.type, operation] = found
+    return found
 
 
 def _contains(ordered: I64, data: I64) -> Mask:
