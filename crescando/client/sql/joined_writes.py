@@ -77,7 +77,7 @@ def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
 
 
 def _is_row_subquery(item: Node) -> bool:
-    return item.key == "eq" and item.this.key == "tuple" and item.expression.key == "subquery"
+    return bool(item.key == "eq" and item.this.key == "tuple" and item.expression.key == "subquery")
 
 
 def _inputs(node: Node) -> list[Node]:
@@ -361,7 +361,7 @@ class JoinedWrite(WritePlan):
                     raise SqlError(
                         f"the subquery must return {counted(len(names), 'column')}, not {len(columns)}"
                     )
-                if (most := max(filter(None, counts.to_list()), default=0)) > 1:
+                if (most := max(map(int, filter(None, counts.to_list())), default=0)) > 1:
                     raise ReadFailedError(f"a subquery used as a row returned {most} rows; use LIMIT 1")
             for name, column in zip(names, columns, strict=True):
                 # The write itself rejects NULL, as any other UPDATE does.

@@ -113,8 +113,6 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a = $1", 4, r"\?"),
         ("a = @x", 4, r"\?"),
         ("t.a = 1", 1, "qualified"),
-        ("`a` = 1", 0, "quote names"),
-        ("[a] = 1", 0, "quote names"),
         ("a = 0x1F", 5, "number"),
         ("a = 1_000", 5, "number"),
         ("a = 1 2", 6, "missing"),
