@@ -21,6 +21,7 @@ from typing import Literal, Self
 
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.defaults import completed_rows
+from crescando.client.bulk.pin import TABLE_DROPPED
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.bulk.validation import EXISTED, Evidence, LoadPlan, Validation, check_size
@@ -315,10 +316,9 @@ class Load:
         self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
     ) -> Steps[LoadOutcome]:
         """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
-        # The session's later writes may wait for the lock, so nothing here may wait behind them.
+        # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
         dispatcher, names = self._dispatcher.unordered, sorted({self.ticket.table, *self._plan.rules.related})
-        if (ordered := self._dispatcher.backend) is not dispatcher.backend:
-            yield ordered.redefine(())  # Changes nothing, but follows the session's undecided writes.
+        yield dispatcher.order.barrier()
         while True:
             # The result is ignored: the commit reports a load that has ended.
             dispatcher.backend.renew_load(self.ticket.load)
@@ -704,6 +704,13 @@ class StagedPart:
         self._keep_alive()
 
 
+class TableGoneError(LoadGoneError, RefusedError):
+    """The table of a load no longer exists. Programs may catch either base class."""
+
+    def __str__(self) -> str:
+        return f"{self.reason}; begin the load again"
+
+
 class _translate_gone:  # noqa: N801  # Reads as a verb where it is used.
     """Raises `LoadGoneError` in place of a refusal that says that the load has ended."""
 
@@ -715,6 +722,8 @@ class _translate_gone:  # noqa: N801  # Reads as a verb where it is used.
     ) -> None:
         if isinstance(error, RefusedError) and _is_gone(error):
             raise LoadGoneError(error.reason) from None
+        if isinstance(error, RefusedError) and error.reason.startswith(TABLE_DROPPED):
+            raise TableGoneError(f"{error.reason}, truncated or rewritten") from None
 
 
 def _result_of(promise: Promise[LoadOutcome]) -> Steps[LoadOutcome]:

@@ -77,7 +77,7 @@ RETRY_S = 0.05
 BUFFER_BYTES = 64 << 20
 """Buffer limit for one sub-range. Beyond it, rows are streamed and the read cannot change replicas."""
 
-_DROPPED = "table was dropped"
+TABLE_DROPPED = "table was dropped"
 """The start of the routers' refusal of a table id that no longer exists."""
 
 
@@ -199,7 +199,7 @@ def pin(dispatcher: Dispatcher, tables: Sequence[str], lease_s: float, timeout_s
             )
         except RefusedError as error:
             # A name may denote a new table by now.
-            if not error.reason.startswith(_DROPPED) or not deadline.left_s():
+            if not error.reason.startswith(TABLE_DROPPED) or not deadline.left_s():
                 raise
 
 

@@ -23,10 +23,8 @@ from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import ReadFailedError
 from crescando.schema import TableSchema
 
-LISTED_MAX = 16_384
+LISTED_MAX = 262_144
 """Up to this many values are looked up with an IN list. For more, storage returns the whole column."""
-
-LISTED_BYTES_MAX = 4 << 20
 
 SLICES_MAX = 4_096
 """A read that exceeds the size limit of a result is split by hash, into at most this many."""
@@ -108,7 +106,8 @@ def stored_rows(
     if matching is not None and not len(matching):
         return parts[0]
     outputs = tuple((name, ColumnName(name)) for name in names)
-    narrowed, params = (None, []) if matching is None else _filter(names, matching)
+    bytes_max = dispatcher.backend.request_bytes_max
+    narrowed, params = (None, []) if matching is None else _filter(names, matching, bytes_max)
     slices = [(0, 1)]
     while slices:
         number, n_slices = slices.pop()
@@ -122,7 +121,7 @@ def stored_rows(
             else Template(Kind.READ, where, outputs)
         )
         pending = Pending()
-        dispatcher.backend.submit_batch((Prepared(template, table).request(params),), (pending,))
+        dispatcher.backend.submit_batch((Prepared(template, table, bytes_max).request(params),), (pending,))
         yield pending.outcome
         if isinstance(pending.exception(), ReadFailedError) and n_slices < SLICES_MAX:
             slices += [(number + index * n_slices, 4 * n_slices) for index in range(4)]
@@ -136,7 +135,7 @@ def stored_rows(
     return Rows.join(parts)
 
 
-def _filter(names: Sequence[str], matching: Rows) -> tuple[Expr | None, list[object]]:
+def _filter(names: Sequence[str], matching: Rows, bytes_max: int) -> tuple[Expr | None, list[object]]:
     """Return a predicate, with its parameters, that holds for at least the matching rows."""
     where: Expr | None = None
     params: list[object] = []
@@ -144,7 +143,7 @@ def _filter(names: Sequence[str], matching: Rows) -> tuple[Expr | None, list[obj
         term, first = ColumnName(name), len(params)
         if column.type.is_float:
             continue  # NaN equals NaN in a constraint.
-        if len(column) <= LISTED_MAX and column.strings.n_bytes <= LISTED_BYTES_MAX:
+        if len(column) <= LISTED_MAX and _listed_bytes(column) <= bytes_max // 4:
             condition = term.isin(param(first))
             params.append(python_values(column))
         elif not column.type.is_textual:
@@ -156,3 +155,13 @@ def _filter(names: Sequence[str], matching: Rows) -> tuple[Expr | None, list[obj
         if len(params) > 2:
             break
     return where, params
+
+
+def _listed_bytes(column: Column) -> int:
+    """Return at least the encoded size of a column's values."""
+    n_bytes = 16 * len(column)
+    return (
+        n_bytes + int(np.diff(column.strings.offsets)[column.values].sum())
+        if column.type.is_textual
+        else n_bytes
+    )

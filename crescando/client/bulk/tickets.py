@@ -302,5 +302,6 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
         )
     if schema.id != ticket.table_id:
         raise StatementError(
-            f"table {ticket.table!r} was dropped and recreated after the load began; begin a new load"
+            f"table {ticket.table!r} was dropped and recreated, truncated or rewritten after the load began; "
+            "begin a new load"
         )

@@ -6,6 +6,8 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from importlib.metadata import distribution
 from itertools import count
 from pathlib import Path
@@ -303,6 +305,36 @@ def test_a_new_rule_aborts_an_open_load(store, change, is_sealed):
     with pytest.raises(LoadGoneError):
         begun.commit(receipts)
     assert rows(store, "t") == []
+
+
+@pytest.mark.parametrize("definition", ["a INT", "a INT UNIQUE"])
+def test_truncating_aborts_an_open_load(store, definition):
+    store.sql(f"CREATE TABLE t ({definition})")
+    begun, receipts = staged(store, "t", {"a": [1]})
+    store.sql("TRUNCATE t")
+    with pytest.raises(LoadGoneError):
+        begun.commit(receipts)
+
+
+@full_only
+@pytest.mark.parametrize("listed_max", [0, 10])
+def test_foreign_keys_of_every_type_are_compared_by_value(store, monkeypatch, listed_max):
+    monkeypatch.setattr(row_sets, "LISTED_MAX", listed_max)
+    values = {
+        "DATE": [date(2020, 1, 1), date(2020, 1, 2)],
+        "TIMESTAMP": [datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 1, 1, 0, 0, 0, 1, tzinfo=UTC)],
+        "DECIMAL(9,2)": [Decimal("1.50"), Decimal("1.51")],
+        "DOUBLE": [float("nan"), 0.0],
+        "BYTEA": [b"\xff", b""],
+        "BOOLEAN": [True, False],
+    }
+    for n, (kind, (present, absent)) in enumerate(values.items()):
+        store.sql(f"CREATE TABLE p{n} (k INT, v {kind}, UNIQUE (v, k))")
+        store.sql(f"CREATE TABLE c{n} (v {kind}, k SMALLINT, FOREIGN KEY (k, v) REFERENCES p{n} (k, v))")
+        load(store, f"p{n}", {"k": [1, 2], "v": [present, absent]})
+        load(store, f"c{n}", {"k": [1, None], "v": [present, absent]})
+        with pytest.raises(ConstraintError):
+            load(store, f"c{n}", {"k": [1, 2], "v": [absent, absent]})
 
 
 def test_a_driver_that_ends_after_sealing_frees_its_lock_and_keys(store):
