@@ -1,0 +1,84 @@
+"""Constraints under seeded races and faults, and planted bugs that the auditors must find."""
+
+from collections import Counter
+
+import pytest
+
+from crescando.client.atomic import inserts, updates
+from crescando.client.bulk.validation import Validation
+from crescando.client.serializable.enforcement import Enforcement
+from crescando.client.serializable.probes import Probe
+from crescando.testing.runs import WORLDS
+from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS
+from tests.scale import scaled
+
+pytestmark = pytest.mark.simulation
+
+attempt = WORLDS["constraints"].attempt
+
+
+def test_seeds_are_correct():
+    counted = Counter()
+    for seed in range(6, scaled(10, 106)):
+        verdict = attempt(seed)
+        assert verdict.is_correct, (seed, verdict.violations[:3])
+        counted.update(verdict.counted)
+    assert all(counted[name] for name in CONSTRAINT_SITUATIONS), counted
+
+
+def without_guards(is_dropped):
+    def plant(monkeypatch):
+        original = inserts._guard
+
+        def guard(dispatcher, layout, names, values, *, must_exist):
+            is_key = names == layout.schema.primary_key and not must_exist
+            guards = original(dispatcher, layout, names, values, must_exist=must_exist)
+            return [] if must_exist == is_dropped and not is_key else guards
+
+        monkeypatch.setattr(inserts, "_guard", guard)
+
+    return plant
+
+
+def unchecked_update(monkeypatch):
+    original = updates._update_guard
+    monkeypatch.setattr(updates, "_update_guard", lambda layout, write, _: original(layout, write, []))
+
+
+def unvalidated_probes(monkeypatch):
+    """Check each statement, but let the commit forget the reads, so that only a race violates a constraint."""
+    original = Probe.counts
+
+    def counts(self, values):
+        found, reads = (yield from original(self, values)), self._overlay.reads
+        reads.completed = [each for each in reads.completed if each.request.shape.projections != self._outputs]
+        return found
+
+    monkeypatch.setattr(Probe, "counts", counts)
+
+
+def unverified_references(monkeypatch):
+    monkeypatch.setattr(Enforcement, "_verify_references", lambda *_: iter(()))
+
+
+def unvalidated_load(monkeypatch):
+    monkeypatch.setattr(Validation, "steps", lambda *_: iter(()))
+
+
+# Each search starts at a seed that is known to find the bug, and continues if the workload changes.
+PLANTS = {
+    "no unique guard": (without_guards(False), "unique", 0),
+    "no reference guard": (without_guards(True), "foreign key", 0),
+    "unchecked update": (unchecked_update, "check", 0),
+    "unvalidated probes": (unvalidated_probes, "", 0),
+    "unverified references": (unverified_references, "foreign key", 0),
+    "unvalidated load": (unvalidated_load, "", 0),
+}
+
+
+@pytest.mark.parametrize("name", scaled(["no reference guard", "unvalidated probes"], PLANTS))
+def test_a_planted_bug_is_found(name, monkeypatch):
+    plant, symptom, first = PLANTS[name]
+    plant(monkeypatch)
+    found = (each for seed in range(first, first + 200) for each in attempt(seed).violations)
+    assert any(each.startswith(symptom or ("unique", "foreign key")) for each in found)
