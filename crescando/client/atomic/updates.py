@@ -13,6 +13,7 @@ from crescando.client.atomic.guarded import Guard
 from crescando.client.atomic.infallible import conjuncts, is_total
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
 from crescando.client.serializable.layout import TableLayout, Values
@@ -45,13 +46,16 @@ class UpdateGuard:
             order=tuple(Sort(index, False) for index in layout.key_indices),
             limit=Parameter(len(guard.parameters), DataType.INT64),
         )
-        counted, found = yield from dispatcher.send_together([guard.check(), first]).outcome_steps()
+        sent = Pending(), Pending()
+        dispatcher.backend.submit_batch([guard.check(), first], sent)
+        yield from sent
+        counted, found = (each.result() for each in sent)
         rows = sorted(physical_rows(found), key=lambda row: rank_of(Rejection(layout.key_of(row), "")))
         for row in rows[:1]:
             after = self._after(row)
             if cause := smallest_cause(after):
                 key = key_of(schema, Rejection(layout.key_of(row), ""))
-                error = RowsRejectedError(0, digest_of(counted), key, cause.message)
+                error = RowsRejectedError(0, max(1, digest_of(counted)), key, cause.message)
                 error.applied = "no"
                 raise error
             for check in self._checks:

@@ -242,15 +242,16 @@ def excluding(request: Request, others: Iterable[Predicate]) -> Predicate:
     terms, parameters = [request.shape.where], request.parameters
     for where, more in others:
         assert where is not None
-        terms.append(condition("not", condition("is_true", _shifted(where, len(parameters)))))
+        terms.append(condition("not", condition("is_true", shifted(where, len(parameters)))))
         parameters += more
     conjuncts = (x.args if isinstance(x, Apply) and x.op == "and" else (x,) for x in terms if x is not None)
     return conjunction(chain.from_iterable(conjuncts)), parameters
 
 
-def _shifted(term: Term, offset: int) -> Term:
+def shifted(term: Term, offset: int) -> Term:
+    """Return a term whose parameters follow `offset` others."""
     if isinstance(term, Apply):
-        return Apply(term.op, tuple(_shifted(each, offset) for each in term.args), term.type)
+        return Apply(term.op, tuple(shifted(each, offset) for each in term.args), term.type)
     return Parameter(term.index + offset, term.type, term.many) if isinstance(term, Parameter) else term
 
 

@@ -29,7 +29,7 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Expr, resolve
 from crescando.client.expressions.translate import Node
 from crescando.client.serializable.dispatcher import TransactionDispatcher
-from crescando.client.serializable.layout import TableLayout, _shifted, condition, hashable
+from crescando.client.serializable.layout import TableLayout, condition, hashable, shifted
 from crescando.client.serializable.overlay import CHANGED_MAX
 from crescando.client.serializable.retry import retrying
 from crescando.client.sql.analytic import FUNCTIONS
@@ -388,7 +388,7 @@ class JoinedWrite(WritePlan):
             keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
             where, listed = TableLayout(schema).key_predicate(keys, seed)
             assert where is not None
-            where = _shifted(where, len(parameters))
+            where = shifted(where, len(parameters))
             parameters += listed
         else:
             where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
