@@ -7,7 +7,7 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
-from crescando.client.expressions.lexer import unescaped
+from crescando.client.expressions.lexer import QUOTED, unescaped
 from crescando.client.sql.ddl.changes import base_table, find_column
 from crescando.client.sql.ddl.cursor import DdlCursor
 from crescando.client.sql.tokens import Scanner
@@ -15,7 +15,10 @@ from crescando.constraints import quoted
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef
 
-HEADER = re.compile(r"(?im)^[ \t]*(copy\s[^;]{1,65536}?\sfrom\s+stdin\b[^;]*+);[ \t]*(?:\r?\n|\Z)")
+HEADER = re.compile(
+    rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"
+    r"from\s++stdin\b[^;\n]*+);[ \t]*+(?:\r?\n|\Z)"
+)
 END = re.compile(r"(?m)^\\\.\r?$")
 
 _CELLS_PER_INSERT = 1 << 16

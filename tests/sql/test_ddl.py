@@ -107,6 +107,14 @@ def test_a_forward_reference_ignores_case(store):
     assert [each.key.references for each in schema(store, "parent").referenced_by] == [("id",)]
 
 
+def test_a_new_foreign_key_cannot_discard_uncommitted_rows(store):
+    run(store, "BEGIN; INSERT INTO t (id) VALUES (3)")
+    with pytest.raises(errors.StatementError, match="commit or roll back first"):
+        store.sql("CREATE TABLE u (k INT REFERENCES t)")
+    store.sql("COMMIT")
+    assert store.sql("SELECT count(*) FROM t").rows() == [(3,)]
+
+
 def test_the_actions_of_alter_table_take_effect_together(store):
     actions = "ADD b INT NOT NULL DEFAULT 5, RENAME a TO c, ALTER c TYPE BIGINT, ADD CHECK (c >"
     before = schema(store).columns

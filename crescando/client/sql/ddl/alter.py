@@ -22,7 +22,7 @@ from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
 from crescando.constraints import Identity
 from crescando.errors import RefusedError
-from crescando.schema import TableSchema
+from crescando.schema import COLUMNS_MAX, TableSchema
 
 _ACTIONS = "ADD, DROP, ALTER, RENAME or VALIDATE"
 
@@ -60,6 +60,8 @@ class AlterTable(SqlPlan):
         self._using: list[tuple[ColumnName, str]] = []
         self._cascades = False
         self._changes = cursor.listed(lambda: self._action(cursor))
+        if len(self._changes) > COLUMNS_MAX:
+            raise cursor.unsupported(f"ALTER TABLE with more than {COLUMNS_MAX:,} actions", "split it")
         if self._using and any(each.is_word("rename") for each in cursor.tokens):
             raise cursor.unsupported("USING together with RENAME", "send two statements")
 

@@ -27,7 +27,7 @@ from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.constraints import Constraint, ForeignKey, Unique, quoted
 from crescando.errors import CrescandoError, RefusedError, RowsRejectedError
-from crescando.schema import ColumnDef, HashPartition, RangePartition, TableSchema
+from crescando.schema import COLUMNS_MAX, ColumnDef, HashPartition, RangePartition, TableSchema
 
 _MYSQL_OPTIONS = ("engine", "charset", "character set", "row_format", "comment")
 
@@ -99,6 +99,9 @@ class CreateTable(SqlPlan):
             self._bounds.append(float(bound) if isinstance(bound, float) else bound)
 
     def _schema(self, name: str, answer: Answer | None, catalog: Catalog) -> TableSchema:
+        if len(self._columns) > COLUMNS_MAX:
+            # Refuses at once; resolving the names takes quadratic time.
+            TableSchema(name, tuple(each.definition for each in self._columns), "").validate()
         schema = TableSchema(name, (), "")
         for column in self._columns:
             schema = column.added_to(schema)
@@ -131,6 +134,9 @@ class CreateTable(SqlPlan):
         if context.parsed.tree is not None:
             answer = plan_query(context, context.parsed.tree).run(run, params)
         schema = self._schema(name, answer, context.catalog)
+        for key in schema.enforced:
+            if isinstance(key, ForeignKey) and key.table in context.catalog:
+                run.dispatcher.before_ddl(key.table)  # The referenced table gets a new version.
         _resolve_references(run, context.catalog, schema)
         run.check()
         creation = run.dispatcher.backend.create_table(schema)
