@@ -9,6 +9,7 @@ reserved them closes. That succeeds unless another store has advanced the counte
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -76,8 +77,9 @@ class _Reserve:
     version: int = 0
     """The table version for which the values may be issued; 0 once they have expired."""
     session: SequenceRequests | None = None
-    waiting: list[_Want] | None = None
-    """A list while a message about the counter is in flight."""
+    waiting: deque[_Want] = field(default_factory=deque)
+    is_busy: bool = False
+    """Whether a message about the counter is in flight."""
     has_timer: bool = False
     calls: list[int] = field(default_factory=lambda: [0, 0])
     used: list[int] = field(default_factory=lambda: [0, 0])
@@ -107,7 +109,10 @@ class _Reserve:
         end = want.values(self.issued).stop - identity.step
         if (room := want.room(end)) < 0 and want.n:
             return None
-        spare = min(sum(self.used), SPARE_MAX, room // 16) if sum(self.calls) >= CALLS_MIN else 0
+        spare = sum(each.n for each in self.waiting) - want.n
+        if sum(self.calls) + len(self.waiting) > CALLS_MIN:
+            spare += sum(self.used)
+        spare = min(spare, SPARE_MAX, room // 16)
         version = want.schema.version if want.is_exact else 0
         return SetCounter(*self.key, end + max(0, spare) * identity.step, self.expected, version)
 
@@ -134,7 +139,11 @@ class SequenceRequests(CatalogRequests):
     ) -> Promise[range]:
         assert column.identity is not None
         want = _Want(self, schema, column, column.identity, n, beyond, is_exact, Promise())
-        self._serve(want)
+        key, reserves = (schema.id, column.id), self.reserves
+        with reserves.lock:
+            reserve = reserves.by_key.get(key) or reserves.by_key.setdefault(key, _Reserve(key))
+            reserve.waiting.append(want)
+        self._serve(reserve)
         return want.done
 
     def last_values(self) -> Future[dict[tuple[int, int], int]]:
@@ -156,27 +165,33 @@ class SequenceRequests(CatalogRequests):
 
         return then(self.order(SetCounter(table, column, last)), expire)
 
-    def _serve(self, want: _Want) -> None:
-        key = want.schema.id, want.column.id
+    def _serve(self, reserve: _Reserve) -> None:
+        """Issue values to the waiting requests, in order, and extend the reserve when it runs out."""
+        served, want, message = [], None, None
         with self.reserves.lock:
-            reserve = self.reserves.by_key.get(key) or self.reserves.by_key.setdefault(key, _Reserve(key))
-            if reserve.waiting is not None:
-                reserve.waiting.append(want)
-                return
-            if (values := reserve.take(want)) is None:
-                message = reserve.proposal(want)
-                reserve.waiting, reserve.version = [], 0
-        if values is not None:
-            want.done.set_result(values)
-        elif message is None:
-            # The counter may have been restarted since it was last seen.
-            name, kind = f"{want.column.name!r} of table {want.schema.name!r}", want.column.type.value
-            error = StatementError(
-                f"identity column {name} has no more values of type {kind}; widen its type or restart it"
+            waiting = reserve.waiting
+            while waiting and not reserve.is_busy:
+                if (values := reserve.take(waiting[0])) is not None:
+                    served.append((waiting.popleft(), values))
+                else:
+                    want, message = waiting[0], reserve.proposal(waiting[0])
+                    reserve.is_busy, reserve.version = True, 0
+        for each, values in served:
+            each.done.set_result(values)
+        if want is None:
+            return
+        if message is not None:
+            _when_done(
+                partial(want.session.order, message), partial(want.session._on_set, reserve, want, message)
             )
-            self._look_up(reserve, want, error)
-        else:
-            _when_done(partial(self.order, message), partial(self._on_set, reserve, want, message))
+            return
+        name, kind = f"{want.column.name!r} of table {want.schema.name!r}", want.column.type.value
+        error = StatementError(
+            f"identity column {name} has no more values of type {kind}; widen its type or restart it"
+        )
+        want.session._look_up(
+            reserve, want, error
+        )  # The counter may have been restarted since it was last seen.
 
     def _on_set(self, reserve: _Reserve, want: _Want, message: SetCounter, reply: Future[None]) -> None:
         error = reply.exception()
@@ -184,24 +199,22 @@ class SequenceRequests(CatalogRequests):
             self._look_up(reserve, want, error)
             return
         if error is not None:
-            self._resume(reserve, want, error)
+            self._resume(reserve, error)
             return
         with self.reserves.lock:
             reserve.stamp, reserve.last, reserve.session = reserve.stamp + 1, message.last, self
             reserve.version = want.schema.version
-            values = reserve.take(want)
             needs_timer, reserve.has_timer = not reserve.has_timer, True
         if needs_timer:
             self._start_period(reserve)
-        assert values is not None
-        self._resume(reserve, want, values)
+        self._resume(reserve)
 
     def _look_up(self, reserve: _Reserve, want: _Want, error: BaseException) -> None:
         """Fetch the counter and try again if it has changed; otherwise `error` stands."""
 
         def on_config(reply: Future[tuple[int, StoreConfig]]) -> None:
             if (failure := reply.exception()) is not None:
-                self._resume(reserve, want, failure)
+                self._resume(reserve, failure)
                 return
             catalog = reply.result()[1].catalog
             table, counter = catalog.by_id(want.schema.id), find(catalog.counters, *reserve.key)
@@ -212,25 +225,23 @@ class SequenceRequests(CatalogRequests):
                     reserve.stamp, reserve.issued, reserve.last = stamp, last, last
             is_newer = want.is_exact and table is not None and table.version != want.schema.version
             if column is None or column.identity is None or is_newer:
-                self._resume(reserve, want, SchemaChanged(f"table {want.schema.name!r} has changed"))
+                self._resume(reserve, SchemaChanged(f"table {want.schema.name!r} has changed"))
             else:
-                self._resume(reserve, want, None if is_changed else error)
+                self._resume(reserve, None if is_changed else error)
 
         _when_done(self.layout, on_config)
 
-    def _resume(self, reserve: _Reserve, want: _Want | None, outcome: range | BaseException | None) -> None:
-        """End an exchange about a counter, and serve those that waited; without an outcome, `want` too."""
+    def _resume(self, reserve: _Reserve, error: BaseException | None = None) -> None:
+        """End an exchange about a counter; `error` fails the request that caused it."""
         with self.reserves.lock:
-            waiting, reserve.waiting = reserve.waiting or [], None
-        if want is not None:
-            if outcome is None:
-                waiting.insert(0, want)
-            elif isinstance(outcome, range):
-                want.done.set_result(outcome)
-            else:
-                want.done.set_exception(cast("Exception", outcome))
-        for each in waiting:
-            each.session._serve(each)
+            failed = [reserve.waiting.popleft()] if error is not None else []
+            # The others would fail in turn, each in a nested call.
+            while isinstance(error, ClosedError) and reserve.waiting and reserve.waiting[0].session is self:
+                failed.append(reserve.waiting.popleft())
+            reserve.is_busy = False
+        for each in failed:
+            each.done.set_exception(cast("Exception", error))
+        self._serve(reserve)
 
     def _start_period(self, reserve: _Reserve) -> None:
         def end() -> None:
@@ -247,9 +258,9 @@ class SequenceRequests(CatalogRequests):
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:
             reserve.version = 0
-            if reserve.waiting is not None or reserve.issued == reserve.last:
+            if reserve.is_busy or reserve.issued == reserve.last:
                 return
-            reserve.waiting = []
+            reserve.is_busy = True
 
         def on_reply(reply: Future[None]) -> None:
             with self.reserves.lock:
@@ -257,7 +268,7 @@ class SequenceRequests(CatalogRequests):
                     reserve.stamp, reserve.last = reserve.stamp + 1, reserve.issued
                 else:
                     reserve.issued = reserve.last
-            self._resume(reserve, None, None)
+            self._resume(reserve)
 
         _when_done(partial(self.order, SetCounter(*reserve.key, reserve.issued, reserve.expected)), on_reply)
 

@@ -276,6 +276,13 @@ which every process that accepts client messages needs room.
 """
 
 
+class Arbiters(msgspec.Struct, frozen=True, gc=False):
+    """A proposed row that equals another row in one of the unique `keys` is skipped, or `replaces` it."""
+
+    keys: tuple[tuple[str, ...], ...]
+    replaces: bool = False
+
+
 class Request(msgspec.Struct, frozen=True, gc=False):
     """An operation that is ready to be submitted, in one of these forms:
 
@@ -306,6 +313,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """The pin that a read sees instead of the live tables; `isolation` is then ignored."""
     is_atomic: bool = False
     """Whether a write is one statement that must change all its rows or none. The dispatcher ensures that."""
+    arbiters: Arbiters | None = None
+    """Set on an insert statement whose conflicts the client resolves; see `serializable.conflicts`."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

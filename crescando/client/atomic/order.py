@@ -22,7 +22,10 @@ from typing import Any, cast
 
 from crescando.client.atomic.write import WITHOUT_EFFECT, AtomicWrite, is_plain
 from crescando.client.execution.backend import Backend
+from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generation import Generation
+from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
@@ -44,19 +47,38 @@ class _Held:
     promises: Sequence[Any]
 
 
+@dataclass(slots=True)
+class _Generating:
+    """A write that waits for identity values."""
+
+    generation: Generation
+    pending: Pending
+    is_large: bool
+
+
+_Entry = AtomicWrite | _Held | _Generating
+
+
 class SessionOrder:
     """The queue of a session's all-or-nothing writes and of the operations behind them. It is thread-safe."""
 
     def __init__(self, session: Dispatcher) -> None:
         self._session, self._unordered, self._backend = session, session.unordered, session.backend
         self._lock = threading.Lock()
-        self._waiting: deque[AtomicWrite | _Held] = deque()
+        self._waiting: deque[_Entry] = deque()
         self._sent: deque[AtomicWrite] = deque()
         self._is_running = self._is_advancing = self._is_due = False
         self._paused: Promise[None] | None = None
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""
+        generation = Generation(self._backend, request)
+        if awaited := [each for each in generation.promises if not each.done() or each.exception()]:
+            self._enqueue(_Generating(generation, pending, sum(map(rows_of, writes_of(request))) > ROWS_MAX))
+            for each in awaited:
+                each.add_done_callback(self._advance)
+            return
+        request = generation.request()
         if is_plain(self._session, request):
             self._session.backend.submit_batch((request,), (pending,), may_defer=True)
         else:
@@ -115,7 +137,7 @@ class SessionOrder:
 
     # The queue.
 
-    def _enqueue(self, entry: AtomicWrite | _Held) -> None:
+    def _enqueue(self, entry: _Entry) -> None:
         with self._lock:
             self._waiting.append(entry)
             self._session.backend = cast("Backend", self)
@@ -155,6 +177,15 @@ class SessionOrder:
         if not self._waiting:
             return False
         entry = self._waiting[0]
+        if isinstance(entry, _Generating):
+            if not all(each.done() for each in entry.generation.promises):
+                return False
+            if entry.is_large:  # This may be the store's thread, which must not plan so many rows.
+                self._is_running = True
+                self._session.spawn(self._complete_apart(entry), "crescando-write")
+            else:
+                self._complete(entry)
+            return True
         if isinstance(entry, AtomicWrite) and entry.commit is not None:
             self._send(entry, entry.commit)
         elif sent:
@@ -169,6 +200,26 @@ class SessionOrder:
                     fail(each, error)
         self._waiting.popleft()
         return True
+
+    def _complete(self, entry: _Generating) -> None:
+        """Replace the first entry, whose values have arrived, by its write."""
+        pending = entry.pending
+        try:
+            request = entry.generation.request()
+            if is_plain(self._session, request):
+                self._waiting[0] = _Held(
+                    partial(self._backend.submit_batch, (request,), (pending,)), (pending,)
+                )
+            else:
+                self._waiting[0] = AtomicWrite(self._unordered, request, pending)
+        except Exception as error:  # noqa: BLE001  # The waiter receives it.
+            self._waiting[0] = _Held(partial(pending.set_exception, error), (pending,))
+
+    def _complete_apart(self, entry: _Generating) -> Steps[None]:
+        yield from ()
+        self._complete(entry)
+        self._is_running = False
+        self._advance()
 
     def _send(self, write: AtomicWrite, commit: Request) -> None:
         write.sent = sent = Pending()

@@ -20,8 +20,10 @@ from crescando.client.atomic.updates import UpdateGuard
 from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.batches import writes_of
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generation import Generation
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.conflicts import depends_on_rows
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import Mode
@@ -53,7 +55,7 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
     is_atomic = request.is_atomic
     for each in writes_of(request):
         schema = _schema(each)
-        if unwritable(schema) or needs_commit(each.shape, schema):
+        if unwritable(schema) or needs_commit(each.shape, schema) or depends_on_rows(each):
             return False
         is_atomic = is_atomic or schema.is_constrained
     if not is_atomic:
@@ -95,7 +97,11 @@ class AtomicWrite:
         inserts = [each for each in writes if each.shape.columns]
         skips_duplicates = getattr(self._source, "skips_duplicates", False)
         is_insert = not skips_duplicates and all(each.shape.kind is Kind.INSERT for each in writes)
-        if schema.locked_by or any(each.schema != schema for each in writes[1:]):
+        if (
+            schema.locked_by
+            or any(each.schema != schema for each in writes[1:])
+            or any(map(depends_on_rows, writes))
+        ):
             return None
         if len(writes) > 1 and not (is_insert or self._request.is_atomic):
             return None  # In a write batch, a write sees the earlier ones, but a guard does not.
@@ -164,7 +170,8 @@ class AtomicWrite:
         yield (refreshed := self._dispatcher.backend.refresh_catalog())
         catalog = refreshed.result()
         if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
-            self._plan(self._source.rebind(self._inputs, catalog)[0])
+            rebound, _ = self._source.rebind(self._inputs, catalog)
+            self._plan((yield from Generation(self._dispatcher.backend, rebound).steps()))
             return True
         planned = [each.schema for each in self.commit.steps] if self.commit else list(before.values())
         if any(each is not None and catalog.get(each.name) != each for each in planned):

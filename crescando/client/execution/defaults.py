@@ -8,6 +8,7 @@ from functools import lru_cache
 
 import numpy as np
 
+from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
 from crescando.client.data.constant import INTEGER_RANGE
 from crescando.client.data.intake import TypedRows
@@ -25,6 +26,7 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.parser import parse_where
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
@@ -37,9 +39,6 @@ _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 _CLOCKS = ("current_timestamp", "current_date")
 
 _NOW = re.compile(r"(?i)[\s(]*(?:current_timestamp|now\s*\(|datetime\s*\(\s*'now')[\s)]*")
-
-_TRUTH = dict.fromkeys(("1", "t", "true", "y", "yes", "on"), True)
-_TRUTH |= dict.fromkeys(("0", "f", "false", "n", "no", "off"), False)
 
 
 def check_default(column: ColumnDef) -> None:
@@ -130,15 +129,10 @@ def _parsed(default: str, kind: DataType) -> tuple[Expr, Column | None]:
     expression = parse_where(default or "NULL")
     if _reads_clock(expression):
         return expression.cast(kind), None
-    if isinstance(expression, Literal):
-        if kind is DataType.BOOL:
-            expression = Literal(_TRUTH.get(str(expression.value).lower(), expression.value))
-        elif kind is DataType.BYTES and isinstance(expression.value, str):
-            expression = Literal(expression.value.encode())
     try:
         value = _evaluated(expression, kind, None)
     except TypeMismatchError:
-        value = _evaluated(expression.cast(kind), kind, None)  # Schemas often quote numbers.
+        value = _evaluated(expression.cast(kind), kind, None)
     return Literal(python_values(value)[0]), value
 
 
@@ -156,33 +150,37 @@ def _reads_clock(expression: Expr) -> bool:
 
 def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None) -> Column:
     if isinstance(expression, Literal):
-        return column_from_list([expression.value], ColumnDef("default", kind))
+        return column_from_list([coerced(expression.value, kind)], ColumnDef("default", kind))
     computed = RowEvaluator([""], _ONE_ROW, "DEFAULT", {NOW.key: now}).compute(expression)
-    return column_from_list(python_values(computed), ColumnDef("default", kind))
+    return coerced_column(computed, ColumnDef("default", kind))
 
 
-def with_identity(
+def reserve(
     backend: Backend, schema: TableSchema, column: ColumnDef, values: Column, *, is_exact: bool = False
-) -> Steps[Column]:
-    """Return the values of an identity column with a new one for each NULL; the counter passes the others.
-
-    See `Backend.take_values` for `is_exact`.
-    """
+) -> Promise[range]:
+    """Reserve a value for each NULL in an identity column, beyond the others; see `Backend.take_values`."""
     assert column.identity is not None
-    valid = values.valid
-    supplied = values.values if valid is None else values.values[valid]
+    supplied = values.values if values.valid is None else values.values[values.valid]
     beyond = int(supplied.max() if column.identity.step > 0 else supplied.min()) if len(supplied) else None
+    return backend.take_values(schema, column, len(values) - len(supplied), beyond, is_exact=is_exact)
+
+
+def filled(values: Column, new: range) -> Column:
+    """Return a column with the result of `reserve` in place of its NULLs."""
+    if values.valid is None:
+        return values
+    numbers = values.values.copy()
+    if new:
+        numbers[~values.valid] = new.start + np.arange(len(new)) * new.step
+    return Column(values.type, numbers)
+
+
+def with_identity(backend: Backend, schema: TableSchema, column: ColumnDef, values: Column) -> Steps[Column]:
+    """Return an identity column with a new value for each NULL; the counter passes the others."""
     if not len(values):
         return values
-    reserved = backend.take_values(schema, column, len(values) - len(supplied), beyond, is_exact=is_exact)
-    yield reserved
-    new = reserved.result()
-    if valid is None:
-        return values
-    filled = values.values.copy()
-    if new:
-        filled[~valid] = new.start + np.arange(len(new)) * new.step
-    return Column(column.type, filled)
+    yield (reserved := reserve(backend, schema, column, values))
+    return filled(values, reserved.result())
 
 
 def generated_column(backend: Backend, schema: TableSchema, column: ColumnDef, n: int) -> Steps[Column]:

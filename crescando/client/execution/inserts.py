@@ -23,12 +23,10 @@ from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Mask, RowSplit, split_column, take
 from crescando.client.data.constant import INTEGER_RANGE, normalise
 from crescando.client.data.intake import TypedRows, convert_rows
-from crescando.client.execution.backend import Backend
-from crescando.client.execution.defaults import check_not_supplied, with_defaults, with_identity
+from crescando.client.execution.defaults import check_not_supplied, with_defaults
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
-from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.partition import (
     carries_positions,
@@ -219,31 +217,6 @@ def load_requests(
             yield from _split_to_fit(schema, shape, parameters, positions[rows], bytes_max)
 
 
-def with_generated(backend: Backend, request: Request) -> Steps[Request]:
-    """Return a write, of one step, with identity values for its NULLs; the counters pass those it supplies.
-
-    It waits only if the store's reserve does not suffice, and may then raise `SchemaChanged`.
-    """
-    schema, ids = request.schema, request.shape.columns
-    assert schema is not None
-    for column in schema.columns if ids else ():
-        if column.identity is None or column.id not in ids:
-            continue
-        index = ids.index(column.id)
-        given = request.parameters[index]
-        filled = yield from with_identity(backend, schema, column, given, is_exact=True)
-        if filled is given:
-            continue
-        columns, ranges = list(request.parameters), request.ranges
-        columns[index] = filled
-        if column.name == schema.partition_key:
-            positions = ring_positions(schema, filled)
-            columns = list(with_positions(schema, tuple(columns[: len(ids)]), positions))
-            ranges = ranges_of_positions(positions)
-        request = replace(request, parameters=tuple(columns), ranges=ranges)
-    return request
-
-
 def _bind(
     kind: Kind,
     schema: TableSchema,
@@ -255,8 +228,8 @@ def _bind(
     shape = insert_shape(kind, schema, intake.definitions, returning)
     if schema.has_rules:
         shape = replace(shape, names=-1)  # The rows contain the defaults of this version.
-    elif returning or not by_position:
-        shape = with_name_check(shape, schema)
+    else:
+        shape = with_name_check(shape, schema, by_position=by_position and not returning)
     return shape, place_rows(schema, [definition.name for definition in intake.definitions], intake.columns)
 
 

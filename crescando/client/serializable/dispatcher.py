@@ -18,13 +18,15 @@ from typing import Any, TypeVar
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import writes_of
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
+from crescando.client.execution.generation import Generation, identities_of
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.commit import commit, leave_snapshot, validate_read_only
-from crescando.client.serializable.enforcement import Enforcement
+from crescando.client.serializable.conflicts import depends_on_rows, write_resolving
+from crescando.client.serializable.enforcement import Enforcement, Write
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import DEFAULT_MODE, Mode
 from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
@@ -33,7 +35,6 @@ from crescando.client.serializable.reads import ReadSet
 from crescando.client.serializable.savepoints import Savepoints
 from crescando.client.serializable.sender import Sender
 from crescando.engine.statement.shape import Kind
-from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     DeadlineError,
@@ -52,8 +53,6 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 
 V = TypeVar("V")
-
-_Write = Callable[[Sequence[Request], bool], Steps[list[Count]]]
 
 _ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
 
@@ -267,6 +266,7 @@ class TransactionDispatcher(Dispatcher):
             is_recorded, repeats = self._begin_statement(is_write)
             # The lookups of queued statements run ahead, unless the snapshot for them is still to come.
             is_ready = is_recorded and not self.mode.reads_snapshot
+            is_ready = is_ready and not (is_write and _has_identities(parts))
             overlay = self._prefetch(parts) if is_ready else None
             steps = self._statement(self._execute(overlay, parts, sources, inputs, is_recorded), repeats)
             self._queue.append(statement := _QueuedStatement(steps, is_write))
@@ -442,21 +442,51 @@ class TransactionDispatcher(Dispatcher):
             self._check_schema(parts[0][0])
             if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
+            if _has_identities(parts):
+                parts = yield from self._generated(parts)
             overlay = self._prefetch(parts)
-        if parts[0][0].shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
-            return (yield from _run_statement(overlay, parts, source, self._writer(overlay)))
+        first = parts[0][0]
+        if first.arbiters is not None:
+            return (yield from self._run_arbitrated(overlay, parts, source))
+        if first.shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
+            return (yield from _run_statement(overlay, parts, source, self._writer(overlay, parts)))
         return (yield from _run_statement(overlay, parts, source, overlay.write))
 
-    def _writer(self, overlay: Overlay) -> _Write:
+    def _generated(self, parts: list[list[Request]]) -> Steps[list[list[Request]]]:
+        generations = [[Generation(self.backend, each) for each in writes] for writes in parts]
+        yield from (promise for each in chain.from_iterable(generations) for promise in each.promises)
+        return [[each.request() for each in writes] for writes in generations]
+
+    def _run_arbitrated(
+        self, overlay: Overlay, parts: list[list[Request]], source: Rebindable
+    ) -> Steps[list[Any]]:
+        """Run an ON CONFLICT statement, whose reads can disagree after a race.
+
+        That is a conflict, rather than a violation or an update without effect, which no commit would expose.
+        """
+        try:
+            outcomes = yield from _run_statement(overlay, parts, source, self._writer(overlay, parts))
+        except RowsRejectedError:
+            if self._sender.snapshot is None:
+                yield from validate_read_only(self._sender, [overlay])
+            raise
+        if parts[0][0].shape.kind is Kind.UPDATE and not overlay.log and self._sender.snapshot is None:
+            yield from validate_read_only(self._sender, [overlay])
+        return outcomes
+
+    def _writer(self, overlay: Overlay, parts: list[list[Request]]) -> Write:
         """Return the function that executes writes on a table with rules."""
         schema = overlay.layout.schema
         if schema.view:
             raise StatementError(unwritable(schema))
+        write: Write = overlay.write
+        if any(map(depends_on_rows, chain.from_iterable(parts))):
+            write = partial(write_resolving, overlay, self.backend)
         if not schema.is_constrained:
-            return overlay.write
+            return write
         if self._enforcement is None:
             self._enforcement = Enforcement(self._overlay_of, self.catalog, self._refreshed_catalog)
-        return partial(self._enforcement.write, overlay)
+        return partial(self._enforcement.write, overlay, write)
 
     def write_steps(self, writes: list[Request], source: Rebindable) -> Steps[list[WriteOutcome]]:
         """Execute writes on one table as a statement, for a caller that has this transaction to itself.
@@ -594,8 +624,13 @@ class TransactionDispatcher(Dispatcher):
                 handle.cancel()
 
 
+def _has_identities(parts: list[list[Request]]) -> bool:
+    schema = parts[0][0].schema
+    return schema is not None and schema.has_rules and any(map(identities_of, chain.from_iterable(parts)))
+
+
 def _run_statement(
-    overlay: Overlay, parts: list[list[Request]], source: Rebindable, write: _Write
+    overlay: Overlay, parts: list[list[Request]], source: Rebindable, write: Write
 ) -> Steps[list[Any]]:
     outcomes: list[Any] = []
     try:

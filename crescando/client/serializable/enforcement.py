@@ -29,6 +29,9 @@ T = TypeVar("T")
 CASCADE_DEPTH_MAX = 1_000
 """How many levels of referencing rows one statement may delete or change."""
 
+Write = Callable[[Sequence[Request], bool], Steps[list[Count]]]
+"""`Overlay.write`, or a function that builds on it."""
+
 _NetChange = tuple[Values | None, Values | None]
 """A row before and after; None if it did not exist."""
 
@@ -55,14 +58,14 @@ class Enforcement:
         self._marks: dict[Overlay, Mark] = {}
 
     def write(
-        self, overlay: Overlay, requests: Sequence[Request], skips_duplicates: bool
+        self, overlay: Overlay, write: Write, requests: Sequence[Request], skips_duplicates: bool
     ) -> Steps[list[Count]]:
         """Execute the writes of one statement with their cascades; undo everything if that fails."""
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
         if self._catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
-            counts, changes = yield from _collecting(overlay, overlay.write(requests, skips_duplicates))
+            counts, changes = yield from _collecting(overlay, write(requests, skips_duplicates))
             yield from self._verify((yield from self._cascade(overlay, changes)))
         except Exception as error:
             for each, mark in self._marks.items():

@@ -384,6 +384,12 @@ class KeyedOverlay(Overlay):
                     raise ConflictError(CONFLICT_MESSAGE)
         return [(key, self._rows.get(key, found.get(key))) for key in keys]
 
+    def current(self, key: Values) -> Steps[Values | None]:
+        """Return the row with a key that `prefetch` has seen, if it exists."""
+        if key not in self._base:
+            yield from self._look_up(key)
+        return self._rows.get(key, self._base[key])
+
     def _look_up(self, key: Values) -> Steps[None]:
         read = self._lookups[key]
         found = yield from self._finish_lookup(read)

@@ -15,9 +15,8 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table
+from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import (
-    check_nullable,
-    column_from_array,
     column_from_list,
     null_column,
     take,
@@ -25,7 +24,6 @@ from crescando.client.data.columns import (
 from crescando.client.data.constant import AssumedUtc
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
-from crescando.client.execution.arbiters import Arbiters
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.defaults import supplied_error, with_defaults
 from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
@@ -37,10 +35,9 @@ from crescando.client.sql.conflict import ConflictScope, ConflictUpdate, Exclude
 from crescando.client.sql.plans import ParamValues, PlanContext, constant
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.translate import check_args
-from crescando.client.sql.writes import WritePlan, WriteScope, coerced
+from crescando.client.sql.writes import WritePlan, WriteScope
 from crescando.client.write_batch import BATCH_ROWS_MAX
-from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.shape import Kind
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
     NotSupportedError,
@@ -50,8 +47,8 @@ from crescando.errors import (
     TypeMismatchError,
     counted,
 )
-from crescando.protocol.requests import Request
-from crescando.schema import ColumnDef, DataType
+from crescando.protocol.requests import Arbiters, Request
+from crescando.schema import DataType
 from crescando.types import NAMELESS
 
 LEASE_S = 300.0
@@ -64,7 +61,7 @@ _DEFAULT = object()
 class InsertPlan(WritePlan):
     """An INSERT or REPLACE."""
 
-    arbiters: Arbiters | None = None
+    _arbiters: Arbiters | None = None
 
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
@@ -112,7 +109,7 @@ class InsertPlan(WritePlan):
         self._row_plan = None
         omitted = [x for x, index in zip(self._columns, self._indexes, strict=True) if index is None]
         is_filled = self._has_default or any(map(is_generated, omitted))
-        if len(self._rows) == 1 and self._update is None and not is_filled:
+        if len(self._rows) == 1 and self._update is None and self._arbiters is None and not is_filled:
             self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max)
             self._row = [None if index is None else self._rows[0][index] for index in self._indexes]
             keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in self._row]
@@ -147,10 +144,10 @@ class InsertPlan(WritePlan):
             return
         keys = scope.arbiters(clause)
         if keys and keys != (primary,):
-            self.arbiters = Arbiters(keys, replaces=action == "REPLACE")
+            self._arbiters = Arbiters(keys, replaces=action == "REPLACE")
         if action == "REPLACE" and primary:
             self._kind, self._columns = Kind.UPSERT, self.schema.columns
-        self.skips_duplicates = action != "REPLACE" and self.arbiters is None
+        self.skips_duplicates = action != "REPLACE" and self._arbiters is None
         if action != "DO UPDATE":
             return
         if not keys:
@@ -164,10 +161,10 @@ class InsertPlan(WritePlan):
                 del assignments[name]  # The old and the proposed row have the same key.
         if not assignments.keys().isdisjoint(key):
             # The insert must skip a key even though the update has freed it.
-            self.arbiters, self.skips_duplicates = Arbiters(keys), False
+            self._arbiters, self.skips_duplicates = Arbiters(keys), False
         is_copy = all(isinstance(term, Excluded) and term.name == name for name, term in assignments.items())
         is_whole = {*assignments, *key} == {column.name for column in self._columns}
-        if is_copy and is_whole and where is None and self.arbiters is None:
+        if is_copy and is_whole and where is None and self._arbiters is None:
             self._kind = Kind.UPSERT
             return
         unchanged = tuple((name, ColumnName(name)) for name in scope.names if name not in primary)[:1]
@@ -235,6 +232,8 @@ class InsertPlan(WritePlan):
         requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
         if self._update is not None:
             requests = self._update.around(requests, intake, values)
+        if self._arbiters is not None:
+            requests[0] = msgspec.structs.replace(requests[0], arbiters=self._arbiters)
         return requests[0] if len(requests) == 1 else checked_size(combine_writes(requests), self._bytes_max)
 
     def requests(self, params_list: Sequence[Any]) -> list[Request]:
@@ -247,7 +246,7 @@ class InsertPlan(WritePlan):
         parts = load_requests(
             self._kind, self.schema, self._intake(*sets), (), self._bytes_max, by_position=True
         )
-        return [msgspec.structs.replace(each, shape=self._shape) for each in parts]
+        return [msgspec.structs.replace(each, shape=self._shape, arbiters=self._arbiters) for each in parts]
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = None if self._query is None else sets[0][self._query.key]
@@ -266,7 +265,7 @@ class InsertPlan(WritePlan):
                 cells = [_cell(row[index], column.type, values) for values in sets for row in self._rows]
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
-                columns.append(_converted(answer._columns[index], fillable(column, False)))
+                columns.append(coerced_column(answer._columns[index], fillable(column, False)))
             definitions.append(column)
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
             if is_float_key and np.isnan(columns[-1].values).any():
@@ -292,7 +291,7 @@ class InsertPlan(WritePlan):
                 f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
                 f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
             )
-        if self.returning or self._update is not None or self.arbiters is not None:
+        if self.returning or self._update is not None or self._arbiters is not None:
             raise NotSupportedError(
                 f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
                 f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
@@ -303,9 +302,6 @@ class InsertPlan(WritePlan):
         if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
             raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
         return self._load(run, values)
-
-    def _result_form(self) -> object:
-        return super()._result_form(), self.arbiters
 
     def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:
         dispatcher, schema, intake = run.dispatcher, self.schema, self._intake(values)
@@ -355,13 +351,3 @@ def _cell(cell: Any, kind: DataType, values: ParamValues) -> Any:
         )
         cell = AssumedUtc.of(value) if is_instant else value
     return None if cell is _DEFAULT else coerced(cell, kind)
-
-
-def _converted(column: Column, target: ColumnDef) -> Column:
-    """Convert a column of a query's result to the type of a table's column."""
-    kinds = column.type, target.type
-    if column.type is target.type or all(kind.is_timestamp for kind in kinds):
-        return check_nullable(Column(target.type, column.values, column.valid, column.dictionary), target)
-    if all(kind.is_number for kind in kinds) and not column.type.is_decimal:
-        return column_from_array(column.values, target, valid=column.valid, takes_whole_floats=True)
-    return column_from_list([coerced(value, target.type) for value in python_values(column)], target)
