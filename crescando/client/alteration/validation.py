@@ -138,9 +138,10 @@ def _verify_reference(rows: Rows, key: ForeignKey, referenced: Rows | None) -> N
                     if referenced is None
                     else referenced.sorted_hashes(key.references, seed, residue, n_passes)
                 )
-            is_missing = np.searchsorted(present, hashes, "left") == np.searchsorted(present, hashes, "right")
-            if is_missing.any():
-                raise dangling(rows.schema, key, _row(page, int(is_missing.argmax())))
+            wanted = np.sort(hashes)  # Searches in ascending order avoid most cache misses.
+            found = present.take(np.searchsorted(present, wanted), mode="clip") if len(present) else ~wanted
+            if len(missing := wanted[found != wanted]):
+                raise dangling(rows.schema, key, _row(page, int((hashes == missing[0]).argmax())))
 
 
 def _seed(rows: Rows) -> int:
