@@ -67,7 +67,7 @@ def standard_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
 
 def with_names_quoted(sql: str, schema: TableSchema) -> str:
     """Put the exact names of the columns in double quotes, in an expression that is never evaluated."""
-    tokens, parts, copied = _Scanner(sql).tokens, [], 0
+    tokens, parts, copied = _Scanner(sql).tokens, list[str](), 0
     for at, token in enumerate(tokens[:-1]):
         is_other = tokens[at + 1].text == "(" or tokens[at - 1].text.lower() in ("::", "as", "collate")
         if token.kind not in ("word", "quoted") or is_other:
@@ -82,7 +82,7 @@ def with_names_quoted(sql: str, schema: TableSchema) -> str:
 def _array_comparison(tokens: list[Token], at: int) -> list[Token] | None:
     """Return ``IN (a, b)`` if ``= ANY ((ARRAY[a, b])::type[])`` begins here; likewise for ``<> ALL``."""
     words = [each.text.lower() for each in tokens[at : at + 6]]
-    operator = {("=", "any"): "IN", ("<>", "all"): "NOT IN"}.get(tuple(words[:2]))
+    operator = {"= any": "IN", "<> all": "NOT IN"}.get(" ".join(words[:2]))
     if operator is None or words[2:5] not in (["(", "array", "["], ["(", "(", "array"]):
         return None
     opening = at + words.index("array") + 1

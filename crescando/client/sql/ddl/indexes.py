@@ -132,11 +132,9 @@ class RenameIndex(SqlPlan):
 
 def _find(name: ColumnName, tables: list[TableSchema], *, may_be_missing: bool) -> tuple[str, str] | None:
     """Return the exact names of an index's table and of the index."""
-    indexes = [
-        (table.name, each.name)
-        for table in tables
-        for each in (*table.indexes, *(x for x in table.constraints if isinstance(x, Unique) and x.is_index))
-    ]
+    indexes = [(table.name, each.name) for table in tables for each in table.indexes]
+    for table in tables:
+        indexes += [(table.name, x.name) for x in table.constraints if isinstance(x, Unique) and x.is_index]
     exact = resolve(name, [index for _, index in indexes])
     found = [each for each in indexes if each[1] == exact]
     if len(found) > 1:
