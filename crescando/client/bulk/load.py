@@ -341,18 +341,21 @@ class Load:
         try:
             yield from self._run_step("publish", (), staged_at, _NO_SUCH_LOCK)
         except RefusedError as error:
-            if not _needs_lock(error) or self.ticket.table not in tables:
+            if not _needs_lock(error):
                 raise
         else:
             return self._set_outcome(REPEAT)
+        table = tables.get(self.ticket.table)
         try:
+            if table is None or table.id != self.ticket.table_id:
+                raise TableGoneError(f"table {self.ticket.table!r} was renamed")
             yield from Validation(self._dispatcher.unordered, self._plan, tables).steps(evidence)
-        except (ConstraintError, ConflictError):
+        except (ConstraintError, ConflictError, TableGoneError):
             with suppress(OperationError):
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()
             raise
-        return (yield from self._commit_steps(winners, staged_at, tables[self.ticket.table].version))
+        return (yield from self._commit_steps(winners, staged_at, table.version))
 
     def _commit_steps(self, winners: Winners, staged_at: int, lock: int) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""

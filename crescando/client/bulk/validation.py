@@ -72,7 +72,8 @@ class LoadPlan:
             x for x in table.columns if write == "upsert" and not (x.nullable or x.name in known)
         ]
 
-        needed = set(self.preserved).union(*(each.columns for each in (*self.uniques, *self.driver_checks)))
+        needed = set(self.preserved).union(*(each.columns for each in self.uniques))
+        needed = needed.union(*(each.columns for each in self.driver_checks))
         needed = needed.union(*(each.key.references for each in rules.references))
         for key in (*self.foreign_keys, *(x.key for x in rules.references if x.table == table.name)):
             if key.table == table.name:

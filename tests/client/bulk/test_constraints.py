@@ -223,6 +223,14 @@ def test_an_upsert_applies_defaults_only_to_new_rows(store):
     assert rows(store, "child")[0] == (1, None, 3, "x")
 
 
+def test_an_upsert_with_defaults_ends_if_its_table_is_renamed(store):
+    store.sql("CREATE TABLE t (id INT PRIMARY KEY, a INT DEFAULT 1)")
+    begun, receipts = staged(store, "t", {"id": [1]}, write="upsert", columns=["id"])
+    store.sql("ALTER TABLE t RENAME TO u")
+    with pytest.raises(LoadGoneError, match="renamed"):
+        begun.commit(receipts)
+
+
 def test_an_upsert_that_omits_a_not_null_column_is_all_or_nothing(store):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, a INT NOT NULL, b INT CHECK (b > 0))")
     load(store, "t", {"id": [1], "a": [1]})
