@@ -42,8 +42,12 @@ test: $(READY) ## Run what CI runs: lint, docs and a sample of every kind of tes
 	$(MAKE) -j 2 kernels lint docs
 	$(PYTEST)
 
-test-full: ## The same with all seeds and cases
+test-full: ## The same with all seeds and cases, and test-sqlalchemy
 	CRESCANDO_TEST_FULL=1 $(MAKE) test
+	$(MAKE) test-sqlalchemy
+
+test-sqlalchemy: $(READY) ## Run SQLAlchemy's dialect compliance suite
+	$(BIN)/python -m pytest -q tests/dbapi/suite
 
 quick: $(READY) ## Run only the unit tests
 	$(PYTEST) -m "not slow and not simulation and not differential and not spark"

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from sqlalchemy import types
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType
 
 
 class TINYINT(types.Integer):
@@ -56,6 +57,11 @@ class _Time(types.Time):
         return _unless_null(dt.time.fromisoformat)
 
 
+class _Date(types.Date):
+    def bind_processor(self, dialect: Any) -> Any:
+        return lambda value: value.date() if isinstance(value, dt.datetime) else value
+
+
 class _Binary(types.LargeBinary):
     def literal_processor(self, dialect: Any) -> Any:
         return lambda value: f"x'{value.hex()}'"
@@ -68,6 +74,7 @@ class _Numeric(types.Numeric[Any]):
 
 
 IMPLEMENTATIONS: dict[Any, Any] = {
+    types.Date: _Date,
     types.Time: _Time,
     types.LargeBinary: _Binary,
     types.Numeric: _Numeric,
@@ -86,10 +93,22 @@ _REFLECTED: dict[DataType, type[types.TypeEngine[Any]]] = {
     DataType.BYTES: types.BLOB,
     DataType.DATE: types.DATE,
 }
+_STRINGS: dict[str, type[types.String]] = {
+    **dict.fromkeys(("varchar", "character varying", "char varying"), types.VARCHAR),
+    **dict.fromkeys(("char", "character"), types.CHAR),
+    "nvarchar": types.NVARCHAR,
+    "nchar": types.NCHAR,
+    "clob": types.CLOB,
+    "text": types.TEXT,
+}
+_DECLARED = re.compile(r"([a-z ]*)(?:\((\d+)\))?")
 
 
-def reflected(kind: DataType) -> types.TypeEngine[Any]:
+def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
     """Return the SQLAlchemy type of a column."""
+    kind = column.type
+    if kind is DataType.STRING and (declared := _DECLARED.fullmatch(column.declared)):
+        return _STRINGS.get(declared[1], types.TEXT)(int(declared[2]) if declared[2] else None)
     if kind.is_decimal:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:

@@ -1,20 +1,17 @@
-"""Render SQLAlchemy's statements and DDL in the store's SQL, for `dialect`; `sequences` generates keys."""
+"""Render SQLAlchemy's queries and writes in the store's SQL."""
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
 
-import warnings
 from typing import Any
 
 from sqlalchemy import Double, bindparam, cast, exc
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.sql import compiler
 
 from crescando.client.sql.parsing import quote_name
-from crescando.dbapi.errors import UnenforcedConstraintWarning
+from crescando.dbapi.ddl import is_generated_key
 from crescando.dbapi.intervals import IntervalCompiler
-
-OMITTED = "-- omitted: crescando has no indexes or secondary constraints"
-"""The placeholder for a DDL statement that the dialect skips."""
 
 
 class Preparer(compiler.IdentifierPreparer):
@@ -30,16 +27,19 @@ class StatementCompiler(IntervalCompiler):
     key_column: Any = None
     """The autoincrement column of an INSERT."""
     key_parameters: tuple[str, ...] = ()
-    """Its parameter in each row of VALUES. Those that are None at execution receive a generated key."""
+    """Its parameter in each row of VALUES. Those that are None at execution stand for a generated key."""
 
     def visit_insert(self, insert_stmt: Any, *args: Any, **kw: Any) -> Any:
         # With joined inheritance, the ORM compiles one statement for each of several tables.
         table = insert_stmt._annotations.get("_emit_insert_table", insert_stmt.table)
         column = table._autoincrement_column
+        # A statement that is only printed, as in Alembic's offline mode, leaves its keys to the store.
+        is_executed = self.column_keys is not None
         if (
             column is None
+            or not is_executed
             or insert_stmt.select is not None
-            or (column.default and not column.default.is_sequence)
+            or not is_generated_key(column)
         ):
             return super().visit_insert(insert_stmt, *args, **kw)
 
@@ -60,9 +60,34 @@ class StatementCompiler(IntervalCompiler):
         self.key_column, self.key_parameters = column, tuple(name for name in names if name in self.binds)
         return text
 
+    # The ``insert`` constructs of SQLAlchemy's SQLite and PostgreSQL dialects both arrive here.
+    visit_on_conflict_do_nothing = SQLiteCompiler.visit_on_conflict_do_nothing
+    visit_on_conflict_do_update = SQLiteCompiler.visit_on_conflict_do_update
+
+    def _on_conflict_target(self, clause: Any, **kw: Any) -> Any:
+        if (name := getattr(clause, "constraint_target", None)) is not None:
+            return f"ON CONSTRAINT {self.preparer.quote(name)}"
+        return SQLiteCompiler._on_conflict_target(self, clause, **kw)  # type: ignore[arg-type]
+
+    def update_from_clause(
+        self, update_stmt: Any, from_table: Any, extra_froms: Any, *_: Any, **kw: Any
+    ) -> str:
+        return "FROM " + ", ".join(self.process(each, **kw | {"asfrom": True}) for each in extra_froms)
+
+    def delete_extra_from_clause(
+        self, delete_stmt: Any, from_table: Any, extra_froms: Any, *_: Any, **kw: Any
+    ) -> str:
+        return "USING " + ", ".join(self.process(each, **kw | {"asfrom": True}) for each in extra_froms)
+
     def limit_clause(self, select: Any, **kw: Any) -> str:
         clauses = ("LIMIT", select._limit_clause), ("OFFSET", select._offset_clause)
         return "".join(f" {word} {self.process(count, **kw)}" for word, count in clauses if count is not None)
+
+    def fetch_clause(self, select: Any, *args: Any, **kw: Any) -> Any:
+        if any(select._fetch_clause_options.values()):
+            return super().fetch_clause(select, *args, **kw)
+        # Unlike FETCH, LIMIT takes any expression.
+        return f" LIMIT {self.process(select._fetch_clause, **kw)}{self.limit_clause(select, **kw)}"
 
     def for_update_clause(self, select: Any, **kw: Any) -> str:
         # No row is ever locked, so the clause's options mean nothing.
@@ -102,44 +127,3 @@ class StatementCompiler(IntervalCompiler):
         )
 
     visit_json_path_getitem_op_binary = visit_json_getitem_op_binary
-
-
-class SchemaCompiler(compiler.DDLCompiler):
-    """Omits indexes, and with a warning the constraints that the store does not enforce."""
-
-    def visit_foreign_key_constraint(self, constraint: Any, **kw: Any) -> Any:
-        _warn(constraint.table, super().visit_foreign_key_constraint(constraint, **kw))
-
-    def visit_unique_constraint(self, constraint: Any, **kw: Any) -> Any:
-        _warn_unique(constraint)
-
-    def visit_check_constraint(self, constraint: Any, **kw: Any) -> Any:
-        _warn(constraint.table, super().visit_check_constraint(constraint, **kw))
-
-    def visit_column_check_constraint(self, constraint: Any, **kw: Any) -> str:
-        _warn(constraint.parent.table, super().visit_column_check_constraint(constraint, **kw))
-        return ""
-
-    def visit_add_constraint(self, create: Any, **kw: Any) -> Any:
-        return super().visit_add_constraint(create, **kw) if self.process(create.element) else OMITTED
-
-    def visit_create_index(self, create: Any, *args: Any, **kw: Any) -> str:
-        if create.element.unique:
-            _warn_unique(create.element)
-        return OMITTED
-
-    def visit_drop_index(self, drop: Any, **kw: Any) -> str:
-        return OMITTED
-
-
-def _warn_unique(element: Any) -> None:
-    _warn(element.table, f"UNIQUE ({', '.join(column.name for column in element.columns)})")
-
-
-def _warn(table: Any, constraint: str) -> None:
-    warnings.warn(
-        f"table {table.name!r}: {constraint} is omitted, because crescando enforces only primary keys and "
-        "NOT NULL; check it in the transactions that write the table",
-        UnenforcedConstraintWarning,
-        stacklevel=2,
-    )

@@ -100,6 +100,7 @@ class Connection:
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
         self._mode = DEFAULT_MODE
+        self._level: str | None = None
         self._is_closed = False
         self._pid = os.getpid()
         if shared is not None:
@@ -130,11 +131,13 @@ class Connection:
     @property
     def isolation_level(self) -> str | None:
         """The level of later transactions, such as ``"READ COMMITTED"``; None for the store's default."""
-        return self._mode.level and self._mode.level.upper()
+        return self._level
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
         self._set_mode(level, self._mode.is_read_only)
+        # As in PostgreSQL, READ UNCOMMITTED keeps its name although it runs as READ COMMITTED.
+        self._level = level.upper().replace("_", " ") if level else None
 
     @property
     def read_only(self) -> bool:

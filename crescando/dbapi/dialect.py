@@ -1,22 +1,21 @@
-"""The SQLAlchemy dialect: URLs, connections, generated keys and reflection."""
+"""The SQLAlchemy dialect: URLs, connections and execution."""
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from importlib import import_module
 from numbers import Integral
 from typing import Any
 
-from sqlalchemy import URL, Engine, event, exc
+from sqlalchemy import URL, CheckConstraint, Engine, ForeignKeyConstraint, Index, UniqueConstraint, event, exc
 from sqlalchemy.engine import default
 from sqlalchemy.util import asbool
 
 from crescando import __version__, dbapi
-from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.dbapi import column_types, compiler, sequences, stores
+from crescando.dbapi import column_types, compiler, ddl, reflection, sequences, stores
 from crescando.dbapi.errors import translated
-from crescando.errors import UnknownTableError
-from crescando.schema import TableSchema
 
 _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
@@ -24,44 +23,73 @@ _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
 }
 
 
+class _Name:
+    """The dialect's name. Reading it registers the Alembic support, if Alembic has been imported.
+
+    Alembic looks its support up by this name, and may be imported after the engine has connected.
+    """
+
+    def __get__(self, *_: object) -> str:
+        if "alembic.runtime.migration" in sys.modules:
+            import_module("crescando.dbapi.migrations")
+        return "crescando"
+
+
 class _ExecutionContext(default.DefaultExecutionContext):
+    overrides_identity = False
+    """Whether the statement supplies reserved keys to a ``GENERATED ALWAYS`` column."""
+
     def create_cursor(self) -> Any:
         # The only hook that runs after the parameters are collected and before they are converted.
         if isinstance(self.compiled, compiler.StatementCompiler) and self.compiled.key_parameters:
             self._generate_keys(self.compiled.key_column, self.compiled.key_parameters)
         return super().create_cursor()
 
+    def pre_exec(self) -> None:
+        if self.overrides_identity:
+            self.statement = self.statement.replace(") VALUES (", ") OVERRIDING SYSTEM VALUE VALUES (", 1)
+
     def _generate_keys(self, column: Any, names: tuple[str, ...]) -> None:
-        driver, table = _driver(self.root_connection), column.table.name
         cells = [(row, name) for row in self.compiled_parameters for name in names]
-        if missing := [(row, name) for row, name in cells if row[name] is None]:
+        driver = reflection.driver_of(self.root_connection)
+        missing = [(row, name) for row, name in cells if row[name] is None]
+        # Without RETURNING, SQLAlchemy can learn a key only from the parameters.
+        if missing and not (column.table.implicit_returning and sequences.fills_null(driver, column)):
             given = max((int(row[name]) for row, name in cells if isinstance(row[name], Integral)), default=0)
             with translated():
-                schema = _find(driver, table)
-                keys = sequences.allocate(driver, schema, column.name, len(missing), given)
+                table, stored = sequences.find_column(driver, column.table.name, column.name)
+                keys = sequences.allocate(driver, table, stored.name, len(missing), given)
+            is_always = stored.identity is not None and stored.identity.is_always
+            self.overrides_identity = is_always and len(missing) == len(cells)
             for (row, name), key in zip(missing, keys, strict=True):
                 row[name] = key
 
 
-class CrescandoDialect(default.DefaultDialect):
+class CrescandoDialect(reflection.ReflectingDialect):
     """The dialect for ``crescando://`` URLs."""
 
-    name = "crescando"
+    name: Any = _Name()
     driver = "dbapi"
     # With ?, the store cannot see that an expression with a parameter recurs in GROUP BY or ORDER BY.
     default_paramstyle = "numeric_dollar"
 
     statement_compiler = compiler.StatementCompiler
-    ddl_compiler = compiler.SchemaCompiler
+    ddl_compiler = ddl.SchemaCompiler
     preparer = compiler.Preparer
     type_compiler_cls = column_types.TypeCompiler
     colspecs = column_types.IMPLEMENTATIONS
     execution_ctx_cls = _ExecutionContext
 
+    enforces_constraints = False
+    construct_arguments = tuple(
+        (kind, {"enforced": None})
+        for kind in (CheckConstraint, ForeignKeyConstraint, Index, UniqueConstraint)
+    )
+
     supports_statement_cache = True
     supports_alter = False
     supports_schemas = False
-    supports_views = False
+    supports_identity_columns = True
     supports_native_boolean = True
     supports_native_decimal = True
     supports_default_values = True
@@ -69,6 +97,7 @@ class CrescandoDialect(default.DefaultDialect):
     supports_multivalues_insert = True
     returns_native_bytes = True
     postfetch_lastrowid = False
+    insert_null_pk_still_autoincrements = True
     insert_returning = update_returning = delete_returning = True
     insert_executemany_returning = insert_executemany_returning_sort_by_parameter_order = True
 
@@ -82,6 +111,16 @@ class CrescandoDialect(default.DefaultDialect):
 
     # Connections.
     @classmethod
+    def get_dialect_cls(cls, url: URL) -> type[CrescandoDialect]:
+        # Alembic's offline mode reads the URL only here.
+        values = url.normalized_query.get("constraints", ("record",))
+        if values not in (("enforce",), ("record",)):
+            raise exc.ArgumentError(
+                f"the URL option constraints takes enforce or record, not {', '.join(values)}"
+            )
+        return EnforcingDialect if values == ("enforce",) else cls
+
+    @classmethod
     def import_dbapi(cls) -> Any:
         return dbapi
 
@@ -91,6 +130,7 @@ class CrescandoDialect(default.DefaultDialect):
                 "crescando authenticates by certificate; use ?tls=PATH&client=NAME in the URL"
             )
         query = dict(url.normalized_query)
+        query.pop("constraints", None)
         hosts = list(query.pop("host", ()))
         if url.host or url.port:
             hosts.insert(0, str(URL.create("x", host=url.host or "", port=url.port)).removeprefix("x://"))
@@ -142,11 +182,13 @@ class CrescandoDialect(default.DefaultDialect):
 
     # Statements and transactions.
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        if statement != compiler.OMITTED:
+        if context is not None and context.isddl:
+            context.compiled.run(cursor, statement)
+        else:
             cursor.execute(statement, parameters)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
-        self.do_execute(cursor, statement, ())
+        self.do_execute(cursor, statement, (), context)
 
     def get_isolation_level_values(self, dbapi_conn: Any) -> Any:
         return ("SERIALIZABLE", "REPEATABLE READ", "READ COMMITTED", "READ UNCOMMITTED", "AUTOCOMMIT")
@@ -171,44 +213,14 @@ class CrescandoDialect(default.DefaultDialect):
     def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
         return bool(dbapi_conn.autocommit)
 
-    # Reflection.
-    def get_table_names(self, connection: Any, schema: str | None = None, **kw: Any) -> list[str]:
-        driver = _driver(connection)
-        with translated():
-            names = () if schema else driver.store.tables(timeout_s=driver.timeout_s)
-        return [name for name in names if name != sequences.TABLE]
 
-    def has_table(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> bool:
-        try:
-            _reflect(connection, table_name, schema)
-        except exc.NoSuchTableError:
-            return False
-        return True
+class EnforcingDialect(CrescandoDialect):
+    """The dialect for URLs with ``constraints=enforce``."""
 
-    def get_columns(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> Any:
-        return [
-            {"name": x.name, "type": column_types.reflected(x.type), "nullable": x.nullable, "default": None}
-            for x in _reflect(connection, table_name, schema).columns
-        ]
-
-    def get_pk_constraint(
-        self, connection: Any, table_name: str, schema: str | None = None, **kw: Any
-    ) -> Any:
-        return {
-            "name": None,
-            "constrained_columns": list(_reflect(connection, table_name, schema).primary_key),
-        }
-
-    def get_indexes(self, connection: Any, table_name: str, schema: str | None = None, **kw: Any) -> Any:
-        _reflect(connection, table_name, schema)
-        return []
-
-    def get_view_names(self, connection: Any, schema: str | None = None, **kw: Any) -> list[str]:
-        return []
-
-    get_foreign_keys = get_unique_constraints = get_check_constraints = get_indexes
-    get_schema_names = get_sequence_names = get_materialized_view_names = get_view_names
-    get_temp_table_names = get_temp_view_names = get_view_names
+    enforces_constraints = True
+    # ``drop_all`` must drop the foreign keys of a cycle before their tables.
+    supports_alter = True
+    supports_statement_cache = True
 
 
 def _close_keepers(engine: Any) -> None:
@@ -220,28 +232,3 @@ def _replace_if_closed(dbapi_connection: Any, record: Any, proxy: Any) -> None:
     """Make the pool replace a connection that a fork inherited, also without ``pool_pre_ping``."""
     if dbapi_connection.closed:
         raise exc.DisconnectionError("the connection is closed or belongs to the parent process")
-
-
-def _driver(connection: Any) -> dbapi.Connection:
-    driver: dbapi.Connection = connection.connection.dbapi_connection
-    return driver
-
-
-def _find(driver: dbapi.Connection, name: str) -> TableSchema:
-    """Return a table's current schema. A lower-case name is sent unquoted, so it matches in any case."""
-    is_exact = name != name.lower() or getattr(name, "quote", False)
-    names = driver.store.tables(timeout_s=driver.timeout_s)
-    found = resolve((ColumnName if is_exact else Identifier)(str(name)), names)
-    if found not in names:
-        raise UnknownTableError(name, names)
-    return driver.store.table(found).schema
-
-
-def _reflect(connection: Any, name: str, schema: str | None) -> TableSchema:
-    if schema:
-        raise exc.NoSuchTableError(f"{schema}.{name}")
-    with translated():
-        try:
-            return _find(_driver(connection), name)
-        except UnknownTableError:
-            raise exc.NoSuchTableError(name) from None

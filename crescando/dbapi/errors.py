@@ -18,7 +18,7 @@ class Warning(UserWarning):
 
 
 class UnenforcedConstraintWarning(Warning):
-    """The SQLAlchemy dialect omitted a constraint that the store cannot enforce."""
+    """The SQLAlchemy dialect left a constraint unenforced, because the URL lacks ``constraints=enforce``."""
 
 
 class Error(errors.CrescandoError):
@@ -49,7 +49,7 @@ class ConflictError(OperationalError, errors.ConflictError):
 
 
 class IntegrityError(DatabaseError):
-    """A write violates a primary key or NOT NULL constraint."""
+    """A write violates a constraint, or existing rows violate a new one."""
 
 
 class InternalError(DatabaseError):
@@ -73,7 +73,7 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return OperationalError
         case errors.ClosedError():
             return InterfaceError
-        case errors.LoadConflictError():
+        case errors.LoadConflictError() | errors.ConstraintError():
             return IntegrityError
         case errors.RowsRejectedError():
             return IntegrityError if error.cause in _VIOLATIONS else DataError

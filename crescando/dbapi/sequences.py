@@ -1,20 +1,25 @@
-"""Integer keys for SQLAlchemy's autoincrement columns, from one counter row per table.
+"""Keys for SQLAlchemy's autoincrement columns.
 
-Counters advance outside the caller's transaction; inside it, all concurrent inserts would conflict.
+They come from the column's identity. A column without one, as in tables that earlier releases created, uses
+a counter row in `TABLE`. Adding an identity on first use would abort the open transactions on the table.
+Both kinds of counter advance outside the caller's transaction; inside it, concurrent inserts would conflict.
 """
 
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
-from crescando.client.expressions.expression import Identifier, resolve
+from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.client.serializable.overlay import KeylessOverlay
 from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.connection import Connection
-from crescando.errors import UnknownTableError
-from crescando.schema import TableSchema
+from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, stored_name
+from crescando.errors import ConflictError, UnknownTableError
+from crescando.protocol.requests import SchemaChanged
+from crescando.schema import ColumnDef, TableSchema
 
-TABLE = "crescando_sequences"
+TABLE = COUNTER_TABLE
 
 _CREATE = f"CREATE TABLE IF NOT EXISTS {TABLE} (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)"
 _ADVANCE = (
@@ -23,8 +28,43 @@ _ADVANCE = (
 )
 
 
+def fills_null(connection: Connection, column: Any) -> bool:
+    """Return whether the cached catalog shows that the store replaces NULL in a SQLAlchemy column."""
+    schema = connection.store._dispatcher.backend.catalog().get(column.table.name)
+    columns = () if schema is None else schema.columns
+    return any(each.identity and not each.identity.is_always and each.name == column.name for each in columns)
+
+
+def find_column(connection: Connection, table: str, column: str) -> tuple[TableSchema, ColumnDef]:
+    """Return the current definitions of a table and a column, by the names that SQLAlchemy has for them."""
+    catalog = current_catalog(connection)
+    if (schema := catalog.get(stored_name(table, tuple(catalog)))) is None:
+        raise UnknownTableError(table, tuple(catalog))
+    return schema, schema.column(stored_name(column, schema.column_names))
+
+
 def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int) -> range:
-    """Reserve keys greater than `above`, any key visible to the connection and any key reserved earlier."""
+    """Reserve keys that follow `above`, any key visible to the connection and any key reserved earlier."""
+    stored = schema.column(column)
+    if stored.identity is None:
+        return _from_counter_table(connection, schema, column, n_keys, above)
+    dispatcher = connection.store._dispatcher
+    beyond = above if above > 0 and stored.identity.step > 0 else None
+
+    def steps() -> Steps[range]:
+        yield (reserved := dispatcher.backend.take_values(schema, stored, n_keys, beyond, is_exact=False))
+        return reserved.result()
+
+    timeout_s = checked_timeout(connection.timeout_s, dispatcher.timeout_s)
+    try:
+        return wait(steps(), timeout_s, what=f"the reservation of keys for table {schema.name!r}")
+    except SchemaChanged:
+        raise ConflictError(f"table {schema.name!r} was altered or dropped") from None
+
+
+def _from_counter_table(
+    connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int
+) -> range:
     sql = partial(connection.store.sql, timeout_s=connection.timeout_s)
     [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
     floor = max(largest or 0, above, _largest_uncommitted(connection, schema, column))
@@ -47,7 +87,6 @@ def _largest_uncommitted(connection: Connection, schema: TableSchema, column: st
     overlay = None if transaction is None else transaction._dispatcher._overlays.get(schema.name)
     if overlay is None:
         return 0
-    names = [each.name for each in overlay.layout.schema.columns]
-    index = names.index(resolve(Identifier(column), names))
+    index = overlay.layout.schema.column_names.index(column)
     rows = overlay._local_rows() if isinstance(overlay, KeylessOverlay) else overlay._rows.items()
     return max((row[index] or 0 for _, row in rows if row is not None), default=0)

@@ -1,6 +1,9 @@
 import pytest
 
 import crescando
+from crescando.constraints import quoted
+
+collect_ignore = ["suite"]
 
 
 @pytest.fixture(scope="module")
@@ -12,5 +15,5 @@ def shared_store():
 @pytest.fixture
 def store(shared_store):
     yield shared_store
-    for name in shared_store.tables():
-        shared_store.drop_table(name)
+    if names := shared_store.tables():
+        shared_store.sql(f"DROP TABLE {', '.join(map(quoted, names))} CASCADE")

@@ -1,0 +1,151 @@
+"""Alembic's operations for the dialect. Importing this module registers them."""
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from alembic.ddl import base
+from alembic.ddl.impl import ComparisonResult, DefaultImpl
+from sqlalchemy import Identity, TextClause, exc, schema
+from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.sql.type_api import to_instance
+
+from crescando.client.sql.tokens import Scanner
+from crescando.dbapi import column_types
+from crescando.dbapi.errors import translated
+
+
+class CrescandoImpl(DefaultImpl):
+    """Runs migrations, committing the open transaction around each DDL statement.
+
+    DDL is not transactional, and a transaction cannot write a table and then alter it.
+    """
+
+    __dialect__ = "crescando"
+    transactional_ddl = False
+    type_synonyms = (*DefaultImpl.type_synonyms, {"TEXT", "CLOB", "UUID"}, {"BLOB", "BINARY", "VARBINARY"})
+
+    def _exec(self, construct: Any, *args: Any, **kw: Any) -> Any:
+        if self.as_sql:
+            return super()._exec(construct, *args, **kw)
+        is_ddl = _is_ddl(construct)
+        if is_ddl:
+            self._commit()
+        result = super()._exec(construct, *args, **kw)
+        # A later failure must not roll back the version number of a revision whose DDL remains.
+        table = getattr(getattr(construct, "table", None), "name", None)
+        if is_ddl or table == self.context_opts.get("version_table", "alembic_version"):
+            self._commit()
+        return result
+
+    def _commit(self) -> None:
+        # SQLAlchemy's transaction stays open, because env.py owns it.
+        assert self.connection is not None
+        self.connection.exec_driver_sql("COMMIT")
+
+    def alter_column(self, table_name: str, column_name: str, **kw: Any) -> None:
+        # Autogenerate passes these for every key column, and only MySQL uses them.
+        kw["autoincrement"] = kw["existing_autoincrement"] = None
+        using = kw.pop("crescando_using", None) or kw.pop("postgresql_using", None)
+        if (kind := kw.pop("type_", None)) is not None:
+            # The old default need not fit the new type, nor the new default the old type.
+            names = table_name, column_name
+            default = kw.get("server_default", False)
+            if default is not False and not isinstance(default, Identity):
+                self._exec(base.ColumnDefault(*names, None, schema=kw.get("schema")))
+            self._exec(_ColumnType(*names, kind, using, kw.get("schema")))
+        super().alter_column(table_name, column_name, **kw)
+
+    # Autogenerate.
+    def compare_server_default(
+        self,
+        inspector_column: Any,
+        metadata_column: Any,
+        rendered_metadata_default: Any,
+        rendered_inspector_default: Any,
+    ) -> bool:
+        declared = self.dialect.ddl_compiler(self.dialect, None).get_column_default_string(metadata_column)  # type: ignore[arg-type]
+        if declared == rendered_inspector_default:
+            return False
+        # The store normalizes the spelling. The current time has one value throughout a statement.
+        kind = self.dialect.type_compiler_instance.process(inspector_column.type)
+        first, second = (f"CAST({x or 'NULL'} AS {kind})" for x in (declared, rendered_inspector_default))
+        assert self.connection is not None
+        try:
+            return bool(self.connection.exec_driver_sql(f"SELECT {first} IS DISTINCT FROM {second}").scalar())
+        except (exc.DataError, exc.ProgrammingError, exc.NotSupportedError):
+            return True
+
+    def _compare_identity_default(self, metadata_identity: Any, inspector_identity: Any) -> Any:
+        # An autoincrement key is stored with the default identity, which its model need not declare.
+        if metadata_identity is None and _options(inspector_identity) == _options(Identity()):
+            return set(), set(), False
+        if metadata_identity is None or inspector_identity is None:
+            return {"identity"}, set(), True
+        is_different = _options(metadata_identity) != _options(inspector_identity)
+        return {"options"} if is_different else set(), set(), is_different
+
+    def compare_indexes(self, metadata_index: Any, reflected_index: Any) -> ComparisonResult:
+        # Alembic's own comparison cannot handle expressions.
+        declared, stored = map(self._signature, (metadata_index, reflected_index))
+        return (
+            ComparisonResult.Equal()
+            if declared == stored
+            else ComparisonResult.Different(f"{stored} to {declared}")
+        )
+
+    def _signature(self, index: Any) -> tuple[bool, list[str]]:
+        keys = (self.render_ddl_sql_expr(each).lower() for each in index.expressions)
+        # A unique index is a constraint, which records no sort order.
+        ignored = r'"| (asc|desc|nulls first|nulls last)\b' if index.unique else r' asc\b|[\s"()]'
+        return bool(index.unique), [re.sub(ignored, "", each) for each in keys]
+
+    def render_type(self, type_obj: Any, autogen_context: Any) -> Any:
+        if not isinstance(type_obj, column_types.TINYINT):
+            return False
+        autogen_context.imports.add(f"from {column_types.__name__} import TINYINT")
+        return "TINYINT()"
+
+
+class _ColumnType(base.AlterColumn):
+    def __init__(self, table: str, column: str, kind: Any, using: str | None, schema: str | None) -> None:
+        super().__init__(table, column, schema=schema)
+        self.kind, self.using = to_instance(kind), using
+
+
+def _alter_column(element: Any, compiler: Any) -> str:
+    table = base.alter_table(compiler, element.table_name, element.schema)
+    return f"{table} {base.alter_column(compiler, element.column_name)}"
+
+
+@compiles(_ColumnType, "crescando")
+def _visit_type(element: _ColumnType, compiler: Any, **kw: Any) -> str:
+    using = f" USING {element.using}" if element.using else ""
+    return f"{_alter_column(element, compiler)} TYPE {base.format_type(compiler, element.kind)}{using}"
+
+
+@compiles(base.IdentityColumnDefault, "crescando")
+def _visit_identity(element: Any, compiler: Any, **kw: Any) -> str:
+    prefix = _alter_column(element, compiler)
+    if element.default is None:
+        return f"{prefix} DROP IDENTITY"
+    if not element.existing_server_default:
+        return f"{prefix} ADD {compiler.process(element.default)}"
+    is_always, start, step = _options(element.default)
+    kind = "ALWAYS" if is_always else "BY DEFAULT"
+    return f"{prefix} SET GENERATED {kind} SET START WITH {start} SET INCREMENT BY {step}"
+
+
+def _options(identity: Any) -> tuple[bool, int, int]:
+    """Return the options of an identity that the store records."""
+    step = identity.increment or 1
+    return bool(identity.always), (1 if step > 0 else -1) if identity.start is None else identity.start, step
+
+
+def _is_ddl(construct: object) -> bool:
+    if not isinstance(construct, str | TextClause):
+        return isinstance(construct, schema.ExecutableDDLElement)
+    with translated():
+        return Scanner(str(construct)).tokens[0].is_word("create", "alter", "drop", "truncate")

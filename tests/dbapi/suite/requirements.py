@@ -1,0 +1,41 @@
+"""The features that the suite tests. docs/guides/dbapi.md lists those that are switched off."""
+
+from sqlalchemy.testing import exclusions
+from sqlalchemy.testing.requirements import SuiteRequirements
+
+SUPPORTED = """
+    create_table_as table_ddl_if_exists index_ddl_if_exists unicode_ddl percent_schema_names
+    views create_or_replace_view server_defaults expression_server_defaults deferrable_fks
+    identity_columns
+    reflects_pk_names check_constraint_reflection inline_check_constraint_reflection
+    foreign_key_constraint_name_reflection foreign_key_constraint_option_reflection_ondelete
+    foreign_key_constraint_option_reflection_onupdate fk_constraint_option_reflection_ondelete_restrict
+    fk_constraint_option_reflection_ondelete_noaction fk_constraint_option_reflection_onupdate_restrict
+    indexes_check_column_order indexes_with_expressions reflect_indexes_with_expressions
+    table_value_constructor boolean_col_expressions nullsordering intersect except_ tuple_in
+    window_functions window_range window_range_numeric aggregate_order_by
+    ctes ctes_with_update_delete ctes_with_values ctes_on_dml update_from delete_from
+    order_by_label_with_expression mod_operator_as_percent_sign
+    fetch_first fetch_no_order_by fetch_expression fetch_offset_with_options
+    autocommit skip_autocommit_rollback isolation_level savepoints
+    nvarchar_types json_type datetime_interval datetime_literals datetime_timezone timestamp_microseconds
+    datetime_historic datetime_timezone_historic date_historic infinity_floats
+    float_or_double_precision_behaves_generically precision_numerics_enotation_small
+    precision_numerics_retains_significant_digits
+"""
+"""Features that SQLAlchemy tests only on request."""
+
+MISSING = """
+    temporary_tables temp_table_reflection precision_numerics_enotation_large
+"""
+"""Features that SQLAlchemy tests by default, and the store lacks."""
+
+
+class Requirements(SuiteRequirements):
+    pass
+
+
+for names, rule in ((SUPPORTED, exclusions.open), (MISSING, exclusions.closed)):
+    for name in names.split():
+        assert hasattr(SuiteRequirements, name), name
+        setattr(Requirements, name, property(lambda _, rule=rule: rule()))

@@ -1,0 +1,50 @@
+"""SQLAlchemy's dialect compliance suite, run by `make test-sqlalchemy`.
+
+The classes below adapt the tests whose assumptions no requirement covers.
+"""
+
+import pytest
+from sqlalchemy import event
+from sqlalchemy.testing import eq_, suite
+from sqlalchemy.testing.suite import *  # noqa: F403
+
+
+class JSONTest(suite.JSONTest):
+    @pytest.mark.skip(reason="JSON values cannot be indexed")
+    def test_index_cross_casts(self):
+        pass
+
+    test_index_distinct_per_statement = test_index_cross_casts
+
+
+class TrueDivTest(suite.TrueDivTest):
+    @pytest.fixture(autouse=True)
+    def _skip_wide_decimals(self, request):
+        if "numeric_tiny_divisor" in request.node.name or "numeric_38_digit" in request.node.name:
+            pytest.skip("a decimal has at most 18 digits")
+
+
+class WindowFunctionTest(suite.WindowFunctionTest):
+    @pytest.fixture(autouse=True)
+    def _compare_in_any_order(self, request, monkeypatch):
+        # These queries have no ORDER BY.
+        if request.node.name in ("test_window_range", "test_window_range_numeric"):
+            monkeypatch.setattr(suite.test_select, "eq_", lambda rows, expected: eq_(sorted(rows), expected))
+
+
+class TableViaSelectTest(suite.TableViaSelectTest):
+    @pytest.fixture(autouse=True)
+    def _commit_before_drop(self, connection):
+        # A transaction cannot drop a table that it has written.
+        @event.listens_for(connection, "before_cursor_execute")
+        def commit(connection, cursor, statement, *_):
+            if statement.lstrip().startswith("DROP"):
+                cursor.connection.commit()
+
+
+class ComponentReflectionTestExtra(suite.ComponentReflectionTestExtra):
+    @pytest.fixture(autouse=True)
+    def _skip_other_schemas(self, request):
+        # This fixture does not consult the requirement `schemas`.
+        if "use_schema_fixture" in request.fixturenames and request.getfixturevalue("use_schema_fixture"):
+            pytest.skip("there is one schema")
