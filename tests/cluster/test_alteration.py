@@ -1,5 +1,7 @@
 """Constraints on filled tables, rewrites, renames, TRUNCATE and the locks behind them."""
 
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -395,3 +397,30 @@ def test_only_the_owner_changes_a_locked_table_until_it_is_gone():
     copying = held.after(copy, owner)
     assert copying.among({owner}) is copying
     assert copying.among({other}).tables == (replace(before.table("t"), version=3),)
+
+
+CRASH = """
+import os, sys
+import crescando
+from crescando.client.alteration.attempts import SchemaChange
+
+store = crescando.open(sys.argv[1], storages=2, replication=2)
+store.sql("CREATE TABLE a (id SERIAL, v INTEGER)")
+store.sql("INSERT INTO a (v) VALUES (0)")
+store.sql("TRUNCATE a")
+store.sql("INSERT INTO a (v) VALUES (5)")
+store.sql("ALTER TABLE a ADD PRIMARY KEY (id), ADD k INTEGER NOT NULL DEFAULT 7")
+store.sql("ALTER TABLE a RENAME TO b")
+SchemaChange.commit = lambda *_: os._exit(3)
+store.sql("ALTER TABLE b ALTER v TYPE TEXT")
+"""
+
+
+@full_only
+def test_recovery_keeps_finished_rewrites_and_discards_an_unfinished_one(tmp_path):
+    assert subprocess.run([sys.executable, "-c", CRASH, tmp_path], timeout=120, check=False).returncode == 3
+    with crescando.open(tmp_path, storages=2, replication=2) as store:
+        assert (list(catalog(store)), rows(store.table("b"))) == (["b"], [(2, 5, 7)])
+        store.sql("ALTER TABLE b ALTER v TYPE TEXT")
+        store.sql("INSERT INTO b (v) VALUES ('x')")
+        assert rows(store.table("b")) == [(2, "5", 7), (3, "x", 7)]
