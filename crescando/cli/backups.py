@@ -16,6 +16,7 @@ from typing import Any
 
 import crescando
 from crescando.cli.clusters import ADMIN, add_cluster_options, connected, find_file, url_of
+from crescando.cli.output import printable
 from crescando.errors import SpecError
 
 
@@ -73,7 +74,7 @@ def _recover(args: argparse.Namespace) -> int:
 
 def _print_rows(rows: dict[str, int]) -> None:
     for table, n_rows in rows.items():
-        print(f"{table}: {n_rows:,} {'row' if n_rows == 1 else 'rows'}")
+        print(f"{printable(table)}: {n_rows:,} {'row' if n_rows == 1 else 'rows'}")
 
 
 def _run(args: argparse.Namespace) -> int:

@@ -9,7 +9,7 @@ from crescando.administration.plans import describe
 from crescando.administration.status import changes_of
 from crescando.nodes.monitor.health import Health, NodeHealth
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.store import StoreConfig
+from crescando.routing.store import StoreConfig, user_tables
 from crescando.types import RING_MAX
 
 _COUNTERS = ("operations", "cycles", "cycle_us", "commits", "aborts")
@@ -44,7 +44,7 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
         "totals": _figures(values),
         "ring": [{"at": at / RING_MAX, "name": process.node} for at, process in ring],
         "ranges": None if config is None else list(_ranges(health, config)),
-        "tables": None if config is None else [table.name for table in config.tables],
+        "tables": None if config is None else [table.name for table in user_tables(config)],
         "moves": None if config is None else list(_moves(config)),
     }
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from crescando.routing.batch import Message
 from crescando.routing.control import Leave, decode_control
 from crescando.routing.events import Available, EventBody, Failed, Joined, Left, TableChanged, Unavailable
-from crescando.routing.store import StoreConfig
+from crescando.routing.store import StoreConfig, declared, user_tables
 from crescando.scopes import merged
 from crescando.types import ProcessId, Scope
 
@@ -43,12 +43,15 @@ def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody
 
 
 def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[EventBody]:
-    old = {table.id: table for table in before.tables}
-    new = {table.id: table for table in after.tables}
+    if before.tables is after.tables:
+        return
+    successors = before.catalog.successors(after.tables)
+    old = {successors.get(table.id, table.id): table for table in user_tables(before)}
+    new = {table.id: table for table in user_tables(after)}
     for table in sorted(old.keys() | new.keys()):
         if table not in new:
             yield TableChanged(old[table].name, "dropped")
         elif table not in old:
             yield TableChanged(new[table].name, "created")
-        elif old[table] != new[table]:
+        elif declared(old[table]) != declared(new[table]):
             yield TableChanged(new[table].name, "altered")

@@ -19,7 +19,7 @@ from crescando.nodes.discovery import NodeReply, describe_all
 from crescando.nodes.monitor.problems import Diagnosis, Problem
 from crescando.protocol.discovery import NodeStatus, ProcessState
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.store import StoreConfig, decode_config
+from crescando.routing.store import StoreConfig, decode_config, user_tables
 from crescando.transport.credentials import FileCredentials
 from crescando.types import FULL_RING, ProcessId
 
@@ -116,7 +116,7 @@ class Health:
             ],
             "failed": [] if config is None else [str(process) for process in sorted(config.failed)],
             "changes": 0 if config is None else len(changes_of(config)),
-            "tables": [] if config is None else [table.name for table in config.tables],
+            "tables": [] if config is None else [table.name for table in user_tables(config)],
         }
 
     def __str__(self) -> str:

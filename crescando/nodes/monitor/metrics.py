@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from crescando.administration.status import changes_of, replication_of
 from crescando.protocol.discovery import NodeStatus, ProcessState
-from crescando.routing.store import decode_config
+from crescando.routing.store import decode_config, user_tables
 from crescando.types import FULL_RING
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def _cluster_values(described: NodeStatus) -> Iterator[tuple[str, str, int]]:
     yield "failed_storages", "Failed storage processes that are not yet replaced.", len(config.failed)
     yield "standby_storages", "Storage processes on standby.", len(config.standbys)
     yield "clients", "Member clients.", len(config.membership.clients)
-    yield "tables", "Tables.", len(config.tables)
+    yield "tables", "Tables.", len(user_tables(config))
     yield "replication_factor", "Configured replicas of each row.", replication_of(config)
     if replicas:
         yield "min_replicas", "Live replicas of the least replicated key range.", min(replicas)

@@ -1,7 +1,7 @@
 """Random messages for a Config, of the kinds that a store sends.
 
-The messages depend only on the random generator and the Config's sorted members. Some are deliberately
-invalid and must be refused.
+The messages depend only on the random generator and the Config's sorted members and tables. Some are
+deliberately invalid and must be refused.
 """
 
 from __future__ import annotations
@@ -9,6 +9,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
+from crescando.constraints import ForeignKey, Identity, Unique
 from crescando.routing.base import Config
 from crescando.routing.batch import Message
 from crescando.routing.control import (
@@ -23,7 +26,9 @@ from crescando.routing.control import (
     MessageId,
     Pin,
     Ready,
+    Redefine,
     RenameColumn,
+    SetCounter,
     Suspect,
     Trust,
     encode_message,
@@ -31,7 +36,7 @@ from crescando.routing.control import (
 from crescando.routing.rubberband.keyspace import Rebalance
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
+from crescando.types import FULL_RING, HIDDEN, RING_MAX, KeyRange, MessageKind, ProcessId
 
 Draw = Callable[[random.Random, Config, ProcessId, int], Message]
 """Returns a sender's message with the given number; a join if the sender is not a member."""
@@ -81,7 +86,12 @@ def draw_ranges(rng: random.Random) -> tuple[KeyRange, ...]:
 def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigMessage:
     everyone = sorted(config.members())
     name = f"t{rng.randrange(TABLES)}"
-    match rng.randrange(13):
+    match rng.randrange(16):
+        case 13 | 14:
+            return _redefinition(rng, config, sender)
+        case 15:
+            expected = rng.choice((None, (0, 0), (1, 1)))
+            return SetCounter(rng.randrange(2 * TABLES), rng.randrange(2), rng.randrange(3), expected)
         case 12:
             return Pin(tuple(rng.choices(range(TABLES), k=rng.randint(0, 2))), rng.choice((0.0, 1.0, 1e9)))
         case 10:
@@ -108,9 +118,32 @@ def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigM
     return _creation(name)
 
 
+def _redefinition(rng: random.Random, config: Config, sender: ProcessId) -> CreateTable | Redefine:
+    """Draw new constraints, a rename, a view, or the next step of a rewrite: lock, copy or swap."""
+    other = f"t{rng.randrange(TABLES)}"
+    tables: Sequence[TableSchema] = getattr(config, "tables", ())  # A bare Config has no catalog.
+    table = rng.choice(tables or [_creation(other).schema])
+    if table.locked_by:
+        copy = next((each for each in tables if each.name == f"{HIDDEN}{table.id}"), None)
+        if copy is None:
+            return CreateTable(replace(table, name=f"{HIDDEN}{table.id}", constraints=()))
+        return Redefine((replace(copy, name=table.name),), ((table.id, table.version),))
+    key = ForeignKey("k", other, on_delete="cascade")
+    match rng.randrange(6):
+        case 0:
+            return CreateTable(TableSchema("view", table.columns[:1], "", view="SELECT 1"))
+        case 1:
+            return Redefine((replace(table, name=other),))
+        case 2:
+            return Redefine((replace(table, constraints=rng.choice(((), (Unique("v"),), (key,)))),))
+        case 3:
+            return Redefine((), ((table.id, table.version - rng.randrange(2)),))
+    return Redefine((replace(table, locked_by=sender),))
+
+
 def _creation(name: str) -> CreateTable:
-    columns_of_table = (ColumnDef("k", DataType.INT64, False), ColumnDef("v", DataType.STRING))
-    return CreateTable(TableSchema(name, columns_of_table, "k"))
+    columns = (ColumnDef("k", DataType.INT64, False, identity=Identity()), ColumnDef("v", DataType.STRING))
+    return CreateTable(TableSchema(name, columns, "k", ("k",)))
 
 
 def _configure(sender: ProcessId, number: int, body: ConfigMessage) -> Message:
