@@ -1,18 +1,23 @@
 """Online backup and restore. A backup is a data directory with one checkpoint and no log.
 
-A backup reads a pin of all tables, and a restore runs one load per table. The backup's marker
-(``store.json``) names generation 0, meaning no data, until the checkpoint is complete. An interrupted backup
-is thus never restored, and the next attempt can distinguish its files from anything else and replace them.
+A backup reads a pin of all tables. Its marker (``store.json``) names generation 0, meaning no data, until
+the checkpoint is complete. An interrupted backup is thus never restored, and the next attempt can distinguish
+its files from anything else and replace them.
+
+A restore creates the tables without enforced constraints, runs one load per table, and then adds the
+constraints, which validates them. Foreign keys may therefore form cycles.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import TypeVar
 
@@ -20,16 +25,20 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.data.arrow import arrow_table
+from crescando.client.execution.handles import ControlHandle
 from crescando.client.store import Session
-from crescando.durability.catalog import schemas_of, table_of
+from crescando.constraints import Constraint, ForeignKey
+from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_chunks, read_manifest
 from crescando.durability.directory import MARKER, locked, read_marker
 from crescando.durability.disk import LocalDisk
-from crescando.durability.format import VERSION, Manifest, Marker, State
+from crescando.durability.format import VERSION, Counter, Manifest, Marker, State
 from crescando.durability.recovery import generation_path
 from crescando.engine.base import TransferChunk
+from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
@@ -43,6 +52,9 @@ MEMORY_RETRY_S = 10.0
 """How long a restore retries rows that are refused for lack of memory; queued rows cause brief refusals."""
 
 _RETRY_S = 0.05
+
+_OLD_COUNTERS = "crescando_sequences"
+"""The table in which the SQLAlchemy dialect of 0.1.0 keeps its counters, by table id."""
 
 _LEASE_S = 300.0
 """How long the rows that a killed restore has staged stay in memory."""
@@ -77,7 +89,10 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
         If the directory holds something else or cannot be written.
     """
     _check_session(store)
+    # Counters are not pinned. The later reading covers every pinned row, unless its table is gone by then.
+    counters = _counters(store)
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
+        state = _pinned_state(pinned, counters | _counters(store))
         found = read_marker(disk)
         if found is not None and (found.kind, found.generation) != ("backup", 0):
             raise DiskError(str(disk.root), "already holds a store or a backup; choose a new directory")
@@ -85,7 +100,7 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
         try:
             disk.remove(generation_path(1))
             disk.write(MARKER, msgspec.json.encode(marker))
-            manifest = _write_checkpoint(store, pinned, disk)
+            manifest = _write_checkpoint(store, pinned, state, disk)
             disk.write(MARKER, msgspec.json.encode(replace(marker, generation=1)))
         except BaseException as error:
             _discard(disk.root)
@@ -96,13 +111,27 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
     return _summary(manifest)
 
 
-def _write_checkpoint(store: Session, pinned: Pinned, disk: LocalDisk) -> Manifest:
+def _counters(store: Session) -> dict[tuple[int, int], int]:
+    store._dispatcher.check_usable()
+    return _result(store, store._dispatcher.backend.last_values(), "the request for the identity counters")
+
+
+def _result(store: Session, future: Future[T], what: str) -> T:
+    return ControlHandle[T](store._dispatcher, future, lambda result: result, what).result()
+
+
+def _pinned_state(pinned: Pinned, counters: Mapping[tuple[int, int], int]) -> State:
     schemas = sorted(pinned.ticket.tables, key=lambda schema: schema.id)
     tables = tuple(table_of(each, max(column.id for column in each.columns) + 1) for each in schemas)
-    state = State(tables, schemas[-1].id + 1)
+    keys = ((schema.id, column.id) for schema in schemas for column in schema.columns if column.identity)
+    saved = tuple(Counter(*key, counters[key], 1) for key in keys if key in counters)
+    return settled(State(tables, schemas[-1].id + 1, counters=saved))
+
+
+def _write_checkpoint(store: Session, pinned: Pinned, state: State, disk: LocalDisk) -> Manifest:
     writer = CheckpointWriter(disk, _FOLDER, Manifest(1, pinned.position, state, (FULL_RING,)))
-    for schema in schemas:
-        for chunk in _pinned_chunks(store, pinned, schema):
+    for table in state.tables:
+        for chunk in () if table.view else _pinned_chunks(store, pinned, pinned.ticket.schema(table.name)):
             writer.add(chunk)
     return writer.finish()
 
@@ -128,14 +157,17 @@ def _discard(root: Path) -> None:
 def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
     """Create and fill the tables of a backup in a store of any size.
 
-    Each table's rows appear atomically. On failure the new tables are dropped. If the process is killed
-    first, the next call keeps the tables that are complete and fills the others. The backup is only read.
+    Each table's rows appear atomically; constraints and views follow the last table. On failure the new
+    tables are dropped. If the process is killed first, the next call completes the restore. The backup is
+    only read.
 
     Raises
     ------
     SpecError
-        If the store already has one of the tables, unless it is empty and has the same definition, or an
-        interrupted restore of this backup has filled it.
+        If the store already has one of the tables, unless it is empty and has the same columns and keys, or
+        an interrupted restore of this backup has filled it.
+    ConstraintError
+        If the rows violate a constraint of such an existing table.
     DiskError
         If the directory is not a complete, intact backup.
     MemoryFullError
@@ -144,58 +176,137 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
     _check_session(store)
     disk, manifest = open_backup(path)
     job, summary = f"{RESTORE_JOB} {_complete_marker(disk).store}", _summary(manifest)
-    schemas = schemas_of(manifest.state).values()
-    existing = {schema.name for schema in schemas}.intersection(store.tables())
-    remaining = [x for x in schemas if x.name not in existing or _lacks_rows(store, x, job, summary)]
-    if not remaining:
-        raise _exists(min(existing))
+    schemas, catalog = schemas_of(manifest.state).values(), _catalog(store)
+    new = [x for x in schemas if x.name not in catalog]
+    empty = [x for x in schemas if x.name not in catalog or _lacks_rows(store, x, job, summary)]
+    if not (empty or any(_missing(x, catalog[x.name]) for x in schemas)):
+        raise _exists(min(x.name for x in schemas))
     created = []
     try:
-        for schema in remaining:
-            if schema.name not in existing:
-                store.create_table(schema)
-                created.append(schema.name)
-            _load(store, schema, job, disk, manifest)
+        for schema in (x for x in new if not x.view):
+            recorded = tuple(each for each in schema.constraints if not each.is_enforced)
+            store.create_table(replace(schema, constraints=recorded).with_references(()))
+            created.append(schema.name)
+        catalog = _catalog(store)
+        targets = {x.id: catalog[x.name] for x in schemas if not x.view}
+        _restore_counters(store, manifest.state, targets)
+        for schema in _parents_first([x for x in empty if not x.view], targets):
+            _load(store, schema, job, _rows(disk, manifest, schema, targets))
+        _add_constraints(store, [x for x in schemas if not x.view], targets)
+        for schema in (x for x in new if x.view):
+            store.create_table(schema)
+            created.append(schema.name)
     except LoadGoneError:
         raise  # Another restore may have taken over, and counts on the tables that are complete.
     except BaseException:
         with suppress(CrescandoError):
-            for name in created:
-                store.drop_table(name)
+            _drop(store, created)
         raise
     return summary
 
 
+def _catalog(store: Session) -> Mapping[str, TableSchema]:
+    """Fetch the current tables and views."""
+    store._dispatcher.check_usable()
+    return _result(store, store._dispatcher.backend.refresh_catalog(), "the request for the catalog")
+
+
+def _drop(store: Session, names: list[str]) -> None:
+    """Drop tables and views at once, since they may depend on each other."""
+    if dropped := [each for each in _catalog(store).values() if each.name in names]:
+        _result(store, store._dispatcher.backend.redefine((), dropped), "the removal of the restored tables")
+
+
+def _restore_counters(store: Session, state: State, targets: Mapping[int, TableSchema]) -> None:
+    """Advance the counters of `targets`, the store's tables by their ids in the backup."""
+    current, schemas = _counters(store), schemas_of(state)
+    for counter in state.counters:
+        saved, table = schemas[counter.table].column_by_id(counter.column), targets[counter.table]
+        assert saved is not None
+        column = table.column(saved.name)
+        last = current.get((table.id, column.id))
+        if column.identity and (last is None or (counter.last - last) * column.identity.step > 0):
+            done = store._dispatcher.backend.set_last_value(table.id, column.id, counter.last)
+            _result(store, done, f"the change of the counter of table {table.name!r}")
+
+
+def _parents_first(schemas: list[TableSchema], targets: Mapping[int, TableSchema]) -> list[TableSchema]:
+    """Order loads so that they satisfy the foreign keys of the tables that the store already had."""
+    by_name, sorter = {x.name: x for x in schemas}, TopologicalSorter[str]()
+    for schema in schemas:
+        parents = (key.table for key in targets[schema.id].enforced if isinstance(key, ForeignKey))
+        sorter.add(schema.name, *(name for name in parents if name in by_name and name != schema.name))
+    try:
+        return [by_name[name] for name in sorter.static_order()]
+    except CycleError as error:
+        names = ", ".join(map(repr, sorted(set(error.args[1]))))
+        raise SpecError(f"the foreign keys of tables {names} form a cycle; drop these tables first") from None
+
+
+def _add_constraints(store: Session, schemas: list[TableSchema], targets: Mapping[int, TableSchema]) -> None:
+    """Add what the tables lack; foreign keys last, because they need the unique constraints of others."""
+    for are_keys in (False, True):
+        for schema in schemas:
+            added = [x for x in _missing(schema, targets[schema.id]) if isinstance(x, ForeignKey) == are_keys]
+            if added:
+                alter_table(store._dispatcher, schema.name, partial(_with_constraints, schema, added), None)
+
+
+def _missing(saved: TableSchema, table: TableSchema) -> list[Constraint]:
+    return [each for each in saved.constraints if each.name not in table.constraint_names]
+
+
+def _with_constraints(saved: TableSchema, added: list[Constraint], table: TableSchema) -> TableSchema:
+    """Return a table with more constraints, in the order of the backup."""
+    ranks = {each.name: rank for rank, each in enumerate(saved.constraints)}
+    constraints = {each.name: each for each in (*added, *table.constraints)}.values()
+    return replace(table, constraints=tuple(sorted(constraints, key=lambda x: ranks.get(x.name, len(ranks)))))
+
+
 def _lacks_rows(store: Session, schema: TableSchema, job: str, summary: Backup) -> bool:
     """Return whether an existing table is still to be filled; raises `SpecError` if it is another table."""
-    table = store.table_nowait(schema.name).result()
-    if _definition(table.schema) != _definition(schema):
+    if _definition(store._dispatcher.backend.catalog()[schema.name]) != _definition(schema):
         raise _exists(schema.name)
+    if schema.view:
+        return False
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         if load.ticket.is_committed:
             return False
-    if table.count():
+    if store.table(schema.name).count():
         raise _exists(schema.name)
     return summary.rows[schema.name] > 0
 
 
 def _definition(schema: TableSchema) -> object:
-    """Return a schema without the ids that a catalog assigns."""
+    """Return what an existing table must share with that of the backup."""
     columns = [(column.name, column.type, column.nullable) for column in schema.columns]
-    return columns, schema.primary_key, schema.partition_key, schema.partition
+    return columns, schema.primary_key, schema.partition_key, schema.partition, schema.view
 
 
 def _exists(table: str) -> SpecError:
     return SpecError(f"table {table!r} already exists; drop it, or restore into an empty store")
 
 
-def _load(store: Session, schema: TableSchema, job: str, disk: LocalDisk, manifest: Manifest) -> None:
+def _rows(
+    disk: LocalDisk, manifest: Manifest, schema: TableSchema, targets: Mapping[int, TableSchema]
+) -> Iterator[Sequence[Column]]:
     files = tuple(file for file in manifest.files if file.table == schema.id)
-    chunks = read_chunks(disk, _FOLDER, replace(manifest, files=files), (FULL_RING,))
+    has_ids = (schema.name, schema.column_names) == (_OLD_COUNTERS, ("table_id", "last_key"))
+    for chunk in read_chunks(disk, _FOLDER, replace(manifest, files=files), (FULL_RING,)):
+        if not has_ids:
+            yield chunk.columns
+            continue
+        # Tables get new ids, and the id of a dropped one may now belong to another.
+        is_kept = np.isin(chunk.columns[0].values, list(targets))
+        ids, keys = (column.keep(is_kept) for column in chunk.columns)
+        yield Column(ids.type, np.array([targets[x].id for x in ids.values.tolist()], ids.values.dtype)), keys
+
+
+def _load(store: Session, schema: TableSchema, job: str, rows: Iterable[Sequence[Column]]) -> None:
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         with store.stage(load.ticket, 0, 0) as part:
-            for chunk in chunks:
-                _retry_if_full(partial(part.write, arrow_table(schema.column_names, chunk.columns)))
+            for columns in rows:
+                _retry_if_full(partial(part.write, arrow_table(schema.column_names, columns)))
             receipt = _retry_if_full(part.finish)
         load.commit([receipt])
 
@@ -237,6 +348,8 @@ def _complete_marker(disk: LocalDisk) -> Marker:
 
 def _summary(manifest: Manifest) -> Backup:
     rows = {
-        x.name: sum(file.rows for file in manifest.files if file.table == x.id) for x in manifest.state.tables
+        table.name: sum(file.rows for file in manifest.files if file.table == table.id)
+        for table in manifest.state.tables
+        if not table.view
     }
     return Backup(manifest.position, rows)

@@ -206,7 +206,11 @@ def test_killed_backup_is_not_restored_and_can_be_repeated(tmp_path):
 def test_killed_restore_is_completed_by_the_next_one(saved, tmp_path):
     killed("Load.commit", 1, "restore", saved, tmp_path / "new")
     with crescando.open(tmp_path / "new") as store:
-        assert {name: store.table(name).count() for name in store.tables()} == {"kinds": 4, "accounts": 0}
+        assert {name: store.table(name).count() for name in store.tables()} == {
+            "kinds": 4,
+            "accounts": 0,
+            "events": 0,
+        }
         crescando.restore(store, saved)
         assert sample.contents(store) == sample.ROWS
         with pytest.raises(SpecError, match="already exists"):

@@ -1,0 +1,117 @@
+"""A history with every catalog feature of format 3.
+
+``python -m tests.durability.shop STORE BACKUP`` writes its fixtures; never regenerate a released one.
+"""
+
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+import crescando
+from crescando.errors import ConstraintError, RowsRejectedError
+from crescando.types import HIDDEN, ProcessId
+from tests.durability import sample
+
+ODD = "../Order Details/ü\n"
+
+BEFORE_CHECKPOINT = [
+    "CREATE TABLE gone (k SERIAL PRIMARY KEY)",
+    "INSERT INTO gone DEFAULT VALUES",
+    """CREATE TABLE shops (
+        k INT GENERATED ALWAYS AS IDENTITY (START WITH 10 INCREMENT BY 5) CONSTRAINT shop_key PRIMARY KEY,
+        code VARCHAR(8) NOT NULL UNIQUE, manager INT)""",
+    """CREATE TABLE staff (
+        k SERIAL PRIMARY KEY, shop VARCHAR(8) REFERENCES shops (code) ON DELETE CASCADE ON UPDATE CASCADE,
+        pay INT DEFAULT 7 CHECK (pay > 0), note TEXT, UNIQUE (note) NOT ENFORCED)""",
+    """ALTER TABLE shops ADD FOREIGN KEY (manager) REFERENCES staff
+        ON DELETE SET NULL DEFERRABLE INITIALLY DEFERRED""",
+    "CREATE TABLE lines (k INT, n TEXT)",
+    "INSERT INTO shops (code) VALUES ('a'), ('b')",
+    "INSERT INTO staff (shop, note) VALUES ('a', 'x'), ('b', 'x')",
+    "INSERT INTO lines VALUES (1, '5'), (2, '6')",
+]
+AFTER_CHECKPOINT = [
+    "DROP TABLE gone",
+    "UPDATE shops SET manager = 1 WHERE code = 'a'",
+    "UPDATE shops SET code = 'c' WHERE code = 'b'",
+    "ALTER TABLE staff ALTER note SET NOT NULL",
+    "ALTER TABLE staff ADD CONSTRAINT raised CHECK (pay > 7) NOT VALID",
+    "CREATE INDEX by_pay ON staff (pay DESC) WHERE pay > 1",
+    "ALTER TABLE lines ADD PRIMARY KEY (k)",
+    "ALTER TABLE lines ALTER n TYPE BIGINT USING CAST(n AS BIGINT)",
+    f'ALTER TABLE lines RENAME TO "{ODD}"',
+    f'CREATE UNIQUE INDEX one_n ON "{ODD}" (n)',
+    f'INSERT INTO "{ODD}" VALUES (3, 7)',
+    "CREATE VIEW payroll AS SELECT shop, sum(pay) AS total FROM staff GROUP BY shop",
+    "CREATE VIEW codes AS SELECT shop FROM payroll",
+    "INSERT INTO staff (shop, pay, note) VALUES ('a', 9, 'y')",
+    "DELETE FROM staff WHERE k = 3",
+]
+ROWS = {
+    ODD: [(1, 5), (2, 6), (3, 7)],
+    "shops": [(10, "a", 1), (15, "c", None)],
+    "staff": [(1, "a", 7, "x"), (2, "c", 7, "x")],
+}
+
+
+def write(store):
+    for statement in BEFORE_CHECKPOINT:
+        store.sql(statement)
+    if store.cluster.path is not None:
+        store.cluster.checkpoint()
+    for statement in AFTER_CHECKPOINT:
+        store.sql(statement)
+
+
+def begin_rewrite(store):
+    """Lock a table and fill its hidden copy, as a client does that is about to swap them."""
+    backend = store._dispatcher.backend
+    table = backend.refresh_catalog().result()[ODD]
+    backend.redefine([replace(table, locked_by=ProcessId("client", "any"))]).result()
+    copy = backend.create_table(replace(table, name=f"{HIDDEN}{table.id}", constraints=())).result()
+    load = store.begin_load(copy.name, job="copy")
+    load.commit([sample.stage(store, load, 0, [(9, 9)])])
+
+
+def write_unfinished(store):
+    write(store)
+    begin_rewrite(store)
+
+
+def definitions(store):
+    """Return the catalog without the numbers that differ between stores."""
+    return {
+        name: replace(each, id=0, version=0, referenced_by=frozenset(each.referenced_by))
+        for name, each in store._dispatcher.backend.refresh_catalog().result().items()
+    }
+
+
+def check(store):
+    """Check that the rows are there, that every rule holds and that no key is reused. Changes the rows."""
+    assert sample.contents(store) == ROWS
+    assert store.sql("SELECT * FROM codes ORDER BY 1").rows() == [("a",), ("c",)]
+    for statement, constraint in [
+        ("INSERT INTO shops (code) VALUES ('a')", "shops_code_key"),
+        ("INSERT INTO staff VALUES (0, 'z', 9, '')", "staff_shop_fkey"),
+        ("INSERT INTO staff (k, note) VALUES (0, '')", "raised"),
+        ("UPDATE shops SET manager = 9", "shops_manager_fkey"),
+        (f'UPDATE "{ODD}" SET n = 1', "one_n"),
+    ]:
+        with pytest.raises(ConstraintError, match=constraint):
+            store.sql(statement)
+    with pytest.raises((RowsRejectedError, crescando.errors.StatementError), match="note"):
+        store.sql("INSERT INTO staff (k, pay) VALUES (0, 9)")
+    assert store.sql("INSERT INTO staff (pay, note) VALUES (8, 'x') RETURNING k").rows() == [(4,)]
+    # The refused insert has used 20.
+    assert store.sql("INSERT INTO shops (code) VALUES ('d') RETURNING k").rows() == [(25,)]
+    store.sql("DELETE FROM shops WHERE code = 'c'")
+    assert store.sql("SELECT k FROM staff ORDER BY k").rows() == [(1,), (4,)]
+    store.sql(f'INSERT INTO "{ODD}" VALUES (9, 9)')
+
+
+if __name__ == "__main__":
+    sample.write_crashed(sys.argv[1], write_unfinished, storages=2)
+    with crescando.open() as source:
+        write_unfinished(source)
+        crescando.backup(source, sys.argv[2])
