@@ -9,19 +9,20 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from crescando.certificates import Authority
 from crescando.client import agg
+from crescando.client.data.answer import Answer
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.cluster.remote import RemoteCluster, connect
 from crescando.demo.flights import load_flights
-from crescando.errors import CrescandoError
+from crescando.errors import ConstraintError, CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.runtime.children import python_command
 
@@ -35,6 +36,35 @@ _PREDICATES = (
     "origin = 'JFK' AND month = 7",
     "carrier IN ('UA', 'B6') AND dep_delay > 60",
     "tailnum LIKE 'N5%' OR dep_delay IS NULL",
+)
+
+# A pair holds a statement and its equivalent in SQLite.
+_SCHEMA_STEPS: tuple[str | tuple[str, str], ...] = (
+    "CREATE TABLE owners (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE)",
+    "CREATE TABLE pets (owner INTEGER REFERENCES owners ON DELETE CASCADE ON UPDATE CASCADE, "
+    "legs INTEGER DEFAULT 4 CHECK (legs >= 0))",
+    "INSERT INTO owners (name) VALUES ('a'), ('b'), ('c'), ('d'), (NULL), (NULL)",
+    "INSERT INTO pets (owner) VALUES (1), (1), (2), (3), (NULL)",
+    "INSERT INTO owners VALUES (0, 'a')",
+    "INSERT INTO pets VALUES (4, 2), (99, 2)",
+    "UPDATE pets SET legs = legs - 5",
+    "CREATE UNIQUE INDEX one_each ON pets (owner)",
+    ("ALTER TABLE pets ALTER legs TYPE SMALLINT", ""),
+    ("ALTER TABLE owners ALTER name TYPE VARCHAR(20)", ""),
+    "CREATE VIEW households AS SELECT name, sum(legs) AS n FROM owners JOIN pets ON owner = id GROUP BY name",
+    "UPDATE owners SET id = 0 WHERE id = 1",
+    "DELETE FROM owners WHERE id IN (2, 6)",
+    "SELECT * FROM households ORDER BY name",
+    "SELECT * FROM pets ORDER BY owner NULLS FIRST",
+    ("TRUNCATE pets", "DELETE FROM pets"),
+    "INSERT INTO owners (name) VALUES ('e')",
+    "INSERT INTO pets (owner) VALUES (6)",
+    "INSERT INTO pets (owner) VALUES (7)",
+    "SELECT * FROM households ORDER BY name",
+    "SELECT * FROM owners ORDER BY id",
+    "DROP VIEW households",
+    "DROP TABLE pets",
+    "DROP TABLE owners",
 )
 
 
@@ -128,6 +158,35 @@ def check_flights(store: Session, rows: int | None = 2000, **options: Any) -> Ta
         _compare(sql, table.delete("distance < 300").result().affected, reference.execute(sql).rowcount)
         _compare_reads(table, reference)
     return table
+
+
+def check_schema(store: Session) -> None:
+    """Use constraints, generated keys, a view and table rewrites, and compare every outcome with SQLite's.
+
+    The tables are named ``owners`` and ``pets``, and the view ``households``. All are dropped at the end.
+
+    Raises
+    ------
+    AssertionError
+        If a result differs.
+    """
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as reference:
+        reference.execute("PRAGMA foreign_keys = ON")
+        for step in _SCHEMA_STEPS:
+            sql, equivalent = (step, step) if isinstance(step, str) else step
+            if sql.startswith("SELECT"):
+                _compare(sql, cast("Answer", store.sql(sql)).rows(), list(reference.execute(sql)))
+            else:
+                found = _outcome(store.sql, sql, ConstraintError)
+                _compare(sql, found, _outcome(reference.execute, equivalent, sqlite3.IntegrityError))
+
+
+def _outcome(run: Callable[[str], object], sql: str, violation: type[Exception]) -> str:
+    try:
+        run(sql)
+    except violation:
+        return "a violation"
+    return "success"
 
 
 @lru_cache(maxsize=1)

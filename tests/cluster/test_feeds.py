@@ -246,6 +246,30 @@ def test_a_new_version_with_the_same_columns_continues_feeds_and_tokens(engine):
         assert (resumed.is_snapshot, resumed.upserts.rows()) == (False, [(1, 4, "a"), (2, 5, None)])
 
 
+def test_a_feed_reports_cascades_and_outlasts_ddl(store):
+    store.sql("CREATE TABLE c (id INT PRIMARY KEY, t INT)")
+    store.sql("INSERT INTO c VALUES (1, 1), (2, 2)")
+    parent, child = Mirror(store.table("t"), keep="all"), Mirror(store.table("c"), keep="all")
+    for statement, n_snapshots in [
+        ("ALTER TABLE c ADD FOREIGN KEY (t) REFERENCES t ON DELETE CASCADE ON UPDATE CASCADE", 1),
+        ("UPDATE t SET id = 5 WHERE id = 1", 1),
+        ("ALTER TABLE c ALTER t SET NOT NULL", 1),
+        ("DELETE FROM t WHERE id = 2", 1),
+        ("ALTER TABLE c ALTER id TYPE SMALLINT", 2),
+        ("TRUNCATE c", 3),
+    ]:
+        store.sql(statement)
+        parent.catch_up()
+        child.catch_up()
+        assert (parent.n_snapshots, child.n_snapshots) == (1, n_snapshots)
+    store.sql("ALTER TABLE c RENAME TO d")
+    with pytest.raises(errors.UnknownTableError):
+        child.feed.poll(WAIT_S)
+    store.sql("CREATE VIEW c AS SELECT * FROM d")
+    with pytest.raises(errors.StatementError, match="view"):
+        child.table.subscribe().poll(WAIT_S)
+
+
 def test_a_column_change_that_is_undone_still_leads_to_a_snapshot(store):
     with store.table("t").subscribe() as feed:
         token = next(feed).token

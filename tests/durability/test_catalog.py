@@ -167,6 +167,15 @@ def test_backup_after_its_table_was_rewritten_reuses_no_key(tmp_path, monkeypatc
         assert store.sql("INSERT INTO t DEFAULT VALUES RETURNING k").rows() == [(3,)]
 
 
+def test_status_reports_a_rewrite_as_one_change_and_only_real_tables():
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t (k INT)")
+        store.sql("ALTER TABLE t ADD PRIMARY KEY (k)")
+        store.sql("CREATE VIEW v AS SELECT k FROM t")
+        store.sql("CREATE TABLE last (k INT)")
+        assert PLACEHOLDER
+
+
 def test_names_that_file_systems_confuse_stay_apart(tmp_path):
     names = ["a", "A", ".", "..", "a/b", "a_b", "staged", "x.tmp", "😀" * 1024, "𝒜" * 1024]
     with crescando.open(tmp_path / "db") as store:

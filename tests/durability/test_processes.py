@@ -9,11 +9,13 @@ import sys
 import pytest
 
 import crescando
+from crescando.cli.main import main
 from crescando.durability.disk import LocalDisk
 from crescando.nodes.recovery.remote_disk import serve_file
 from crescando.protocol.discovery import ReadFile
-from tests.durability import torture
+from tests.durability import shop, torture
 from tests.nodes.clusters import PATIENCE_S, until
+from tests.nodes.test_recover import crash, diskless
 from tests.scale import full_only, scaled
 
 pytestmark = pytest.mark.slow
@@ -53,6 +55,26 @@ def test_cluster_recovers_by_itself_from_what_replication_cannot_mask(tmp_path, 
         until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.seats), site.output)
         with site.connect() as store:
             assert store.table("t").count() == 1000
+
+
+@full_only
+@pytest.mark.parametrize("is_durable", [True, False])
+def test_constraints_and_counters_survive_a_cluster_recovery(tmp_path, monkeypatch, is_durable):
+    counts = {"routers": 3, "storages": 2}
+    site = (
+        torture.Site(tmp_path, supers=1, **counts)
+        if is_durable
+        else diskless(tmp_path, monkeypatch, **counts)
+    )
+    with site.up(), site.connect() as owner:
+        shop.write_unfinished(owner)
+        crash(site, "r1", "r2")
+        if is_durable:
+            until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.seats), site.output)
+        else:
+            assert main(["recover", "--from-storages"]) == 0
+        with site.connect() as store:
+            shop.check(store)
 
 
 @full_only

@@ -17,7 +17,7 @@ from crescando.routing.control import CreateTable, DropTable, Join, Suspect, Tru
 from crescando.routing.headroom import ReportHeadroom
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec, SuperTiming
-from crescando.testing.acceptance import check_flights
+from crescando.testing.acceptance import check_flights, check_schema
 from crescando.testing.conformance import ConformanceError, check_config
 from crescando.types import FULL_RING, MessageKind, ProcessId
 from tests.cluster.test_failures import wait_for
@@ -182,6 +182,7 @@ def test_restoring_keeps_state_and_original_nodes():
 
 def test_broadcast_serves_flights_from_full_replicas():
     with opened("broadcast") as store:
+        check_schema(store)
         n = check_flights(store, 500).count()
         replicas = store.cluster.replicas("flights")
         wait_for(

@@ -8,7 +8,7 @@ from crescando_groups.broadcast import GroupBroadcast
 import crescando
 from crescando.errors import PluginError
 from crescando.spec import ClusterSpec, SuperTiming
-from crescando.testing.acceptance import check_flights, launched
+from crescando.testing.acceptance import check_flights, check_schema, launched
 
 FULL = bool(os.environ.get("CRESCANDO_TEST_FULL"))
 SPEC = ClusterSpec(routers=3, engine="kv", super_=SuperTiming(suspicion_s=120))
@@ -49,6 +49,7 @@ def test_a_store_survives_the_death_of_its_leader(protocol, groups):
             super().on_start(now_s)
 
     with opened(kind=Observed, protocol=protocol, groups=groups) as store:
+        check_schema(store)
         table = check_flights(store, rows=200)
         count = table.count()
         leader = max(each.ballot for each in members).node

@@ -15,7 +15,7 @@ from pymemcache.client.base import Client
 import crescando
 from crescando.errors import MemoryFullError, PluginError
 from crescando.spec import ClusterSpec, HealingPolicy, StorageLimits, SuperTiming
-from crescando.testing.acceptance import check_flights, launched
+from crescando.testing.acceptance import check_flights, check_schema, launched
 from crescando.testing.conformance.engine import check_engine
 
 ROWS = [(k, f"value {k}") for k in range(200)]
@@ -102,6 +102,13 @@ def contents(table):
 
 def test_conformance(start):
     assert check_engine(engine(start()), seeds=[0]) == {"migration", "pins", "bulk load", "change capture"}
+
+
+def test_schema_features_leave_no_items(start):
+    servers = start(), start()
+    with opened(*servers, storages=2) as store:
+        check_schema(store)
+        wait_until(lambda: not any(server.n_items() for server in servers))
 
 
 def test_flights_embedded_through_moves(start):

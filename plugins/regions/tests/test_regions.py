@@ -8,7 +8,7 @@ from crescando_regions import RegionPartitioner
 
 import crescando
 from crescando.errors import CrescandoError, PluginError, SpecError
-from crescando.testing.acceptance import check_flights, launched
+from crescando.testing.acceptance import check_flights, check_schema, launched
 
 AIRPORTS = crescando.plugin("regions", regions=["LGA", "EWR", "JFK"])
 BY_ORIGIN = {"primary_key": ("origin", "id"), "partition_key": "origin", "partition": AIRPORTS}
@@ -70,6 +70,7 @@ def test_flights_in_separate_processes(tmp_path):
 def test_flights_with_a_copy_in_every_zone():
     rule, labels = crescando.plugin("every-zone", zones=["a", "b"]), labelled("zone", "a a b b")
     with crescando.open(storages=4, replication=2, placement=rule, labels=labels) as store:
+        check_schema(store)
         check_flights(store)
         for each in store.cluster.status().ranges:
             assert sorted(labels[owner.node]["zone"] for owner in each.owners) == ["a", "b"]

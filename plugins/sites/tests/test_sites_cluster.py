@@ -12,7 +12,7 @@ from contextlib import ExitStack
 import pytest
 
 from crescando.errors import CrescandoError
-from crescando.testing.acceptance import check_flights, launched
+from crescando.testing.acceptance import check_flights, check_schema, launched
 
 # East has most of the routers and supers, so west cannot remove it by any vote.
 SITES = {"east": ["r1", "r2", "s1", "u1", "u2"], "west": ["r3", "s2", "u3"]}
@@ -68,6 +68,7 @@ def wait_until(condition):
 @pytest.mark.parametrize("lost", SITES)
 def test_no_acknowledged_write_is_lost_with_a_site(tmp_path, lost):
     with launched(tmp_path, SETTINGS) as store:
+        check_schema(store)
         flights = check_flights(store)
         before = flights.select(order_by="id").rows()
         acknowledged, unknown, stop = [], [], threading.Event()

@@ -8,7 +8,7 @@ import crescando
 from crescando.errors import PluginError
 from crescando.routing import Command, found_config
 from crescando.spec import ClusterSpec, SuperTiming
-from crescando.testing.acceptance import check_flights, launched
+from crescando.testing.acceptance import check_flights, check_schema, launched
 from crescando.testing.conformance import check_config
 
 TABLES = {"x": ["s1", "s2"], "y": ["s2", "s3"], "z": ["s1", "s3"]}
@@ -47,6 +47,16 @@ def test_every_table_survives_the_loss_of_one_node():
             store.cluster.command("expel", "s1")
         assert [nodes(store, name) for name in TABLES] == [["s1"], ["s3"], ["s1", "s3"]]
         assert [store.table(name).select().rows() for name in TABLES] == [[(name,)] for name in TABLES]
+
+
+def test_constraints_need_their_tables_on_the_same_nodes():
+    with opened() as store:
+        for name in ("owners", "pets"):
+            store.cluster.command("assign", name, "s2", "s3")
+        check_schema(store)
+        create(store, "x")
+        with pytest.raises(crescando.errors.RefusedError, match="different nodes"):
+            store.sql("CREATE TABLE y (id TEXT REFERENCES x)")
 
 
 def test_flights_embedded():
