@@ -4,6 +4,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 import crescando
 from crescando.durability import backup as backups
 from crescando.errors import ConstraintError, SpecError
+from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
 from tests.durability import sample, shop
 from tests.scale import full_only
@@ -167,13 +169,14 @@ def test_backup_after_its_table_was_rewritten_reuses_no_key(tmp_path, monkeypatc
         assert store.sql("INSERT INTO t DEFAULT VALUES RETURNING k").rows() == [(3,)]
 
 
-def test_status_reports_a_rewrite_as_one_change_and_only_real_tables():
+def test_events_report_a_rewrite_as_one_change_and_omit_views():
     with crescando.open() as store:
         store.sql("CREATE TABLE t (k INT)")
         store.sql("ALTER TABLE t ADD PRIMARY KEY (k)")
         store.sql("CREATE VIEW v AS SELECT k FROM t")
         store.sql("CREATE TABLE last (k INT)")
-        assert PLACEHOLDER
+        events = (x.body for x in store.cluster.events(timeout_s=60) if isinstance(x.body, TableChanged))
+        assert [(x.name, x.how) for x in islice(events, 3)] == [("t", "created"), ("t", "altered"), ("last", "created")]
 
 
 def test_names_that_file_systems_confuse_stay_apart(tmp_path):
