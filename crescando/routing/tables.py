@@ -57,7 +57,7 @@ from crescando.routing.control import (
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
 from crescando.routing.membership import AppMembership
-from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
+from crescando.routing.store import Founding, ReplicaSet, Transfer, declared, unsupported
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
@@ -533,7 +533,7 @@ class TableConfig:
         successors = self.catalog.successors(after.tables)
         for schema in self.tables:
             changed = after.by_id(successors.get(schema.id, schema.id))
-            is_same = changed is not None and _declared(changed) == _declared(schema)
+            is_same = changed is not None and declared(changed) == declared(schema)
             # Dropping is the only remedy for a faulty table.
             if not (is_same or schema.is_hidden or schema.view or self._tables[schema.id].fault):
                 action = "drop" if changed is None else "alter"
@@ -653,11 +653,6 @@ class TableConfig:
                 )
             tables[schema.id] = _Table(tuple(founders[x] for x in nodes), saved.faults.get(schema.id, ""))
         return self._with(rules=rules, catalog=catalog, loads=loads, tables=tables)._routed(catalog.tables)
-
-
-def _declared(table: TableSchema) -> TableSchema:
-    """Return a schema without the fields that locks and the DDL of other tables change."""
-    return msgspec.structs.replace(table, version=0, referenced_by=(), locked_by=None, has_rules=False)
 
 
 def _nodes(processes: Iterable[ProcessId]) -> tuple[str, ...]:

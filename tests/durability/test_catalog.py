@@ -175,8 +175,12 @@ def test_events_report_a_rewrite_as_one_change_and_omit_views():
         store.sql("ALTER TABLE t ADD PRIMARY KEY (k)")
         store.sql("CREATE VIEW v AS SELECT k FROM t")
         store.sql("CREATE TABLE last (k INT)")
-        events = (x.body for x in store.cluster.events(timeout_s=60) if isinstance(x.body, TableChanged))
-        assert [(x.name, x.how) for x in islice(events, 3)] == [("t", "created"), ("t", "altered"), ("last", "created")]
+        events = (x.what for x in store.cluster.events(timeout_s=60) if isinstance(x.what, TableChanged))
+        assert [(x.name, x.how) for x in islice(events, 3)] == [
+            ("t", "created"),
+            ("t", "altered"),
+            ("last", "created"),
+        ]
 
 
 def test_names_that_file_systems_confuse_stay_apart(tmp_path):
