@@ -60,6 +60,7 @@ class DiskJournal:
     ) -> None:
         """Write a generation's first checkpoint, or link `reusable`, a local one with the same rows."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
+        self._schemas = config.tables
         if reusable is None:
             self._begin_checkpoint(engine, self._keeps)
             while self._writing is not None:

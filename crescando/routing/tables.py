@@ -645,7 +645,7 @@ class TableConfig:
             raise PluginError(f"{self.plugin} cannot read its stored state: {error}") from error
         founders, tables = {each.node: each for each in self._state.founders}, {}
         for schema in catalog.tables:
-            nodes = saved.holders[schema.id]
+            nodes = tuple(founders) if schema.view else saved.holders[schema.id]
             if missing := ", ".join(node for node in nodes if node not in founders):
                 raise PluginError(
                     f"{self.plugin} stores table {schema.name!r} on {missing} and does not support moves; "

@@ -128,14 +128,14 @@ def _redefinition(rng: random.Random, config: Config, sender: ProcessId) -> Crea
         if copy is None:
             return CreateTable(replace(table, name=f"{HIDDEN}{table.id}", constraints=()))
         return Redefine((replace(copy, name=table.name),), ((table.id, table.version),))
-    key = ForeignKey("k", other, on_delete="cascade")
+    key = ForeignKey(("k",), other, on_delete="cascade")
     match rng.randrange(6):
         case 0:
             return CreateTable(TableSchema("view", table.columns[:1], "", view="SELECT 1"))
         case 1:
             return Redefine((replace(table, name=other),))
         case 2:
-            return Redefine((replace(table, constraints=rng.choice(((), (Unique("v"),), (key,)))),))
+            return Redefine((replace(table, constraints=rng.choice(((), (Unique(("v",)),), (key,)))),))
         case 3:
             return Redefine((), ((table.id, table.version - rng.randrange(2)),))
     return Redefine((replace(table, locked_by=sender),))

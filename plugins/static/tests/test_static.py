@@ -59,6 +59,15 @@ def test_constraints_need_their_tables_on_the_same_nodes():
             store.sql("CREATE TABLE y (id TEXT REFERENCES x)")
 
 
+def test_a_view_needs_none_of_its_original_nodes(tmp_path):
+    routing = crescando.plugin("static", default=["s1"])
+    with crescando.open(tmp_path, storages=2, routing=routing) as store:
+        create(store, "x")
+        store.sql("CREATE VIEW v AS SELECT id FROM x")
+    with crescando.open(tmp_path, storages=1, routing=routing) as store:
+        assert store.sql("SELECT * FROM v").rows() == [("x",)]
+
+
 def test_flights_embedded():
     with opened() as store:
         with pytest.raises(PluginError, match="'static': table 'flights' has no nodes"):
