@@ -43,13 +43,14 @@ AFTER_CHECKPOINT = [
     f'ALTER TABLE lines RENAME TO "{ODD}"',
     f'CREATE UNIQUE INDEX one_n ON "{ODD}" (n)',
     f'INSERT INTO "{ODD}" VALUES (3, 7)',
+    f'UPDATE "{ODD}" AS o SET n = o.n + 10 * s.k FROM staff AS s WHERE s.k = o.k',
     "CREATE VIEW payroll AS SELECT shop, sum(pay) AS total FROM staff GROUP BY shop",
     "CREATE VIEW codes AS SELECT shop FROM payroll",
     "INSERT INTO staff (shop, pay, note) VALUES ('a', 9, 'y')",
     "DELETE FROM staff WHERE k = 3",
 ]
 ROWS = {
-    ODD: [(1, 5), (2, 6), (3, 7)],
+    ODD: [(1, 15), (2, 26), (3, 7)],
     "shops": [(10, "a", 1), (15, "c", None)],
     "staff": [(1, "a", 7, "x"), (2, "c", 7, "x")],
 }

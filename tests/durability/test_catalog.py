@@ -141,7 +141,9 @@ def test_restore_obeys_the_constraints_of_existing_tables(tmp_path):
 def test_restore_renumbers_the_counters_of_the_released_dialect(tmp_path):
     with crescando.open() as store:
         store.sql("CREATE TABLE crescando_sequences (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)")
-        ids = [store.create_table(name, like={"k": [1]}).schema.id for name in ("dropped", "t")]
+        ids = [
+            store.create_table(name, like={"k": [1]}, primary_key="k").schema.id for name in ("dropped", "t")
+        ]
         store.table("crescando_sequences").insert({"table_id": ids, "last_key": [5, 40]}).result()
         store.drop_table("dropped")
         crescando.backup(store, tmp_path)
@@ -187,7 +189,7 @@ def test_names_that_file_systems_confuse_stay_apart(tmp_path):
     names = ["a", "A", ".", "..", "a/b", "a_b", "staged", "x.tmp", "😀" * 1024, "𝒜" * 1024]
     with crescando.open(tmp_path / "db") as store:
         for key, name in enumerate(names):
-            store.create_table(name, like={"k": [1]}).insert({"k": key}).result()
+            store.create_table(name, like={"k": [1]}, primary_key="k").insert({"k": key}).result()
     with crescando.open(tmp_path / "db") as store:
         assert sample.contents(store) == {name: [(key,)] for key, name in enumerate(names)}
 
