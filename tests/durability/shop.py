@@ -9,8 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 import crescando
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.copies import create_copy, fill
 from crescando.errors import ConstraintError, RowsRejectedError
-from crescando.types import HIDDEN, ProcessId
+from crescando.types import ProcessId
 from tests.durability import sample
 
 ODD = "../Order Details/ü\n"
@@ -67,12 +69,12 @@ def write(store):
 
 def begin_rewrite(store):
     """Lock a table and fill its hidden copy, as a client does that is about to swap them."""
-    backend = store._dispatcher.backend
-    table = backend.refresh_catalog().result()[ODD]
-    backend.redefine([replace(table, locked_by=ProcessId("client", "any"))]).result()
-    copy = backend.create_table(replace(table, name=f"{HIDDEN}{table.id}", constraints=())).result()
-    load = store.begin_load(copy.name, job="copy")
-    load.commit([sample.stage(store, load, 0, [(9, 9)])])
+    change = SchemaChange(store._dispatcher, None, "the rewrite")
+    locked = replace(store.table(ODD).schema, locked_by=ProcessId("client", "any"))
+    table = change.result(change.backend.redefine([locked]))[ODD]
+    copy = create_copy(change, table, table)
+    with change.pin([ODD]) as pinned:
+        assert fill(change, pinned, table, table, copy, {"n": "-n"})
 
 
 def write_unfinished(store):
