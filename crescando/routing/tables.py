@@ -418,8 +418,14 @@ class TableConfig:
                     after._check_references()
                 names = {each.id: each.name for each in self.tables}
                 renamed = [each for each in after.tables if each.name != names[each.id]]
+                try:
+                    after = after._routed(renamed, is_strict)
+                except _Fault as fault:  # No defect: a plug-in may derive a table's nodes from its name.
+                    raise Refusal(
+                        f"a renamed table stays on its nodes, but {fault.reason}; choose another name"
+                    ) from None
                 # A pending process may have lost its last table.
-                return after._routed(renamed, is_strict)._settled(members)
+                return after._settled(members)
             case ConfirmHolders():
                 return self._confirmed(body)
             case Command():

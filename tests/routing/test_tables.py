@@ -180,6 +180,14 @@ def test_restoring_keeps_state_and_original_nodes():
         found_config(Digits, ["s1", "s2"]).restored(*stored)
 
 
+def test_a_table_is_renamed_only_if_its_nodes_suit_the_new_name(store):
+    create(store, "a12", 3)
+    with pytest.raises(crescando.errors.RefusedError, match="stays on its nodes"):
+        store.sql("ALTER TABLE a12 RENAME TO a1")
+    store.sql("ALTER TABLE a12 RENAME TO b12")
+    assert counts(store.table("b12")) == {3}
+
+
 def test_broadcast_serves_flights_from_full_replicas():
     with opened("broadcast") as store:
         check_schema(store)
