@@ -87,6 +87,12 @@ def test_do_update_assigns_a_key(store, unique):
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == [(2, 2), (11, 1)]
 
 
+def test_do_update_returns_a_row_that_has_only_key_columns(store):
+    store.sql("CREATE TABLE t (a INT UNIQUE, b INT, PRIMARY KEY (a, b))")
+    upsert = "INSERT INTO t VALUES (1, ?) ON CONFLICT (a) DO UPDATE SET a = excluded.a RETURNING b"
+    assert [store.sql(upsert, [b]).rows() for b in (2, 3)] == [[(2,)], [(2,)]]
+
+
 def test_replace_applies_foreign_key_actions(store):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY, a INT UNIQUE)")
     store.sql("CREATE TABLE child (id INT REFERENCES t ON DELETE CASCADE)")

@@ -1,7 +1,8 @@
 """ON CONFLICT DO UPDATE, as updates and an insert in one request.
 
 The updates come first and change the rows that exist; the insert then skips their keys. If a key is proposed
-again, its further updates follow the insert. The result is that of handling the rows one by one.
+again, its further updates follow the insert. The result is that of handling the rows one by one. The engine
+skips duplicates of the primary key, and `serializable.conflicts` those of other keys.
 """
 
 from __future__ import annotations

@@ -167,7 +167,8 @@ class InsertPlan(WritePlan):
         if is_copy and is_whole and where is None and self._arbiters is None:
             self._kind = Kind.UPSERT
             return
-        unchanged = tuple((name, ColumnName(name)) for name in scope.names if name not in primary)[:1]
+        spare = next((name for name in scope.names if name not in primary), key[0])
+        unchanged = ((spare, ColumnName(spare)),)
         template = Template(
             Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
         )
