@@ -15,7 +15,6 @@ from crescando.client.futures.waiting import wait
 from crescando.constraints import Identity
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import ColumnDef, DataType
-
 from tests.scale import full_only, scaled
 
 TABLE = "CREATE TABLE t (id SERIAL PRIMARY KEY, a INT NOT NULL DEFAULT 7, s TEXT DEFAULT 'x', n INT)"

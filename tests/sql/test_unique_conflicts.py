@@ -8,7 +8,6 @@ import pytest
 
 import crescando
 from crescando import errors
-
 from tests.scale import scaled
 
 
