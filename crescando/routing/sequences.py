@@ -1,4 +1,4 @@
-"""The counters of identity columns, which the catalog holds beside the schemas.
+"""The counters of identity columns, which the catalog holds separately from the schemas.
 
 Advancing a counter therefore changes no table's version and invalidates no plan. A column has no counter
 until its first value is reserved.

@@ -1,4 +1,4 @@
-"""Give the rows of a write their identity values, which may have to wait for a counter."""
+"""Fill in the identity values of a write, which may have to wait for a counter."""
 
 from __future__ import annotations
 
