@@ -27,8 +27,8 @@ from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
 from crescando.testing.simulation.session_runs import APPLICATIONS, SessionRun
 from crescando.testing.simulation.sessions import SimulatedBackend
 
-CONSTRAINT_SITUATIONS = ("writes", "transactions", "loads", "audits", "moves")
-CONSTRAINT_SITUATIONS += ("refused_unique", "refused_check", "refused_foreign_key", "refused_loads")
+_REFUSALS = ("refused_unique", "refused_check", "refused_foreign_key", "refused_loads")
+CONSTRAINT_SITUATIONS = ("writes", "transactions", "loads", "audits", "moves", *_REFUSALS)
 
 Tables = Mapping[str, Sequence[tuple[Any, ...]]]
 

@@ -46,12 +46,14 @@ def unchecked_update(monkeypatch):
 
 
 def unvalidated_probes(monkeypatch):
-    """Check each statement, but let the commit forget the reads, so that only a race violates a constraint."""
+    """Let the commit forget the reads of the checks, so that only a race violates a constraint."""
     original = Probe.counts
 
     def counts(self, values):
         found, reads = (yield from original(self, values)), self._overlay.reads
-        reads.completed = [each for each in reads.completed if each.request.shape.projections != self._outputs]
+        reads.completed = [
+            each for each in reads.completed if each.request.shape.projections != self._outputs
+        ]
         return found
 
     monkeypatch.setattr(Probe, "counts", counts)
