@@ -151,6 +151,7 @@ def test_failover_and_moves_need_no_snapshot():
                 move = begin()
                 while not move.done():
                     write(rng, table).result(check=False)
+                    redefine(store, primary_key_name=f"key{rng.random()}")
                 move.result()
                 live.catch_up()
         cluster.kill("s3")

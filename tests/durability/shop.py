@@ -61,7 +61,7 @@ ROWS = {
 def write(store):
     for statement in BEFORE_CHECKPOINT:
         store.sql(statement)
-    if store.cluster.path is not None:
+    if getattr(store.cluster, "path", None):  # Only an embedded store with a directory.
         store.cluster.checkpoint()
     for statement in AFTER_CHECKPOINT:
         store.sql(statement)

@@ -15,6 +15,7 @@ from crescando.errors import ConstraintError, SpecError
 from crescando.routing.events import TableChanged
 from crescando.spec import ClusterSpec
 from tests.durability import sample, shop
+from tests.nodes.clusters import until
 from tests.scale import full_only
 
 STORES = Path(__file__).parent / "stores"
@@ -207,6 +208,9 @@ def test_moves_and_a_repair_during_ddl(expected):
                 move = next(steps)()
             store.sql(statement)
         move.result()
+        cluster.start_storage()
         cluster.kill(lost := next(old))
-        cluster.replace(lost, cluster.start_storage()).result()
+        for kind in ("INT", "BIGINT"):
+            store.sql(f'ALTER TABLE "{shop.ODD}" ALTER n TYPE {kind}')
+        until(lambda: all(x.node != lost for x, _ in cluster.replicas("staff")), "the ranges are repaired")
         check(store, expected)
