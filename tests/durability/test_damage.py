@@ -9,7 +9,7 @@ import sys
 import pytest
 
 import crescando
-from crescando.durability.format import Record, Write
+from crescando.durability.format import VERSION, Record, Write
 from crescando.durability.log import LogReader, LogWriter
 from crescando.errors import ClosedError, DiskError, SpecError
 from crescando.testing.harness.disk import SimulatedDisk
@@ -56,7 +56,7 @@ def edit(old, new):
         ("store.json", edit("embedded", "node"), "belongs to a cluster node"),
         ("generation-*", shutil.rmtree, "no replica left"),
         ("store.json", os.remove, "has no store.json"),
-        ("store.json", edit('"format":2', '"format":99'), "format 99.*upgrade"),
+        ("store.json", edit(f'"format":{VERSION}', '"format":99'), "format 99.*upgrade"),
         ("store.json", edit('"generation":1', '"generation":0'), "is older than"),
         ("store.json", edit("{", ""), "not a valid store marker"),
     ],
