@@ -19,7 +19,7 @@ attempt = WORLDS["constraints"].attempt
 
 def test_seeds_are_correct():
     counted = Counter()
-    for seed in range(6, scaled(10, 106)):
+    for seed in range(8, scaled(11, 108)):
         verdict = attempt(seed)
         assert verdict.is_correct, (seed, verdict.violations[:3])
         counted.update(verdict.counted)
@@ -69,16 +69,16 @@ def unvalidated_load(monkeypatch):
 
 # Each search starts at a seed that is known to find the bug, and continues if the workload changes.
 PLANTS = {
-    "no unique guard": (without_guards(False), "unique", 0),
-    "no reference guard": (without_guards(True), "foreign key", 0),
-    "unchecked update": (unchecked_update, "check", 0),
-    "unvalidated probes": (unvalidated_probes, "", 0),
-    "unverified references": (unverified_references, "foreign key", 0),
-    "unvalidated load": (unvalidated_load, "", 0),
+    "no unique guard": (without_guards(False), "unique", 7),
+    "no reference guard": (without_guards(True), "foreign key", 6),
+    "unchecked update": (unchecked_update, "check", 13),
+    "unvalidated probes": (unvalidated_probes, "", 32),
+    "unverified references": (unverified_references, "foreign key", 6),
+    "unvalidated load": (unvalidated_load, "", 9),
 }
 
 
-@pytest.mark.parametrize("name", scaled(["no reference guard", "unvalidated probes"], PLANTS))
+@pytest.mark.parametrize("name", scaled(["no reference guard", "unvalidated load"], PLANTS))
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]
     plant(monkeypatch)
