@@ -32,7 +32,7 @@ def with_names(table: TableSchema) -> TableSchema:
     return replace(table, constraints=tuple(constraints))
 
 
-def is_stored_alike(old: TableSchema, new: TableSchema) -> bool:
+def has_same_layout(old: TableSchema, new: TableSchema) -> bool:
     """Return whether rows stay as they are under a new definition, apart from added and dropped columns."""
 
     def layout(table: TableSchema) -> object:

@@ -117,7 +117,7 @@ class CatalogRequests(ConfigRequests):
                 resolve(done, catalog)
             return done.done()
 
-        # Whoever redefines a table may hold a lock, and would deadlock by waiting for another.
+        # The sender of a redefinition may hold a lock, and would deadlock by waiting for another.
         self._change_catalog(message, done, is_redefined, waits=all(x.view for x in (*tables, *dropped)))
         return done
 

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from crescando.errors import LOCKED, OUTDATED, CrescandoError, RefusedError, UnknownTableError
-from crescando.references import is_stored_alike, linked, retargeted, with_names
+from crescando.references import has_same_layout, linked, retargeted, with_names
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
     AddColumn,
@@ -194,7 +194,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
             if old.is_hidden and not new.is_hidden and (original.id, original.version) not in message.dropped:
                 raise Refusal(f"the copy of table {original.name!r} can only replace that table")
             new = _canonical(_checked(self._numbered(new, old)))
-            if not is_stored_alike(old, new):
+            if not has_same_layout(old, new):
                 raise Refusal(f"the column types, keys and partitioning of table {old.name!r} cannot change")
             changes.append(
                 (

@@ -31,7 +31,7 @@ def alter_table(
     using: Mapping[str, ExpressionLike] | None = None,
     cascade: bool = False,
 ) -> None:
-    """Give a table the definition that `change` returns, validating or rewriting its rows if necessary.
+    """Apply the definition that `change` returns, validating or rewriting the rows if necessary.
 
     Parameters
     ----------

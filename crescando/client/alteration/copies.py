@@ -39,7 +39,7 @@ def on_copy(new: TableSchema, copy: TableSchema) -> TableSchema:
 
 
 def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -> TableSchema:
-    """Give a filled copy the identity columns of `new`, so that its counters can be set before the swap."""
+    """Declare the identity columns of `new` on a filled copy, to set its counters before the swap."""
     columns = tuple(replace(x, identity=new.column(x.name).identity) for x in copy.columns)
     return change.result(change.backend.redefine([replace(copy, columns=columns)]))[copy.name]
 

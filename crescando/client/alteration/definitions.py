@@ -11,7 +11,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_columns_renamed
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import RefusedError, SpecError, StatementError
-from crescando.references import is_stored_alike, is_unique_key, linked, retargeted
+from crescando.references import has_same_layout, is_unique_key, linked, retargeted
 from crescando.schema import ColumnDef, HashPartition, TableSchema, dependent_views
 
 
@@ -136,7 +136,7 @@ def requirements(
     checks_added = any(map(empty.intersection, used))
     return Requirements(
         new,
-        bool(filled) or checks_added or not is_stored_alike(old, new),
+        bool(filled) or checks_added or not has_same_layout(old, new),
         [x for x in new.columns if not x.nullable and before.get(x.name, x).nullable],
         constraints,
         [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)],

@@ -107,11 +107,11 @@ def stored_rows(
         return parts[0]
     outputs = tuple((name, ColumnName(name)) for name in names)
     bytes_max = dispatcher.backend.request_bytes_max
-    narrowed, params = (None, []) if matching is None else _filter(names, matching, bytes_max)
+    restricted, params = (None, []) if matching is None else _filter(names, matching, bytes_max)
     slices = [(0, 1)]
     while slices:
         number, n_slices = slices.pop()
-        where = narrowed
+        where = restricted
         if n_slices > 1:
             hashed = abs(call("row_hash", 0, *(term for _, term in outputs)) % n_slices) == number
             where = hashed if where is None else where & hashed

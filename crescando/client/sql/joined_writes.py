@@ -4,7 +4,7 @@ One query selects the target rows and their new values. One ordinary UPDATE or D
 again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
 
 A row is identified by its primary key or, without one, by all its columns that the statement reads. Rows that
-agree in those are treated alike, so duplicates need no special handling.
+agree in those are treated the same, so duplicates need no special handling.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ class _JoinKeys:
                 return _JoinKeys(context, own, scope.schema.column(name).type, plan_query(context, select))
         return None
 
-    def narrowed(self, select: Node, run: StatementRun, params: Params) -> SqlPlan | None:
+    def restricted(self, select: Node, run: StatementRun, params: Params) -> SqlPlan | None:
         """Return `select` restricted to the current values, unless they are many or of another type."""
         from sqlglot import exp
 
@@ -317,8 +317,8 @@ class JoinedWrite(WritePlan):
     def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
         dispatcher: Dispatcher = run.dispatcher
         values = self.with_coerced(params)
-        narrowed = self._join_keys and self._join_keys.narrowed(self._tree, run, params)
-        answer: Answer = (narrowed or self._query).run(run, params)
+        restricted = self._join_keys and self._join_keys.restricted(self._tree, run, params)
+        answer: Answer = (restricted or self._query).run(run, params)
         if dispatcher.catalog().get(self.schema.name) != self.schema:
             self.rebind(params, dispatcher.catalog())
         if len(answer) > CHANGED_MAX:
