@@ -427,7 +427,7 @@ class Binder:
         """Add an interval. Months are summed and added first, so that the day is clamped only once."""
         bound = self._bind(moment)
         self.has_guessed |= _is_unbound(bound)
-        term = self._as_term(bound, None if _is_date(bound) else DataType.TIMESTAMP)
+        term = self._as_term(bound, None if _is_date(bound) or _is_naive(bound) else DataType.TIMESTAMP)
         if term.type not in TEMPORAL:
             raise TypeMismatchError(
                 f"an interval can only be added to a date or timestamp, not to {term.type.value}"
@@ -485,6 +485,8 @@ class Binder:
                 wanted = (DataType.TIMESTAMP_NTZ,) * 2
             if _is_date(bound[0]) and op not in ("add_micros", "micros_between"):
                 wanted = (DataType.DATE, *wanted[1:])
+            if _is_naive(bound[0]) and op != "micros_between":
+                wanted = (DataType.TIMESTAMP_NTZ, *wanted[1:])
             wanted = (*wanted, *(None for _ in bound))
             if DataType.BYTES in self._known_types(bound):
                 wanted = tuple(DataType.BYTES if kind is DataType.STRING else kind for kind in wanted)
@@ -499,7 +501,9 @@ class Binder:
             keeps = op in _ARITHMETIC
             return tuple(self._as_operand(each, peer_type, keeps) for each in bound)
         peer_type = DataType.TIMESTAMP if op.startswith(("trunc_", "extract_")) else None
-        return tuple(self._as_term(each, None if _is_date(each) else peer_type) for each in bound)
+        return tuple(
+            self._as_term(each, None if _is_date(each) or _is_naive(each) else peer_type) for each in bound
+        )
 
     def _as_operand(self, bound: Term | _Untyped, peer_type: DataType | None, keeps_integers: bool) -> Term:
         if not isinstance(bound, _Untyped):
@@ -696,6 +700,11 @@ def _is_date(bound: Term | _Untyped) -> bool:
     if isinstance(bound, _Untyped):
         return type(bound.value) is dt.date
     return bound.type is DataType.DATE
+
+
+def _is_naive(bound: Term | _Untyped) -> bool:
+    """Return whether this is a datetime without a zone, which a function's result must then lack too."""
+    return isinstance(bound, _Untyped) and isinstance(bound.value, dt.datetime) and not bound.value.tzinfo
 
 
 def _operand(expression: Call) -> str:
