@@ -13,6 +13,9 @@ from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.ddl import is_generated_key
 from crescando.dbapi.intervals import IntervalCompiler
 
+OMITTED = object()
+"""A key that ``executemany`` omits. For None, SQLAlchemy would add a RETURNING clause, which costs time."""
+
 
 class Preparer(compiler.IdentifierPreparer):
     """Quotes identifiers that are crescando keywords, in addition to SQLAlchemy's reserved words."""
@@ -27,7 +30,7 @@ class StatementCompiler(IntervalCompiler):
     key_column: Any = None
     """The autoincrement column of an INSERT."""
     key_parameters: tuple[str, ...] = ()
-    """Its parameter in each row of VALUES. Those that are None at execution stand for a generated key."""
+    """Its parameter in each row of VALUES. At execution, None and `OMITTED` stand for a generated key."""
 
     def visit_insert(self, insert_stmt: Any, *args: Any, **kw: Any) -> Any:
         # With joined inheritance, the ORM compiles one statement for each of several tables.
@@ -47,7 +50,7 @@ class StatementCompiler(IntervalCompiler):
             row = dict(zip(table.c, row, strict=False) if isinstance(row, list | tuple) else row)
             key = next((each for each in row if getattr(each, "key", each) == column.key), column)
             if row.get(key) is None:
-                row[key] = bindparam(name, None, column.type)
+                row[key] = bindparam(name, OMITTED if self.for_executemany else None, column.type)
             return row
 
         statement, names = insert_stmt._generate(), [column.key]

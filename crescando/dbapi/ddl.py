@@ -10,8 +10,7 @@ from sqlalchemy import Identity
 from sqlalchemy.sql import compiler
 
 from crescando.dbapi import errors
-
-_REFUSALS = (errors.ProgrammingError, errors.NotSupportedError, errors.DataError)
+from crescando.errors import RefusedError
 
 
 class SchemaCompiler(compiler.DDLCompiler):
@@ -32,19 +31,16 @@ class SchemaCompiler(compiler.DDLCompiler):
 
     def run(self, cursor: Any, statement: str) -> None:
         """Execute the compiled statement."""
+        if self._is_optional:
+            return _run_optional(cursor, statement)
         try:
             cursor.execute(statement)
-        except _REFUSALS as error:
-            if self._is_optional:
-                return _warn_skipped(statement, error)
-            if not self._optional_parts:
+        except errors.DatabaseError as error:
+            if not self._optional_parts or not _is_refusal(error):
                 raise
             cursor.execute(self._required_part)
             for part in self._optional_parts:
-                try:
-                    cursor.execute(part)
-                except _REFUSALS as refusal:
-                    _warn_skipped(part, refusal)
+                _run_optional(cursor, part)
 
     # Tables and columns.
     def visit_create_table(self, create: Any, **kw: Any) -> Any:
@@ -147,5 +143,16 @@ def _own_setting(element: Any) -> bool | None:
     return setting
 
 
-def _warn_skipped(statement: str, error: Exception) -> None:
-    warnings.warn(f"{statement} is skipped: {error}", errors.UnenforcedConstraintWarning, stacklevel=2)
+def _run_optional(cursor: Any, statement: str) -> None:
+    try:
+        cursor.execute(statement)
+    except errors.DatabaseError as error:
+        if not _is_refusal(error):
+            raise
+        warnings.warn(f"{statement} is skipped: {error}", errors.UnenforcedConstraintWarning, stacklevel=2)
+
+
+def _is_refusal(error: errors.DatabaseError) -> bool:
+    """Distinguish a definition that the store does not accept from a failure such as a timeout."""
+    is_invalid = isinstance(error, errors.ProgrammingError | errors.NotSupportedError | errors.DataError)
+    return is_invalid or isinstance(error.__cause__, RefusedError)

@@ -11,6 +11,8 @@ from typing import Any
 
 from sqlalchemy import URL, CheckConstraint, Engine, ForeignKeyConstraint, Index, UniqueConstraint, event, exc
 from sqlalchemy.engine import default
+from sqlalchemy.engine.interfaces import ExecuteStyle
+from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from sqlalchemy.util import asbool
 
 from crescando import __version__, dbapi
@@ -36,7 +38,8 @@ class _Name:
 
 
 class _ExecutionContext(default.DefaultExecutionContext):
-    overrides_identity = False
+    _is_unpaged = False
+    _overrides_identity = False
     """Whether the statement supplies reserved keys to a ``GENERATED ALWAYS`` column."""
 
     def create_cursor(self) -> Any:
@@ -46,21 +49,32 @@ class _ExecutionContext(default.DefaultExecutionContext):
         return super().create_cursor()
 
     def pre_exec(self) -> None:
-        if self.overrides_identity:
+        # SQLAlchemy would send pages of rows. Unlike with ``executemany``, each would commit by itself under
+        # autocommit, and a subquery would not see the preceding rows.
+        is_paged = self.execute_style is ExecuteStyle.INSERTMANYVALUES
+        if is_paged and (self._dbapi_connection.autocommit or "(SELECT " in self.statement):
+            self.execute_style, self._is_unpaged = ExecuteStyle.EXECUTEMANY, True
+        if self._overrides_identity:
             self.statement = self.statement.replace(") VALUES (", ") OVERRIDING SYSTEM VALUE VALUES (", 1)
+
+    def post_exec(self) -> None:
+        if self._is_unpaged:
+            self.execute_style = ExecuteStyle.INSERTMANYVALUES
+            self._insertmanyvalues_rows = list(self.cursor.fetchall())
 
     def _generate_keys(self, column: Any, names: tuple[str, ...]) -> None:
         cells = [(row, name) for row in self.compiled_parameters for name in names]
         driver = reflection.driver_of(self.root_connection)
-        missing = [(row, name) for row, name in cells if row[name] is None]
-        # Without RETURNING, SQLAlchemy can learn a key only from the parameters.
-        if missing and not (column.table.implicit_returning and sequences.fills_null(driver, column)):
+        missing = [(row, name) for row, name in cells if row[name] is None or row[name] is compiler.OMITTED]
+        # SQLAlchemy needs the keys in advance if it cannot use RETURNING, or to match its rows to parameters.
+        is_returned = column.table.implicit_returning and not self.executemany
+        if missing and not (is_returned and sequences.fills_null(driver, column)):
             given = max((int(row[name]) for row, name in cells if isinstance(row[name], Integral)), default=0)
             with translated():
                 table, stored = sequences.find_column(driver, column.table.name, column.name)
                 keys = sequences.allocate(driver, table, stored.name, len(missing), given)
             is_always = stored.identity is not None and stored.identity.is_always
-            self.overrides_identity = is_always and len(missing) == len(cells)
+            self._overrides_identity = is_always and len(missing) == len(cells)
             for (row, name), key in zip(missing, keys, strict=True):
                 row[name] = key
 
@@ -81,7 +95,7 @@ class CrescandoDialect(reflection.ReflectingDialect):
     execution_ctx_cls = _ExecutionContext
 
     enforces_constraints = False
-    construct_arguments = tuple(
+    construct_arguments: Any = tuple(
         (kind, {"enforced": None})
         for kind in (CheckConstraint, ForeignKeyConstraint, Index, UniqueConstraint)
     )
@@ -99,7 +113,8 @@ class CrescandoDialect(reflection.ReflectingDialect):
     postfetch_lastrowid = False
     insert_null_pk_still_autoincrements = True
     insert_returning = update_returning = delete_returning = True
-    insert_executemany_returning = insert_executemany_returning_sort_by_parameter_order = True
+    use_insertmanyvalues = True
+    insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
 
     def __init__(self, json_serializer: Any = None, json_deserializer: Any = None, **kw: Any) -> None:
         # SQLAlchemy would otherwise prefer the driver's style to the dialect's default.

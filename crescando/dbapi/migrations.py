@@ -48,15 +48,23 @@ class CrescandoImpl(DefaultImpl):
     def alter_column(self, table_name: str, column_name: str, **kw: Any) -> None:
         # Autogenerate passes these for every key column, and only MySQL uses them.
         kw["autoincrement"] = kw["existing_autoincrement"] = None
+        kw["comment"] = False  # The store keeps no comments.
         using = kw.pop("crescando_using", None) or kw.pop("postgresql_using", None)
+        default = kw.get("server_default", False)
+        if (default is None or isinstance(default, Identity)) and not kw.get("existing_server_default"):
+            # Autogenerate does not write the identity that an operation changes or removes.
+            kw["existing_server_default"] = self._stored_identity(table_name, column_name)
         if (kind := kw.pop("type_", None)) is not None:
             # The old default need not fit the new type, nor the new default the old type.
             names = table_name, column_name
-            default = kw.get("server_default", False)
             if default is not False and not isinstance(default, Identity):
                 self._exec(base.ColumnDefault(*names, None, schema=kw.get("schema")))
             self._exec(_ColumnType(*names, kind, using, kw.get("schema")))
         super().alter_column(table_name, column_name, **kw)
+
+    def _stored_identity(self, table: str, column: str) -> Identity | None:
+        columns = [] if self.as_sql else self.dialect.get_columns(self.connection, table)  # type: ignore[arg-type]
+        return next((Identity() for each in columns if each["name"] == column and "identity" in each), None)
 
     # Autogenerate.
     def compare_server_default(
@@ -135,7 +143,8 @@ def _visit_identity(element: Any, compiler: Any, **kw: Any) -> str:
         return f"{prefix} ADD {compiler.process(element.default)}"
     is_always, start, step = _options(element.default)
     kind = "ALWAYS" if is_always else "BY DEFAULT"
-    return f"{prefix} SET GENERATED {kind} SET START WITH {start} SET INCREMENT BY {step}"
+    column = base.alter_column(compiler, element.column_name)
+    return f"{prefix} SET GENERATED {kind}, {column} SET START WITH {start}, {column} SET INCREMENT BY {step}"
 
 
 def _options(identity: Any) -> tuple[bool, int, int]:

@@ -60,7 +60,7 @@ def model(version):
     sa.Table(
         "order",
         metadata,
-        sa.Column("id", sa.BigInteger, sa.Identity(start=100), primary_key=True),
+        sa.Column("id", sa.BigInteger, sa.Identity(start=100, always=version >= 3), primary_key=True),
         sa.Column("user_id", sa.Integer, *since(2, sa.ForeignKey("user.id", ondelete="CASCADE")), index=True),
         sa.Column("total", sa.Integer if version < 3 else sa.Numeric(9, 2), server_default=str(version // 2)),
         *([sa.Column("note", sa.Text)] if version < 3 else []),

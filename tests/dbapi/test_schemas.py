@@ -103,6 +103,8 @@ def test_an_index_does_not_disturb_a_transaction_by_default(recording, store):
     with recording.begin() as connection:
         connection.execute(t.select())
         sa.Index("first", t.c.a).create(connection)
+        with pytest.warns(dbapi.UnenforcedConstraintWarning, match="already has"):
+            sa.Index("first", t.c.a).create(connection)
         connection.execute(t.insert())
         with pytest.warns(dbapi.UnenforcedConstraintWarning, match="skipped"):
             sa.Index("second", t.c.a).create(connection)

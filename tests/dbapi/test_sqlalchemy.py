@@ -224,6 +224,34 @@ def test_generated_keys_follow_uncommitted_rows(engine, store, supply, key):
             assert second.execute(t.insert()).inserted_primary_key == (9,)
 
 
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "AUTOCOMMIT"])
+def test_many_rows_return_their_keys_in_order_or_fail_together(engine, store, level):
+    t = create(engine, sa.Column("n", sa.Integer, unique=True))
+    insert = t.insert().returning(t.c.n, t.c.id, sort_by_parameter_order=True)
+    with engine.connect().execution_options(
+        isolation_level=level, insertmanyvalues_page_size=2
+    ) as connection:
+        assert connection.execute(insert, [{"n": n} for n in (9, 8, 7)]).all() == [(9, 1), (8, 2), (7, 3)]
+        connection.commit()
+        with pytest.raises(sa.exc.IntegrityError):
+            connection.execute(insert, [{"n": n} for n in (1, 2, 9)])
+    assert store.table("t").count() == 3
+
+
+def test_a_subquery_sees_the_preceding_parameter_sets(engine):
+    t = create(engine, sa.Column("n", sa.Integer))
+    count = sa.select(sa.func.count()).select_from(t).scalar_subquery()
+    with engine.begin() as connection:
+        assert connection.scalars(t.insert().values(n=count).returning(t.c.n), [{}, {}]).all() == [0, 1]
+
+
+def test_functions_of_a_naive_parameter_have_no_zone(engine):
+    noon, day = dt.datetime(2013, 1, 2, 12), dt.timedelta(days=1)
+    with engine.connect() as connection:
+        row = connection.execute(sa.select(sa.literal(noon) - day, sa.func.date_trunc("day", noon))).one()
+    assert row == (noon - day, dt.datetime(2013, 1, 2))
+
+
 def test_a_counter_of_an_earlier_release_continues(engine, store):
     store.sql("CREATE TABLE t (id INT PRIMARY KEY)")
     store.sql("CREATE TABLE crescando_sequences (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)")
