@@ -29,8 +29,8 @@ from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ClosedError
-from crescando.protocol.requests import Request
+from crescando.errors import ClosedError, CrescandoError
+from crescando.protocol.requests import Request, SchemaChanged
 
 _ORDERED = frozenset(
     {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
@@ -213,7 +213,7 @@ class SessionOrder:
             else:
                 self._waiting[0] = AtomicWrite(self._unordered, request, pending)
         except Exception as error:  # noqa: BLE001  # The waiter receives it.
-            self._waiting[0] = _Held(partial(pending.set_exception, error), (pending,))
+            self._waiting[0] = _Held(partial(pending.set_exception, _detached(error)), (pending,))
 
     def _complete_apart(self, entry: _Generating) -> Steps[None]:
         yield from ()
@@ -246,7 +246,7 @@ class SessionOrder:
             try:
                 outcome = yield from write.steps(self._pause, is_overtaken=index < last)
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
-                write.pending.set_exception(error)
+                write.pending.set_exception(_detached(error))
             else:
                 Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
         self._is_running = False
@@ -258,3 +258,10 @@ class SessionOrder:
         with suppress(ClosedError):
             self._backend.call_later(seconds, partial(paused.set_result, None))
             yield paused
+
+
+def _detached(error: Exception) -> Exception:
+    """Drop an expected error's frames, which refer to its `Pending` in a cycle that the GC cannot see."""
+    if isinstance(error, CrescandoError | SchemaChanged):
+        error.__traceback__ = error.__context__ = None
+    return error

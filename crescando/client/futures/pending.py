@@ -35,6 +35,16 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
         """
         return self
 
+    def result(self) -> Any:
+        """Return the outcome, or raise a copy of the error.
+
+        The traceback refers to this object, so on the stored error it would form an uncollectable cycle.
+        """
+        assert self._is_done
+        if (error := self._error) is None:
+            return self._value
+        raise _copied(error)
+
     @property
     def stable(self) -> Promise[None]:
         """Completes when every live replica has the operation; fails with `RefusedError` or `LostError`."""
@@ -111,6 +121,13 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
             else:
                 stable.fail(self._error)
         stable.notify()
+
+
+def _copied(error: Exception) -> Exception:
+    copy = type(error).__new__(type(error), *error.args)  # Constructors need not accept `args`.
+    copy.args, copy.__cause__ = error.args, error.__cause__
+    vars(copy).update(vars(error))
+    return copy.with_traceback(error.__traceback__)
 
 
 _STABLE_LOCK = fork_safe_lock()

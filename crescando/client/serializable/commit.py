@@ -45,7 +45,8 @@ def leave_snapshot(sender: Sender, overlays: Sequence[Overlay]) -> Steps[None]:
 def _reads_to_check(sender: Sender, overlays: Sequence[Overlay]) -> Steps[list[RecordedRead]]:
     yield from leave_snapshot(sender, overlays)
     for overlay in overlays:
-        yield from overlay.compact_reads()
+        for each in (overlay, *overlay.probes.values()):
+            yield from each.compact_reads()
     return [read for overlay in overlays for read in overlay.reads.completed]
 
 

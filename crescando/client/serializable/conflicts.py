@@ -19,7 +19,7 @@ from crescando.client.expressions.parameters import current_time
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import TableLayout, Values, excluding, projector
 from crescando.client.serializable.overlay import KeyedOverlay, Overlay
-from crescando.client.serializable.probes import Probe
+from crescando.client.serializable.probes import probe_of
 from crescando.engine.statement.shape import Kind, Row
 from crescando.engine.write_results import Count
 from crescando.protocol.requests import Request
@@ -89,7 +89,7 @@ def _without_conflicts(overlay: Overlay, writes: Sequence[Request], keys: _Keys)
     proposed = [_proposed(layout, each, keys) if each.shape.columns else [] for each in writes]
     wanted = _by_key([row for rows in proposed for row in rows], keys)
     probes = {
-        at: Probe(overlay, names) for at, names in enumerate(keys) if names != layout.schema.primary_key
+        at: probe_of(overlay, names) for at, names in enumerate(keys) if names != layout.schema.primary_key
     }
     for at, probe in probes.items():
         probe.start(wanted[at])

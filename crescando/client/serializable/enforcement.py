@@ -15,7 +15,7 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
 from crescando.client.serializable.layout import Values, projector
 from crescando.client.serializable.overlay import Mark, Overlay, RowChange
-from crescando.client.serializable.probes import Probe
+from crescando.client.serializable.probes import probe_of
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
@@ -52,7 +52,6 @@ class Enforcement:
         refreshed: Callable[[], Steps[Catalog]],
     ) -> None:
         self._overlay, self._catalog, self._refreshed = overlay, catalog, refreshed
-        self._probes: dict[tuple[Overlay, tuple[str, ...]], Probe] = {}
         self._deferred: dict[_Link, dict[Values, bool]] = {}
         """For each deferred key, the values to verify, and whether the referencing row is the new one."""
         self._marks: dict[Overlay, Mark] = {}
@@ -65,8 +64,14 @@ class Enforcement:
         if self._catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
-            counts, changes = yield from _collecting(overlay, write(requests, skips_duplicates))
-            yield from self._verify((yield from self._cascade(overlay, changes)))
+            try:
+                counts, changes = yield from _collecting(overlay, write(requests, skips_duplicates))
+                yield from self._verify((yield from self._cascade(overlay, changes)))
+            except RowsRejectedError:
+                # Without a read, nothing has shown that the constraint still exists.
+                if not overlay.reads.completed and (yield from self._refreshed()).get(schema.name) != schema:
+                    raise SchemaChanged from None
+                raise
         except Exception as error:
             for each, mark in self._marks.items():
                 each.revert(mark)
@@ -88,11 +93,6 @@ class Enforcement:
         overlay = self._overlay(schema)
         self._marks.setdefault(overlay, overlay.mark())
         return overlay
-
-    def _probe(self, overlay: Overlay, names: tuple[str, ...]) -> Probe:
-        if (probe := self._probes.get((overlay, names))) is None:
-            probe = self._probes[overlay, names] = Probe(overlay, names)
-        return probe
 
     # Referential actions.
 
@@ -126,7 +126,7 @@ class Enforcement:
             raise SchemaChanged
         actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
         restricted = [old for old, action in actions.items() if action == "restrict"]
-        for referenced in (yield from self._probe(child, key.columns).counts(restricted)):
+        for referenced in (yield from probe_of(child, key.columns).counts(restricted)):
             raise orphaned(layout.schema, key, referenced)
         nulls = (None,) * len(key.columns)
         deleted = [old for old, action in actions.items() if action == "cascade" and moved[old] is None]
@@ -175,14 +175,14 @@ class Enforcement:
                     values.setdefault(old, False)
         # Starting the reads first lets them share a round trip and a scan.
         for overlay, constraint, new_values in unique:
-            self._probe(overlay, constraint.columns).start(new_values)
+            probe_of(overlay, constraint.columns).start(new_values)
         for link, values in linked.items():
             if link[1].is_deferred:
                 self._deferred.setdefault(link, {}).update(values)
             elif values:
                 yield from self._verify_references(link, values)
         for overlay, constraint, new_values in unique:
-            counts = yield from self._probe(overlay, constraint.columns).counts(new_values)
+            counts = yield from probe_of(overlay, constraint.columns).counts(new_values)
             for repeated in (each for each in new_values if counts[each] > 1):
                 raise duplicate(overlay.layout.schema, constraint, repeated)
 
@@ -194,12 +194,12 @@ class Enforcement:
             parent = self._table(key.table)
             if link not in [(each.table, each.key) for each in parent.layout.schema.referenced_by]:
                 raise SchemaChanged
-            probe = self._probe(parent, key.references)
+            probe = probe_of(parent, key.references)
             missing = probe.without_local(missing)
             # A unique value that this statement has removed cannot be in another stored row.
             found = yield from probe.counts([each for each in missing if values[each] or key.is_deferred])
             missing = [each for each in missing if each not in found]
-        probe = self._probe(child, key.columns)
+        probe = probe_of(child, key.columns)
         unwritten = probe.without_local(missing)
         referenced = set(missing).difference(unwritten) or (yield from probe.counts(unwritten))
         for each in (each for each in missing if each in referenced):

@@ -63,6 +63,8 @@ class Overlay:
         Whether the client has fetched the whole table.
     changes : list or None
         If set, writes append the rows that they change.
+    probes : dict
+        The `probes.Probe` of each combination of columns that has needed one.
     n_fetches : int
         Increases whenever `unfetched` begins to exclude more rows.
     """
@@ -77,6 +79,7 @@ class Overlay:
         self._undo: list[tuple[Any, Values | None]] = []
         self._n_expanded = 0
         self.changes: list[RowChange] | None = None
+        self.probes: dict[tuple[str, ...], Any] = {}
         self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
 
     def mark(self) -> Mark:

@@ -10,12 +10,14 @@ from collections import Counter
 from collections.abc import Sequence
 
 from crescando.client.futures.waiting import Steps
-from crescando.client.serializable.layout import Values, hashable
+from crescando.client.serializable.layout import FEW, Values, hashable
 from crescando.client.serializable.overlay import Overlay
 from crescando.client.serializable.reads import RecordedRead
 from crescando.client.serializable.results import physical_rows
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Kind, Projection
+from crescando.errors import ConflictError
+from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import Request
 
 
@@ -24,11 +26,12 @@ class Probe:
 
     def __init__(self, overlay: Overlay, names: Sequence[str]) -> None:
         layout = overlay.layout
-        self._overlay, self._indices = overlay, layout.indices_of(names)
+        self._overlay, self._names, self._indices = overlay, names, layout.indices_of(names)
         refs = [layout.refs[index] for index in (*self._indices, *layout.key_indices)]
         self._outputs = tuple(Projection(str(number), ref) for number, ref in enumerate(refs))
         self._stored: dict[Values, list[Values]] = {}
         """The primary keys of the stored rows that have each value."""
+        self._finished: set[RecordedRead] = set()
         self._n_skipped = 0
         self._started: tuple[list[Values], RecordedRead] | None = None
 
@@ -43,6 +46,7 @@ class Probe:
         if overlay.n_fetches != self._n_skipped:
             self._n_skipped, self._started = overlay.n_fetches, None
             self._stored.clear()
+            self._finished.clear()
         unknown = [each for each in values if each not in self._stored]
         if not unknown or (overlay.has_all_rows and not layout.key_indices):
             self._started = None
@@ -62,6 +66,7 @@ class Probe:
         if self._started is not None:
             (unknown, read), self._started = self._started, None
             rows = physical_rows((yield from overlay.reads.finish(read)))
+            self._finished.add(read)
             self._stored.update((each, []) for each in unknown)
             for row in rows:
                 self._stored[hashable(row[:width])].append(hashable(row[width:]))
@@ -71,3 +76,23 @@ class Probe:
             if n_rows := local.get(each, 0) + len(stored) - sum(map(overlay.is_written, stored)):
                 counts[each] = n_rows
         return counts
+
+    def compact_reads(self) -> Steps[None]:
+        """Replace many reads by one, which must find the same rows; the commit would check each apart."""
+        reads = self._overlay.reads
+        if len(self._finished) <= FEW or self._overlay.n_fetches != self._n_skipped:
+            return
+        current = Probe(self._overlay, self._names)
+        yield from current.counts(list(self._stored))
+        if any(Counter(keys) != Counter(current._stored[each]) for each, keys in self._stored.items()):
+            raise ConflictError(CONFLICT_MESSAGE)
+        reads.completed = [each for each in reads.completed if each not in self._finished]
+        self._finished = current._finished
+
+
+def probe_of(overlay: Overlay, names: tuple[str, ...]) -> Probe:
+    """Return the transaction's probe of some columns."""
+    probe: Probe | None = overlay.probes.get(names)
+    if probe is None:
+        probe = overlay.probes[names] = Probe(overlay, names)
+    return probe

@@ -1,0 +1,87 @@
+"""Enforcement in sessions and transactions that outlive many statements, failures and schema changes."""
+
+import gc
+import weakref
+
+import pytest
+
+import crescando
+from crescando.client.atomic.write import AtomicWrite
+from crescando.client.serializable import commit
+from crescando.client.serializable.layout import FEW
+from crescando.errors import ConflictError, ConstraintError
+
+N_ROWS = 2 * FEW
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with crescando.open() as store:
+        store.sql("CREATE TABLE parents (id INT PRIMARY KEY)")
+        store.sql("CREATE TABLE keyed (id INT PRIMARY KEY, u INT UNIQUE, parent INT REFERENCES parents)")
+        store.sql("CREATE TABLE keyless (id INT, u INT UNIQUE, parent INT REFERENCES parents)")
+        yield store
+
+
+@pytest.fixture
+def store(cluster):
+    for table in ("keyed", "keyless", "parents"):
+        cluster.sql(f"DELETE FROM {table}")
+    cluster.table("parents").insert([(each,) for each in range(N_ROWS)]).result()
+    return cluster
+
+
+def insert_one_by_one(store, table, suffix=""):
+    transaction = store.begin()
+    for each in range(N_ROWS):
+        transaction.sql(f"INSERT INTO {table} VALUES (?, ?, ?) {suffix}", (each,) * 3)
+    return transaction
+
+
+@pytest.mark.parametrize(("table", "suffix"), [("keyed", "ON CONFLICT (u) DO NOTHING"), ("keyless", "")])
+def test_commit_has_few_checks_after_many_statements(store, monkeypatch, table, suffix):
+    sizes = []
+    monkeypatch.setattr(commit, "_check_size", lambda steps, _: sizes.append(len(steps)))
+    insert_one_by_one(store, table, suffix).commit()
+    assert 0 < max(sizes) <= 4
+    assert store.table(table).count() == N_ROWS
+
+
+@pytest.mark.parametrize("table", ["keyed", "keyless"])
+@pytest.mark.parametrize("race", ["INSERT INTO {} VALUES (-1, 3, NULL)", "DELETE FROM parents WHERE id = 3"])
+def test_merged_checks_detect_a_concurrent_write(store, table, race):
+    transaction = insert_one_by_one(store, table)
+    store.sql(race.format(table))
+    with pytest.raises(ConflictError):
+        transaction.commit()
+    assert store.sql(f"SELECT * FROM {table} WHERE id >= 0").rows() == []
+
+
+def test_check_dropped_by_another_session_is_not_enforced(store):
+    store.sql("CREATE TABLE readings (n INT CONSTRAINT positive CHECK (n > 0))")
+    with store.session("stale") as other:
+        readings = other.table("readings")
+        readings.insert({"n": 1}).result()
+        store.sql("ALTER TABLE readings DROP CONSTRAINT positive")
+        assert readings.insert({"n": -1}).result().affected == 1
+
+
+def test_violations_retain_neither_the_write_nor_the_caller(store):
+    class Local:
+        pass
+
+    def violate():
+        local = Local()
+        try:
+            store.table("keyed").insert({"id": 1, "parent": -1}).result()
+        except ConstraintError:
+            return weakref.ref(local)
+
+    def n_writes():
+        gc.collect()
+        return sum(type(each) is AtomicWrite for each in gc.get_objects())
+
+    before = n_writes()
+    references = [violate() for _ in range(6)]
+    assert n_writes() <= before + 1  # The last write's thread may still be ending.
+    assert [each() for each in references[:-1]] == [None] * 5
