@@ -759,7 +759,7 @@ class Session:
         self._drain_sql(end)
         if self._dispatcher.refuse_new_work():
             self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
-            self._dispatcher.order.close()
+            self._dispatcher.order.end_backoff()
             self._dispatcher.unread.close()
             if self._on_close is not None:
                 self._on_close()
@@ -948,7 +948,7 @@ class Store(Session, Generic[C]):
         for session in sessions:
             session.close(max(0.0, end - time.monotonic()))
         self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
-        self._dispatcher.order.close()
+        self._dispatcher.order.end_backoff()
         self._dispatcher.unread.close()
         self._shutdown(max(0.0, end - time.monotonic()))
 

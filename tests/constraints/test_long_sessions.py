@@ -7,9 +7,10 @@ import pytest
 
 import crescando
 from crescando.client.atomic.write import AtomicWrite
+from crescando.client.execution.locks import locked
 from crescando.client.serializable import commit
 from crescando.client.serializable.layout import FEW
-from crescando.errors import ConflictError, ConstraintError
+from crescando.errors import ClosedError, ConflictError, ConstraintError, ReadCancelledError
 
 N_ROWS = 2 * FEW
 
@@ -85,3 +86,27 @@ def test_violations_retain_neither_the_write_nor_the_caller(store):
     references = [violate() for _ in range(6)]
     assert n_writes() <= before + 1  # The last write's thread may still be ending.
     assert [each() for each in references[:-1]] == [None] * 5
+
+
+def test_held_write_can_be_cancelled(store):
+    with store.session("cancelling") as other:
+        parents, keyless = other.table("parents"), other.table("keyless")
+        with locked(store._dispatcher, ["parents"], 5):
+            first, held = parents.delete(crescando.col("id") == 0), keyless.insert({"u": 1})
+            held.cancel()
+        assert first.result().affected == 1
+        with pytest.raises(ReadCancelledError):
+            held.result()
+        assert keyless.count() == 0
+
+
+def test_close_fails_the_writes_that_are_still_held(store):
+    other = store.session("closing")
+    parents, keyless = other.table("parents"), other.table("keyless")
+    with locked(store._dispatcher, ["parents"], 5):
+        handles = [parents.delete(crescando.col("id") == 0), keyless.insert({"u": 1})]
+        other.close(timeout_s=0.05)
+        for handle in handles:
+            with pytest.raises(ClosedError):
+                handle.result(5)
+    assert (store.table("parents").count(), store.table("keyless").count()) == (N_ROWS, 0)

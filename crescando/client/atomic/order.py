@@ -95,7 +95,7 @@ class SessionOrder:
         if self._session.backend is not self._backend:
             wait([self.barrier()], timeout_s)
 
-    def close(self) -> None:
+    def end_backoff(self) -> None:
         """End the backoff of a write, whose next attempt then finds the session closed."""
         if (paused := self._paused) is not None:
             paused.set_result(None)
@@ -186,7 +186,7 @@ class SessionOrder:
             else:
                 self._complete(entry)
             return True
-        if isinstance(entry, AtomicWrite) and entry.commit is not None:
+        if isinstance(entry, AtomicWrite) and entry.commit is not None and not entry.is_withdrawn:
             self._send(entry, entry.commit)
         elif sent:
             return False

@@ -80,6 +80,11 @@ class AtomicWrite:
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._plan(request)
 
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether the caller has cancelled the write, so that no further attempt may begin."""
+        return getattr(self.pending, "is_withdrawn", False)
+
     def _plan(self, request: Request) -> None:
         self._request, self._writes = request, writes_of(request)
         self._updates: list[UpdateGuard] = []
@@ -132,7 +137,7 @@ class AtomicWrite:
                     yield from self._raise_cause()
                 if reason and (is_overtaken or time.monotonic() >= end_s):
                     break
-                if sent is None and getattr(self.pending, "is_withdrawn", False):
+                if sent is None and self.is_withdrawn:
                     raise ReadCancelledError("the statement was cancelled and had no effect")
                 return (yield from self._attempt() if sent is None else _outcome(sent))
             except (ConflictError, ReadLostError) as error:

@@ -85,7 +85,7 @@ class WriteOrder(Protocol):
     def drain(self, timeout_s: float | None) -> None:
         """Block on a `barrier`."""
 
-    def close(self) -> None:
+    def end_backoff(self) -> None:
         """Stop waiting between attempts."""
 
 
