@@ -83,7 +83,7 @@ def test_a_table_that_another_session_made_is_found() -> None:
         {"schema": "t"},
         {"schema": "t", "like": {"a": [1]}},
         {"schema": "t", "like": {"a": [1]}, "primary_key": "a", "partition_key": "b"},
-        {"schema": "not a name", "like": {"a": [1]}, "primary_key": "a"},
+        {"schema": "", "like": {"a": [1]}, "primary_key": "a"},
         {"schema": FLIGHTS, "like": {"a": [1]}},
         {"schema": TableSchema("t", (ColumnDef("a", DataType.INT8),), "a")},
         {"schema": "t", "like": {"a": ["x"]}, "primary_key": "a", "partition": RangePartition(0, 9)},
