@@ -522,7 +522,10 @@ class LoadGoneError(OperationError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"{self.reason}; begin the load again, with a longer lease_s if the lease expired"
+        reason = self.reason.replace(
+            LOAD_GONE, "the load has ended: it expired, was aborted or superseded, or its table was altered"
+        )
+        return f"{reason}; begin the load again, with a longer lease_s if the lease expired"
 
 
 class LoadLostError(OperationError):

@@ -191,7 +191,18 @@ def test_a_deferred_key_is_verified_at_the_commit(store):
     transaction.sql("DELETE FROM teams WHERE id = 3")
     with pytest.raises(ConstraintError, match="kits_team_fkey"):
         transaction.commit()
+    with pytest.raises(ConstraintError, match="kits_team_fkey"):
+        store.sql("INSERT INTO kits VALUES (99)")
     store.sql("DROP TABLE kits")
+
+
+def test_a_cascade_in_a_write_batch_spares_the_rows_of_later_writes(store):
+    with store.write_batch() as batch:
+        players = batch.table("players")
+        players.delete("id = 2")
+        players.insert([{"id": 2, "coach": None}, {"id": 4, "coach": 2}])
+    batch.handle.result()
+    assert store.sql("SELECT id FROM players WHERE coach = 2").rows() == [(4,)]
 
 
 def test_cascades_have_a_depth_limit(store, monkeypatch):

@@ -197,7 +197,7 @@ class AtomicWrite:
             outcomes: list[WriteOutcome] = []
             for _, group in groupby(self._writes, lambda each: each.shape.table):
                 outcomes += yield from transaction.write_steps(list(group), self._source)
-            position = (yield from transaction.commit_steps()) if commits else None
+            position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:
             transaction.rollback()
         return _combined(outcomes, position)

@@ -558,16 +558,17 @@ class TransactionDispatcher(Dispatcher):
                 if statement.error is not None and statement.is_write and not statement.is_seen:
                     raise statement.error
             if self._enforcement is not None:
-                yield from self._verify_deferred(self._enforcement)
+                yield from self.verify_deferred()
         except _RECOVERABLE:
             yield from self.verify_steps()
             raise
         self._is_ended = True
         return (yield from self._finish(has_writes=True))
 
-    def _verify_deferred(self, enforcement: Enforcement) -> Steps[None]:
+    def verify_deferred(self) -> Steps[None]:
+        """Verify the constraints that wait for the commit."""
         try:
-            yield from enforcement.verify_deferred()
+            yield from self._enforcement.verify_deferred() if self._enforcement else ()
         except (SchemaChanged, ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
 

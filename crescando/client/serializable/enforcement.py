@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any, TypeVar
 
 from crescando.client.execution.dispatcher import Catalog
@@ -19,6 +20,7 @@ from crescando.client.serializable.probes import probe_of
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
 from crescando.protocol.requests import Request, SchemaChanged
@@ -65,8 +67,11 @@ class Enforcement:
             raise SchemaChanged
         try:
             try:
-                counts, changes = yield from _collecting(overlay, write(requests, skips_duplicates))
-                yield from self._verify((yield from self._cascade(overlay, changes)))
+                counts: list[Count] = []
+                for unit in _units(schema, requests):
+                    more, changes = yield from _collecting(overlay, write(unit, skips_duplicates))
+                    yield from self._verify((yield from self._cascade(overlay, changes)))
+                    counts += more
             except RowsRejectedError:
                 # Without a read, nothing has shown that the constraint still exists.
                 if not overlay.reads.completed and (yield from self._refreshed()).get(schema.name) != schema:
@@ -203,7 +208,19 @@ class Enforcement:
         unwritten = probe.without_local(missing)
         referenced = set(missing).difference(unwritten) or (yield from probe.counts(unwritten))
         for each in (each for each in missing if each in referenced):
+            if key.table not in self._catalog():
+                raise violation(
+                    child.layout.schema, key, each, f"needs table {key.table!r}, which does not exist"
+                )
             raise (dangling if values[each] else orphaned)(child.layout.schema, key, each)
+
+
+def _units(schema: TableSchema, requests: Sequence[Request]) -> list[Sequence[Request]]:
+    """Separate deletes from other writes, if their cascades could otherwise reach the wrong rows."""
+    if all(each.key.on_delete == "no action" for each in schema.referenced_by):
+        return [requests]
+    runs = groupby(requests, lambda each: each.shape.kind is Kind.DELETE)
+    return [list(run) for _, run in runs]
 
 
 def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowChange]]]:
