@@ -7,13 +7,14 @@ not help, and the driver should report the error.
 
 from __future__ import annotations
 
-import pickle
 import threading
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.execution.dispatcher import RENEWALS_PER_LEASE
@@ -46,8 +47,8 @@ class TaskResult:
     Attributes
     ----------
     receipt : bytes
-        The encoded `PartReceipt`; empty if nothing was staged. With a `fault`, the pickled `ConstraintError`,
-        if that was the cause.
+        The encoded `PartReceipt`; empty if nothing was staged. With a `fault`, the arguments of the
+        `ConstraintError` as JSON, if that was the cause; dates and decimals in its key become strings.
     fault : str
         The error message if the rows are invalid; otherwise empty.
     """
@@ -127,7 +128,7 @@ def stage(
         except StatementError as error:
             result = TaskResult(partition, fault=str(error))
         except ConstraintError as error:
-            result = TaskResult(partition, pickle.dumps(error), str(error))
+            result = TaskResult(partition, msgspec.json.encode(error.args), str(error))
     # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
     return result
@@ -178,7 +179,8 @@ def commit(
         more = f" ({len(faults)} partitions failed in total)" if len(faults) > 1 else ""
         partition, fault, violation = faults[0]
         if violation:
-            raise pickle.loads(violation)
+            kind, table, name, columns, key, cause = msgspec.json.decode(violation)
+            raise ConstraintError(kind, table, name, tuple(columns), tuple(key), cause)
         raise TypeMismatchError(
             f"nothing was written to {ticket.table!r}: partition {partition}: {fault}{more}"
         )

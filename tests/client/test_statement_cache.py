@@ -69,6 +69,8 @@ def test_a_cached_call_sends_what_a_first_call_would(kind, key):
         lambda table, value: table.insert([(1, value)]),
         lambda table, value: table.upsert({"x": value, "id": 1}, nan_is_null=True),
     ]
+    if key == "x":
+        del calls[2]  # An update of a key is a transaction, and not one request.
     for call in calls:
         expected = []
         for value in VALUES:

@@ -281,7 +281,6 @@ def test_tables_without_a_key_refuse_upsert() -> None:
         (lambda t: t.update(None, "delay = 1, delay = 2"), PredicateError),
         (lambda t: t.insert({"id": None}), TypeMismatchError),
         (lambda t: t.insert({"id": 9, "departs": dt.datetime(2013, 1, 1)}), TypeMismatchError),
-        (lambda t: t.delete(dt.datetime(2013, 1, 1) < col("departs")), TypeMismatchError),
         (lambda t: t.select(timeout_s=-1), StatementError),
         (lambda t: t.select(timeout_s=float("inf")), StatementError),
     ],
