@@ -656,7 +656,7 @@ class Session:
 
     def _schema_of(self, ticket: LoadTicket) -> TableSchema:
         schema = self.table(ticket.table).schema
-        if (schema.id, schema.version) != (ticket.table_id, ticket.version):
+        if schema.id != ticket.table_id or (ticket.schema is None and schema.version != ticket.version):
             # The cached catalog may be older than the load.
             schema = self.table_nowait(ticket.table).result().schema
         return ticket.schema if ticket.schema is not None and schema.id == ticket.table_id else schema
