@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, cast
@@ -188,6 +189,10 @@ class SessionCluster(ElasticCluster):
         watched = WatchedEngine(engine, me, self.stages)
         watched.set_ranges(self.assembly.config.owned_arcs(me))
         self.add(self.assembly.storage(me, journal=journal), watched)
+
+    def _replenish(self) -> None:
+        with suppress(DiskError):  # The power failed while a standby was starting; the cluster has restarted.
+            super()._replenish()
 
     def after_turn(self, core: ProcessCore) -> None:
         if isinstance(core, Client):
