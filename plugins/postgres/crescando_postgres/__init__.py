@@ -1,0 +1,1 @@
+"""A server that lets PostgreSQL clients use a crescando store."""
