@@ -10,7 +10,8 @@ from __future__ import annotations
 import inspect
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from asyncio import _get_running_loop
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -36,8 +37,9 @@ from crescando.client.bulk.tickets import (
 )
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
+from crescando.client.description import Description
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, SubsessionDispatcher
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
@@ -54,7 +56,7 @@ from crescando.constraints import Constraint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import Choice
-from crescando.schema import Partition, TableSchema
+from crescando.schema import DataType, Partition, TableSchema
 from crescando.types import LoadId
 
 if TYPE_CHECKING:
@@ -82,6 +84,21 @@ def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[
     return tuple(sorted(name for name, schema in catalog.items() if is_listed(schema)))
 
 
+class _VisibleSchemas:
+    """Removes the hidden tables from catalogs, and returns one object for as long as they are equal."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[Catalog | None, Catalog] = None, {}
+
+    def of(self, catalog: Catalog) -> Catalog:
+        known, visible = self._latest
+        if catalog is not known:
+            new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
+            visible = visible if new == visible else new
+            self._latest = catalog, visible
+        return visible
+
+
 class Session:
     """An ordered stream of operations, opened with `Store.session`.
 
@@ -105,13 +122,47 @@ class Session:
         *,
         atomic_statements: bool = False,
     ) -> None:
-        self._dispatcher = Dispatcher(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
-        self._dispatcher.atomic_statements = atomic_statements
-        self._dispatcher.order = SessionOrder(self._dispatcher)
-        backend.timeout_s = self._dispatcher.timeout_s
+        backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+        self._open(Dispatcher(backend, backend.timeout_s), name, atomic_statements)
+
+    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool) -> None:
+        self._dispatcher = dispatcher
+        dispatcher.atomic_statements = atomic_statements
+        dispatcher.order = SessionOrder(dispatcher)
         self.name = name
+        self._subsessions: set[Session] = set()
+        self._visible = _VisibleSchemas()
         self._executor: Executor | None = None
         self._on_close: Callable[[], None] | None = None
+
+    def subsession(self, *, atomic_statements: bool = True) -> Session:
+        """Open a lightweight session over this session's connection, for example one per client of a server.
+
+        A subsession has its own transaction and its own order of statements, so it never waits for those of
+        another. It shares this session's timeout, batches, cached plans, shared joins and worker threads, and
+        adds no thread or cluster member. Closing this session closes it. When it is closed from an event
+        loop, it cancels its unfinished statements instead of waiting for them.
+
+        Parameters
+        ----------
+        atomic_statements : bool
+            Whether a SQL statement that fails changes nothing.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store, store.subsession() as first, store.subsession() as second:
+        ...     first.sql("CREATE TABLE items (id INTEGER PRIMARY KEY)")
+        ...     first.sql("BEGIN")
+        ...     _ = first.sql("INSERT INTO items VALUES (1)")
+        ...     second.sql("SELECT count(*) FROM items").rows()
+        [(0,)]
+        """
+        opened = _Subsession(self, checked_atomic(atomic_statements))
+        with self._dispatcher.lock:
+            self._dispatcher.check_usable()
+            self._subsessions.add(opened)
+        return opened
 
     # SQL.
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
@@ -168,6 +219,39 @@ class Session:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
         return (self._executor or self._new_executor()).run_many(text, params_list, timeout_s)
 
+    def describe(
+        self,
+        text: str,
+        parameter_types: Sequence[DataType | None] | Mapping[str, DataType | None] | None = None,
+    ) -> Description:
+        """Return the types of a statement's parameters and result columns, without executing it.
+
+        It uses the definitions that `schemas` returns, and never waits for the cluster.
+
+        Parameters
+        ----------
+        text : str
+            Any statement that `sql` accepts. DDL is not validated.
+        parameter_types : sequence or mapping of DataType or None, optional
+            The types that the caller already knows, by position or by name. The others are inferred from
+            the statement, as in PostgreSQL.
+
+        Raises
+        ------
+        StatementError
+            If the statement is invalid or not supported.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE items (id BIGINT PRIMARY KEY, name TEXT)")
+        ...     described = store.describe("SELECT name FROM items WHERE id = $1")
+        >>> [each.value for each in described.parameters], [each.name for each in described.columns]
+        (['int64'], ['name'])
+        """
+        return (self._executor or self._new_executor()).describe(text, parameter_types)
+
     @property
     def in_transaction(self) -> bool:
         """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
@@ -194,6 +278,10 @@ class Session:
         if self._executor is not None:
             self._executor.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
+
+    def _close_subsessions(self, end_s: float) -> None:
+        for each in self._subsessions.copy():
+            each._close(end_s)
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
@@ -239,6 +327,20 @@ class Session:
         )
         names: tuple[str, ...] = handle.result(timeout_s)
         return names
+
+    def schemas(self) -> Mapping[str, TableSchema]:
+        """Return the cached definitions of all tables and views, by name, without waiting for the cluster.
+
+        The result is the same object until a definition changes, and must not be modified. After BEGIN, it
+        has the definitions that the transaction sees. It may lack a change that another connection has just
+        made; `schemas_nowait` does not.
+        """
+        catalog = self._dispatcher.catalog() if self._executor is None else self._executor.catalog()
+        return self._visible.of(catalog)
+
+    def schemas_nowait(self) -> ControlHandle[Mapping[str, TableSchema]]:
+        """Fetch the current definitions from the cluster, and return a handle for the new `schemas`."""
+        return self._fetch_catalog(lambda _: self.schemas(), "the request for the schemas")
 
     def create_table(
         self,
@@ -753,12 +855,15 @@ class Session:
 
         Closing again, or in a forked child process, has no effect.
         """
-        end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
+        self._close(time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S))
+
+    def _close(self, end_s: float) -> None:
         if self._dispatcher.is_forked:
             return
-        self._drain_sql(end)
+        self._drain_sql(end_s)
         if self._dispatcher.refuse_new_work():
-            self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+            self._close_subsessions(end_s)
+            self._dispatcher.backend.close(max(0.0, end_s - time.monotonic()))
             self._dispatcher.order.end_backoff()
             self._dispatcher.unread.close()
             if self._on_close is not None:
@@ -769,9 +874,7 @@ class Session:
         dispatcher = self._dispatcher
         if dispatcher.is_closed or dispatcher.is_forked:
             return
-        if self._executor is not None:
-            self._executor.wait_for_queue(None)
-        dispatcher.order.drain(None)
+        self._send_queued()
         listed: Future[list[Callable[[], bool]]] = Future()
 
         def list_writes() -> None:
@@ -787,6 +890,13 @@ class Session:
                     if time.monotonic() > end_s:
                         return
                     time.sleep(0.005)
+
+    def _send_queued(self) -> None:
+        for each in self._subsessions.copy():
+            each._send_queued()
+        if self._executor is not None:
+            self._executor.wait_for_queue(None)
+        self._dispatcher.order.drain(None)
 
     @property
     def is_closed(self) -> bool:
@@ -816,6 +926,30 @@ class Session:
     def _fetch_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
         self._dispatcher.check_usable()
         return ControlHandle(self._dispatcher, self._dispatcher.backend.refresh_catalog(), finish, what)
+
+
+class _Subsession(Session):
+    """See `Session.subsession`."""
+
+    def __init__(self, parent: Session, atomic_statements: bool) -> None:
+        self._open(SubsessionDispatcher(parent._dispatcher.root), parent.name, atomic_statements)
+        self._parent, self._visible = parent, parent._visible
+
+    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
+        """Roll back and reject new work. Outside an event loop, first wait for queued statements."""
+        super().close(timeout_s if _get_running_loop() is None else 0.0)
+
+    def _close(self, end_s: float) -> None:
+        if self._dispatcher.is_forked:
+            return
+        self._drain_sql(end_s)
+        if self._dispatcher.refuse_new_work():
+            self._close_subsessions(end_s)
+            self._dispatcher.order.end_backoff()
+            self._parent._subsessions.discard(self)
+
+    def __repr__(self) -> str:
+        return f"<subsession of {self.name!r}{', closed' if self.is_closed else ''}>"
 
 
 class Store(Session, Generic[C]):
@@ -945,6 +1079,7 @@ class Store(Session, Generic[C]):
             if not self._dispatcher.refuse_new_work():
                 return
             sessions = [session for session in self._sessions.values() if not session.is_closed]
+        self._close_subsessions(end)
         for session in sessions:
             session.close(max(0.0, end - time.monotonic()))
         self._dispatcher.backend.close(max(0.0, end - time.monotonic()))

@@ -141,6 +141,9 @@ class Dispatcher:
     order: WriteOrder
     """Set by the session."""
 
+    query_workers: Any = None
+    """The `sql.executor.QueryWorkers` of a session and its subsessions; set on `root` by the first SQL."""
+
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend
         self.timeout_s = timeout_s
@@ -158,6 +161,11 @@ class Dispatcher:
     def home(self) -> Dispatcher:
         """The session's own dispatcher; subclasses return the one that they wrap."""
         return self
+
+    @property
+    def root(self) -> Dispatcher:
+        """The dispatcher of the session that owns the backend; it differs from `home` in a subsession."""
+        return self if self.home is self else self.home.root
 
     @cached_property
     def unordered(self) -> Dispatcher:
@@ -350,6 +358,24 @@ class _Unordered(Dispatcher):
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         self._session.spawn(steps, name)
+
+
+class SubsessionDispatcher(Dispatcher):
+    """The `home` of a subsession, which has its own `order` but uses the backend and caches of `root`.
+
+    A cached plan may keep the dispatcher of any subsession, even a closed one, so plans must send through the
+    dispatcher that they are given.
+    """
+
+    def __init__(self, root: Dispatcher) -> None:
+        super().__init__(root.unordered.backend, root.timeout_s)
+        self._root, self.statements, self.lock = root, root.statements, root.lock
+        self.unread, self.renewals = root.unread, root.renewals
+
+    @property
+    def root(self) -> Dispatcher:
+        """The dispatcher of the session that owns the backend."""
+        return self._root
 
 
 _READ = Kind.READ

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -14,6 +14,8 @@ from crescando.client.sql.analytic.compiler import QueryCompiler
 from crescando.client.sql.parsing import Parsed
 from crescando.errors import StatementError
 from crescando.schema import ColumnDef, DataType
+
+ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
 _SAMPLES: dict[DataType | None, Any] = {
     None: None,
@@ -50,6 +52,25 @@ def describe(
         # A string may have to spell a date or another value; NULL adapts in the same places.
         values.update(dict.fromkeys(strings))
     return outputs()
+
+
+def parameter_keys(parsed: Parsed) -> Sequence[int | str]:
+    """Return the key of each value that a statement takes, including the numbers that it skips."""
+    positions = [key for key in parsed.keys if isinstance(key, int)]
+    return range(max(positions) + 1) if positions else parsed.keys
+
+
+def given_types(keys: Sequence[int | str], given: ParameterTypes | None) -> dict[int | str, DataType]:
+    """Return the caller's types by key, or raise `StatementError`."""
+    types: dict[int | str, DataType] = {}
+    if not isinstance(given, Mapping | Sequence | None):
+        raise StatementError(f"parameter_types must be a sequence or a mapping, not {type(given).__name__}")
+    for key, kind in given.items() if isinstance(given, Mapping) else enumerate(given or ()):
+        if isinstance(kind, DataType) and key in keys:
+            types[key] = kind
+        elif not isinstance(kind, DataType | None):
+            raise StatementError(f"a parameter type must be a DataType or None, not {kind!r:.200}")
+    return types
 
 
 def _sample(kind: DataType | None) -> Any:

@@ -22,6 +22,7 @@ from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import string_column
+from crescando.client.description import Description
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
@@ -32,6 +33,7 @@ from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import Control, parse_control
 from crescando.client.sql.ddl import plan_ddl
+from crescando.client.sql.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.joined_writes import plan_update_or_delete
 from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
@@ -58,8 +60,16 @@ from crescando.types import Position
 CACHED_LENGTH_MAX = 1 << 15
 """Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
 
-READERS = 4
-"""Queries of one session that run in workers at a time."""
+READERS = 8
+"""Queries of a session and its subsessions that run in workers at a time."""
+
+
+class QueryWorkers:
+    """What runs the queries of a session and its subsessions that are more than one read."""
+
+    def __init__(self) -> None:
+        self.readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
+        self.joins = JoinScheduler()
 
 
 def plan_statement(context: PlanContext) -> SqlPlan:
@@ -172,8 +182,9 @@ class Executor:
         self._reading: dict[Future[Any], StatementRun] = {}
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
-        self._readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
-        self._joins = JoinScheduler(dispatcher.home)
+        root = dispatcher.root
+        workers = root.query_workers = root.query_workers or QueryWorkers()
+        self._readers, self._joins = workers.readers, workers.joins
         self._is_closed = False
 
     @property
@@ -311,6 +322,22 @@ class Executor:
             lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
         )
 
+    def catalog(self) -> Catalog:
+        """Return the tables that the next statement would be planned for."""
+        return (self._transaction or self._dispatcher).catalog()
+
+    def describe(self, text: str, given: ParameterTypes | None) -> Description:
+        """Describe a statement; see `Session.describe`."""
+        self._dispatcher.check_usable()
+        if parse_control(text) is not None:
+            return Description((), ())
+        parsed, catalog = parse(text), self.catalog()
+        keys = parameter_keys(parsed)
+        types = given_types(keys, given)
+        if parsed.ddl is None and parsed.tree.key in ("insert", "update", "delete"):
+            self._plan(parsed, catalog)
+        return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
+
     def wait_for_queue(self, timeout_s: float | None) -> None:
         """Wait until the queued statements have completed or been sent."""
         wait(self._queued.copy(), timeout_s)
@@ -420,7 +447,7 @@ class Executor:
 
     def _query(self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan) -> Any:
         if isinstance(plan, SharedJoin):
-            return self._joins.submit(plan, params, partial(self._read, dispatcher, text, params))
+            return self._joins.submit(dispatcher, plan, params, partial(self._read, dispatcher, text, params))
         return self._read(dispatcher, text, params)
 
     def _read(self, dispatcher: Dispatcher, text: str, params: Params) -> StatementHandle:

@@ -1,4 +1,4 @@
-"""Collects a session's shared joins into rounds, and drives these without a thread per statement.
+"""Collects the shared joins of a session and its subsessions into rounds, without a thread per statement.
 
 Submitted statements of one plan share a round (see `rounds`). It starts when it is full, the event loop
 iteration ends, a timer fires or a caller blocks on a result. A statement that it cannot answer runs in
@@ -18,6 +18,7 @@ from typing import Any
 
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
+from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import _Handle
 from crescando.client.futures.pending import Pending
@@ -37,6 +38,9 @@ LINGER_S, TURN_S = 0.002, 0.02
 WORKERS = 2
 """Rounds of one session whose results are built at a time."""
 
+_Rounds = dict[tuple[LayoutChooser, Backend], JoinRound]
+"""By plan and backend. A session with undecided writes has a backend of its own, which holds its reads."""
+
 
 class JoinHandle(_Handle[Answer]):
     """A submitted join. Call `result` or await the handle."""
@@ -44,11 +48,12 @@ class JoinHandle(_Handle[Answer]):
     def __init__(
         self,
         scheduler: JoinScheduler,
+        dispatcher: Dispatcher,
         round_: JoinRound,
         statement: JoinStatement,
         fallback: Callable[[], Any],
     ) -> None:
-        self._dispatcher, self._scheduler, self._round = scheduler.dispatcher, scheduler, weakref.ref(round_)
+        self._dispatcher, self._scheduler, self._round = dispatcher, scheduler, weakref.ref(round_)
         self._statement, self._fallback = statement, fallback
         self.settled = Pending()
         """Yields the result, or what `fallback` has returned. It changes only under the scheduler's lock."""
@@ -109,24 +114,25 @@ class JoinHandle(_Handle[Answer]):
 
 
 class JoinScheduler:
-    """Runs the shared joins of one session. It is thread-safe."""
+    """Runs the shared joins of a session and its subsessions. It is thread-safe."""
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
-        self.dispatcher, self.lock = dispatcher, threading.RLock()
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
         self._cache = DimensionCache()
         self._workers = WorkerPool(WORKERS, "crescando-sql-join", is_daemon=True)
-        self._collecting: dict[LayoutChooser, JoinRound] = {}
+        self._collecting: _Rounds = {}
         self._handles: dict[JoinStatement, JoinHandle] = {}
         """The statements whose rounds have not published them."""
 
     def run(self, plan: SharedJoin, run: StatementRun, params: Params) -> Any:
         """Execute a join in the caller's thread."""
         run.check(is_change=False)
-        if run.dispatcher is not self.dispatcher or (statement := _statement(plan, params)) is None:
+        dispatcher = run.dispatcher
+        if dispatcher.home is not dispatcher or (statement := _statement(plan, params)) is None:
             return plan.run(run, params)
-        round_ = self._round(plan)
+        round_ = JoinRound(dispatcher.backend, self._cache, plan.layouts, self._publish)
         with self.lock:
-            handle = self._add(round_, statement, lambda: None)
+            handle = self._add(dispatcher, round_, statement, lambda: None)
         try:
             run.track(handle)
             wait(round_.steps(), run.left_s, what="the statement")
@@ -137,34 +143,39 @@ class JoinScheduler:
         answer = handle.settled.result()
         return plan.run(run, params) if answer is None else answer
 
-    def submit(self, plan: SharedJoin, params: Params, fallback: Callable[[], StatementHandle]) -> Any:
+    def submit(
+        self,
+        dispatcher: Dispatcher,
+        plan: SharedJoin,
+        params: Params,
+        fallback: Callable[[], StatementHandle],
+    ) -> Any:
         """Start a join and return its handle. `fallback` starts it in DuckDB, without blocking."""
-        self.dispatcher.check_usable()
+        dispatcher.check_usable()
         if (statement := _statement(plan, params)) is None:
             return fallback()
         with self.lock:
             collecting, is_first = self._collecting, not self._collecting
-            round_ = collecting.get(plan.layouts) or collecting.setdefault(plan.layouts, self._round(plan))
-            handle = self._add(round_, statement, fallback)
+            key = plan.layouts, dispatcher.backend
+            if (round_ := collecting.get(key)) is None:
+                round_ = collecting[key] = JoinRound(key[1], self._cache, plan.layouts, self._publish)
+            handle = self._add(dispatcher, round_, statement, fallback)
         if len(round_.statements) >= ROUND_MAX:
             self.flush()
         elif is_first:
             if (loop := _get_running_loop()) is not None:
                 loop.call_soon(self.flush)
-            self.dispatcher.backend.call_later(
-                TURN_S if loop else LINGER_S, partial(self._on_timer, collecting)
-            )
+            dispatcher.backend.call_later(TURN_S if loop else LINGER_S, partial(self._on_timer, collecting))
         return handle
 
-    def _round(self, plan: SharedJoin) -> JoinRound:
-        return JoinRound(self.dispatcher.backend, self._cache, plan.layouts, self._publish)
-
-    def _add(self, round_: JoinRound, statement: JoinStatement, fallback: Callable[[], Any]) -> JoinHandle:
+    def _add(
+        self, dispatcher: Dispatcher, round_: JoinRound, statement: JoinStatement, fallback: Callable[[], Any]
+    ) -> JoinHandle:
         round_.statements.append(statement)
-        handle = self._handles[statement] = JoinHandle(self, round_, statement, fallback)
+        handle = self._handles[statement] = JoinHandle(self, dispatcher, round_, statement, fallback)
         return handle
 
-    def _on_timer(self, collecting: dict[LayoutChooser, JoinRound]) -> None:
+    def _on_timer(self, collecting: _Rounds) -> None:
         if collecting is self._collecting:
             self.flush_in_worker()
 
@@ -202,9 +213,11 @@ class JoinScheduler:
         Pending.notify_all(settled)
 
     def close(self, closing: StatementRun) -> None:
-        """Wait for the joins until the deadline of `closing`, then cancel what is left."""
-        self.flush()
-        for handle in self._handles.copy().values():
+        """Wait for the joins of one session until the deadline of `closing`, then cancel what is left."""
+        handles = [x for x in self._handles.copy().values() if x._dispatcher is closing.dispatcher]
+        if handles:
+            self.flush()
+        for handle in handles:
             if not block(handle.settled, closing.left_s):
                 handle.cancel()
 
