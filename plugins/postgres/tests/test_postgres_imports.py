@@ -1,0 +1,56 @@
+"""The plug-in uses only crescando's public names."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+import crescando
+import crescando_postgres
+
+PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
+
+
+def is_public(name):
+    module, _, last = name.rpartition(".")
+    if name == "crescando" or name in PUBLIC_MODULES:
+        return True
+    if module == "crescando":
+        return last in {*crescando.__all__, "__version__"}
+    return module in PUBLIC_MODULES and not last.startswith("_")
+
+
+def private_names(source):
+    names = []
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Import():
+                names += [alias.name for alias in node.names]
+            case ast.ImportFrom(level=0):
+                names += [f"{node.module}.{alias.name}" for alias in node.names]
+            case ast.Attribute(value=ast.Name(id="crescando")):
+                names.append(f"crescando.{node.attr}")
+    return [name for name in names if name.split(".")[0] == "crescando" and not is_public(name)]
+
+
+def test_every_module_imports_only_public_names():
+    paths = sorted(Path(crescando_postgres.__file__).parent.rglob("*.py"))
+
+    found = {str(path): private_names(path.read_text(encoding="utf-8")) for path in paths}
+
+    assert found
+    assert {path: names for path, names in found.items() if names} == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import crescando.client.store",
+        "from crescando import client",
+        "from crescando.client.store import Store",
+        "from crescando.schema import _hidden",
+        "def f():\n    return crescando.client.sql",
+    ],
+)
+def test_a_private_name_is_detected(source):
+    assert len(private_names(source)) == 1
