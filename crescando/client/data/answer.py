@@ -92,6 +92,13 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         page = self._page
         return page.block.rows(page.start, page.stop)
 
+    def slice(self, start: int, stop: int | None = None) -> Answer:
+        """Return the rows ``[start:stop]`` as an answer, without copying or converting them."""
+        page = self._page
+        rows = range(page.start, page.stop)[start:stop]
+        part = ResultPage(page.block, rows.start, rows.start + len(rows))
+        return Answer(self.position, self.latest, part)
+
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         return iter(self.rows())
 

@@ -1,0 +1,182 @@
+"""Convert single Python values to the text or binary form of a field's type.
+
+A value need not have the field's type: the store may compute a wider or a narrower one than PostgreSQL.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+import struct
+from collections.abc import Callable
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any
+
+from crescando_postgres.errors import PgError
+from crescando_postgres.types import arrays, datetimes, numbers, oids, strings
+from crescando_postgres.types.decoding import parser
+from crescando_postgres.types.invalid import out_of_range
+
+Encoder = Callable[[Any], bytes]
+
+_VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
+
+
+@lru_cache(maxsize=1_024)
+def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
+    """Return the function that encodes the values of a type, other than NULL."""
+    if oid in oids.ELEMENTS or oid in _VECTORS:
+        return _array_encoder(oid, typmod, is_binary)
+    if oid in oids.INTEGER_RANGES:
+        return _integer_encoder(oid, is_binary)
+    if oid in (oids.FLOAT4, oids.FLOAT8):
+        return _float_encoder(oid, is_binary)
+    if oid == oids.NUMERIC:
+        if is_binary:
+            return lambda value: numbers.pack_numeric(_numeric_text(value, typmod))
+        return lambda value: _numeric_text(value, typmod).encode()
+    if oid == oids.BPCHAR:
+        return lambda value: _string(value).ljust(typmod - oids.HEADER).encode()
+    if oid in _FORMS:
+        return _FORMS[oid][is_binary]
+    if is_binary and oid not in _SAME_IN_BINARY:
+        raise PgError("42883", f"no binary output function available for type {oids.type_name(oid)}")
+    return lambda value: (value if type(value) is str else _string(value)).encode()
+
+
+def _string(value: Any) -> str:
+    """Cast a value to ``text``."""
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, float):
+        return numbers.float8_text(value)
+    if isinstance(value, Decimal):
+        return f"{value:f}"
+    if isinstance(value, dt.datetime):
+        return datetimes.timestamp_text(value) + ("+00" if value.tzinfo else "")
+    return "\\x" + value.hex() if isinstance(value, bytes) else str(value)
+
+
+def _parsed(value: Any, oid: int) -> Any:
+    return parser(oid)(value) if type(value) is str else value
+
+
+def _integer_encoder(oid: int, is_binary: bool) -> Encoder:
+    low, high = oids.INTEGER_RANGES[oid]
+    form = struct.Struct(oids.STRUCT_FORMATS[oid]).pack if is_binary else b"%d".__mod__
+
+    def encode(value: Any) -> bytes:
+        if type(value) is not int:
+            value = _parsed(value, oid)
+            if type(value) is str:
+                if is_binary:
+                    raise PgError("0A000", f"cast a result of type {oids.type_name(oid)} to text or oid")
+                return value.encode()
+            if not math.isfinite(value):
+                raise out_of_range(oid)
+            value = int(numbers.with_scale(value, 0)) if isinstance(value, Decimal) else round(value)
+        if low <= value <= high:
+            return form(value)
+        raise out_of_range(oid)
+
+    return encode
+
+
+def _float_encoder(oid: int, is_binary: bool) -> Encoder:
+    pack = struct.Struct(oids.STRUCT_FORMATS[oid]).pack
+    text = numbers.float4_text if oid == oids.FLOAT4 else numbers.float8_text
+
+    def encode(value: Any) -> bytes:
+        if type(value) is not float:
+            value = float(_parsed(value, oid))
+        if oid == oids.FLOAT4:
+            try:
+                value = numbers.to_float4(value)
+            except OverflowError:
+                raise PgError("22003", "value out of range: overflow") from None
+        return pack(value) if is_binary else text(value).encode()
+
+    return encode
+
+
+def _numeric_text(value: Any, typmod: int) -> str:
+    if type(value) is not Decimal:
+        value = numbers.parse_numeric(_string(value))
+    if typmod >= oids.HEADER and value.is_finite():
+        value = numbers.with_scale(value, oids.numeric_digits(typmod)[1])
+    return f"{value:f}"
+
+
+def _array_encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
+    element = _VECTORS.get(oid) or oids.ELEMENTS[oid]
+    encode_element = encoder(element, typmod, is_binary)
+
+    def encode(value: Any) -> bytes:
+        elements = [None if each is None else encode_element(each) for each in _parsed(value, oid)]
+        if is_binary:
+            return arrays.pack_array(elements, element, first=0 if oid in _VECTORS else 1)
+        return b" ".join(filter(None, elements)) if oid in _VECTORS else arrays.array_text(elements)
+
+    return encode
+
+
+def _uuid(value: Any) -> bytes:
+    return value if isinstance(value, bytes) else strings.parse_uuid(str(value))
+
+
+def _jsonb(value: Any) -> bytes:
+    # Other interfaces store a document as it was written.
+    return strings.parse_json(_string(value), oids.JSONB).encode()
+
+
+def _interval_text(value: dt.timedelta) -> bytes:
+    sign, size = "-" if value < dt.timedelta() else "", abs(value)
+    days = f"{sign}{size.days} day{'' if size.days == 1 and not sign else 's'}" if size.days else ""
+    clock = datetimes.timestamp_text(datetimes.EPOCH + size % dt.timedelta(days=1))[11:]
+    return (days if days and clock == "00:00:00" else f"{days} {sign}{clock}".lstrip()).encode()
+
+
+def _pack_interval(value: dt.timedelta) -> bytes:
+    sign, size = -1 if value < dt.timedelta() else 1, abs(value)
+    return struct.pack(">qii", sign * (size.seconds * 1_000_000 + size.microseconds), sign * size.days, 0)
+
+
+_SAME_IN_BINARY = (
+    0,
+    oids.UNKNOWN,
+    oids.TEXT,
+    oids.VARCHAR,
+    oids.NAME,
+    oids.JSON,
+    oids.PG_NODE_TREE,
+    oids.VOID,
+)
+
+_FORMS: dict[int, tuple[Encoder, Encoder]] = {
+    oids.BOOL: (
+        lambda value: b"t" if _parsed(value, oids.BOOL) else b"f",
+        lambda value: b"\1" if _parsed(value, oids.BOOL) else b"\0",
+    ),
+    oids.BYTEA: (
+        lambda value: b"\\x" + _parsed(value, oids.BYTEA).hex().encode(),
+        lambda value: bytes(_parsed(value, oids.BYTEA)),
+    ),
+    oids.CHAR: (lambda value: _string(value).encode(), lambda value: _string(value).encode()[:1] or b"\0"),
+    oids.DATE: (
+        lambda value: datetimes.date_text(_parsed(value, oids.DATE)).encode(),
+        lambda value: datetimes.pack_date(_parsed(value, oids.DATE)),
+    ),
+    oids.TIMESTAMP: (
+        lambda value: datetimes.timestamp_text(_parsed(value, oids.TIMESTAMP)).encode(),
+        lambda value: datetimes.pack_timestamp(_parsed(value, oids.TIMESTAMP)),
+    ),
+    oids.TIMESTAMPTZ: (
+        lambda value: datetimes.timestamp_text(_parsed(value, oids.TIMESTAMPTZ)).encode() + b"+00",
+        lambda value: datetimes.pack_timestamp(_parsed(value, oids.TIMESTAMPTZ)),
+    ),
+    oids.INTERVAL: (_interval_text, _pack_interval),
+    oids.UUID: (lambda value: strings.uuid_text(_uuid(value)).encode(), _uuid),
+    oids.JSONB: (_jsonb, lambda value: b"\1" + _jsonb(value)),
+}
+"""The text encoder and the binary encoder of each type."""

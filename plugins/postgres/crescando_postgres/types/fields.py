@@ -1,0 +1,74 @@
+"""The correspondence between the store's column types and PostgreSQL's."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from crescando import ColumnDef, DataType
+from crescando_postgres.types import oids
+
+_OIDS = {
+    DataType.BOOL: oids.BOOL,
+    DataType.INT8: oids.INT2,
+    DataType.INT16: oids.INT2,
+    DataType.INT32: oids.INT4,
+    DataType.INT64: oids.INT8,
+    DataType.FLOAT32: oids.FLOAT4,
+    DataType.FLOAT64: oids.FLOAT8,
+    DataType.STRING: oids.TEXT,
+    DataType.BYTES: oids.BYTEA,
+    DataType.DATE: oids.DATE,
+    DataType.TIMESTAMP: oids.TIMESTAMPTZ,
+    DataType.TIMESTAMP_NTZ: oids.TIMESTAMP,
+}
+
+_DATA_TYPES = {
+    **{oid: kind for kind, oid in _OIDS.items() if kind is not DataType.INT8},
+    **dict.fromkeys((oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.CHAR), DataType.STRING),
+    **dict.fromkeys((oids.UUID, oids.JSON, oids.JSONB), DataType.STRING),
+    oids.OID: DataType.INT64,
+}
+
+_DECLARED_OIDS = {"uuid": oids.UUID, "json": oids.JSON, "jsonb": oids.JSONB}
+_CHARACTERS = re.compile(r"(n?varchar|n?char(?:acter)?|bpchar)( varying)? ?(?:\( ?(\d{1,8}) ?\))?")
+
+
+class Field(NamedTuple):
+    """A result column, as a RowDescription message describes it."""
+
+    name: str
+    oid: int
+    typmod: int = -1
+    size: int = -1
+
+    @staticmethod
+    def of(name: str, oid: int, typmod: int = -1) -> Field:
+        """Return a field with the size of its type."""
+        return Field(name, oid, typmod, oids.TYPES[oid].size if oid in oids.TYPES else -1)
+
+
+def oid_of(kind: DataType | None) -> int:
+    """Return the PostgreSQL type that holds the values of a store type; ``text`` if it is unknown."""
+    return oids.TEXT if kind is None else _OIDS.get(kind, oids.NUMERIC)
+
+
+def data_type_of(oid: int) -> DataType | None:
+    """Return the store type of a PostgreSQL type, or None if the value decides, as for ``numeric``."""
+    return _DATA_TYPES.get(oid)
+
+
+def field_of(column: ColumnDef) -> Field:
+    """Return the field for a column, with the string type that it was declared with."""
+    kind, name = column.type, column.name
+    if kind.is_decimal:
+        return Field.of(name, oids.NUMERIC, oids.numeric_typmod(kind.precision, kind.scale))
+    if kind is DataType.STRING and (declared := column.declared.lower()):
+        if declared in _DECLARED_OIDS:
+            return Field.of(name, _DECLARED_OIDS[declared])
+        if found := _CHARACTERS.fullmatch(declared):
+            word, varying, length = found.groups()
+            # Without a length, a char(1) would reject strings that the store has accepted.
+            oid = oids.VARCHAR if varying or "var" in word else oids.BPCHAR
+            return Field.of(name, oid, int(length) + oids.HEADER if length else -1)
+    return Field.of(name, _OIDS[kind])

@@ -1,0 +1,55 @@
+"""Build DataRow messages."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Any
+
+from crescando import Answer
+from crescando_postgres.types.encoding import Encoder, encoder
+from crescando_postgres.types.fields import Field
+
+_NULL = b"\xff\xff\xff\xff"
+_length = struct.Struct(">i").pack
+_header = struct.Struct(">cih").pack
+
+
+def data_rows(
+    answer: Answer, fields: Sequence[Field], formats: Sequence[int], start: int = 0, stop: int | None = None
+) -> bytes:
+    """Return the DataRow messages for a range of an answer's rows.
+
+    As in a Bind message, `formats` is empty for text, or has one code for all fields, or one for each.
+    """
+    if start or (stop is not None and stop < len(answer)):
+        answer = answer.slice(start, stop)
+    return data_rows_of(answer.rows(), fields, formats)
+
+
+def data_rows_of(rows: Iterable[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
+    """Return the DataRow messages for rows of Python values."""
+    encoders = _encoders(tuple(fields), tuple(formats))
+    messages = []
+    for row in rows:
+        parts = []
+        for encode, value in zip(encoders, row, strict=False):
+            if value is None:
+                parts.append(_NULL)
+            else:
+                data = encode(value)
+                parts.append(_length(len(data)) + data)
+        body = b"".join(parts)
+        messages += (_header(b"D", len(body) + 6, len(parts)), body)
+    return b"".join(messages)
+
+
+def _are_binary(count: int, formats: Sequence[int]) -> list[bool]:
+    return list(map(bool, formats)) if len(formats) > 1 else [any(formats)] * count
+
+
+@lru_cache(maxsize=1_024)
+def _encoders(fields: tuple[Field, ...], formats: tuple[int, ...]) -> list[Encoder]:
+    pairs = zip(fields, _are_binary(len(fields), formats), strict=True)
+    return [encoder(field.oid, field.typmod, is_binary) for field, is_binary in pairs]
