@@ -96,7 +96,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         """Return the rows ``[start:stop]`` as an answer, without copying or converting them."""
         page = self._page
         rows = range(page.start, page.stop)[start:stop]
-        part = ResultPage(page.block, rows.start, rows.start + len(rows))
+        part = ResultPage(page.scope, page.block, rows.start, rows.start + len(rows))
         return Answer(self.position, self.latest, part)
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:

@@ -24,11 +24,9 @@ _MONTH_NAMES = "january february march april may june july august september octo
 _MONTHS = {
     spelling: number for number, name in enumerate(_MONTH_NAMES.split(), 1) for spelling in (name, name[:3])
 } | {"sept": 9}
-_ZONE_HOURS = {
-    **dict.fromkeys(("z", "zulu", "ut", "utc", "gmt", "wet"), 0),
-    **{"cet": 1, "cest": 2, "eet": 2, "eest": 3, "bst": 1, "jst": 9, "hst": -10},
-    **{"est": -5, "edt": -4, "cst": -6, "cdt": -5, "mst": -7, "mdt": -6, "pst": -8, "pdt": -7},
-}
+_ZONE_HOURS = dict.fromkeys(("z", "zulu", "ut", "utc", "gmt", "wet"), 0)
+_ZONE_HOURS |= {"cet": 1, "cest": 2, "eet": 2, "eest": 3, "bst": 1, "jst": 9, "hst": -10}
+_ZONE_HOURS |= {"est": -5, "edt": -4, "cst": -6, "cdt": -5, "mst": -7, "mdt": -6, "pst": -8, "pdt": -7}
 
 _FLAGS = re.ASCII | re.IGNORECASE
 _DATES = [
