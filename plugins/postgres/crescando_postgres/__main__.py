@@ -1,0 +1,228 @@
+"""The command ``crescando-postgres``."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import math
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import crescando
+from crescando.errors import CrescandoError, SpecError
+from crescando_postgres import auth
+from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
+from crescando_postgres.limits import MIB, Limits
+from crescando_postgres.server import Server, connection_url, new_event_loop
+
+PROGRAM = "crescando-postgres"
+PASSWORD_VARIABLE = "CRESCANDO_PASSWORD"
+READ_ONLY_PASSWORD_VARIABLE = "CRESCANDO_READONLY_PASSWORD"
+
+_PASSWORD_BYTES = 1024
+_STORE_DESCRIPTORS = 128
+_SIGNALS = signal.SIGINT, signal.SIGTERM
+
+_log = logging.getLogger("crescando_postgres")
+
+
+def _count(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and int(text) > 0):
+        raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    try:
+        if 0 < float(text) < math.inf:
+            return float(text)
+    except ValueError:
+        pass
+    raise argparse.ArgumentTypeError(f"must be a positive number of seconds, not {text!r}")
+
+
+def make_parser() -> argparse.ArgumentParser:
+    """Return the parser of the command's options."""
+    # Without abbreviations, "--password SECRET" is not taken for --password-file and echoed as a file name.
+    parser = argparse.ArgumentParser(
+        prog=PROGRAM, description="Serve a crescando store to PostgreSQL clients.", allow_abbrev=False
+    )
+    add = parser.add_argument_group("store").add_argument
+    add(
+        "--db",
+        metavar="TARGET",
+        required=True,
+        help="a data directory (created if missing), a crescando:// URL or :memory:",
+    )
+    for flag, metavar, default, meaning in (
+        ("--tls", "PATH", "certs", "the client's credentials file or its directory"),
+        ("--client", "NAME", "app", "the client name, if --tls is a directory"),
+        ("--transport", "NAME", "tls", "the cluster's transport plug-in"),
+    ):
+        add(flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})")
+
+    add = parser.add_argument_group("connections").add_argument
+    add(
+        "--listen",
+        metavar="HOST:PORT",
+        default=DEFAULT_ADDRESS,
+        help="port 0 selects a free port; any address but loopback requires TLS (default: %(default)s)",
+    )
+    add("--ssl-cert", metavar="FILE", help="the server's certificate chain, in PEM format")
+    add("--ssl-key", metavar="FILE", help="the certificate's private key, in PEM format")
+    add("--require-ssl", action="store_true", help="require TLS on a loopback address too")
+    add(
+        "--password-file",
+        metavar="FILE",
+        help=f"the password of {auth.USER} (default: ${PASSWORD_VARIABLE}, or a generated one)",
+    )
+    add(
+        "--readonly-password-file",
+        metavar="FILE",
+        help=f"the password of {auth.READ_ONLY_USER} (default: ${READ_ONLY_PASSWORD_VARIABLE}, or no such login)",
+    )
+
+    add = parser.add_argument_group("limits").add_argument
+    limits = Limits()
+    for flag, parse, value, meaning in (
+        ("--max-connections", _count, limits.max_connections, "authenticated connections"),
+        ("--max-pending-logins", _count, limits.max_pending_logins, "unauthenticated connections"),
+        ("--login-timeout", _seconds, limits.login_timeout_s, "time to authenticate"),
+        ("--max-message-mib", _count, limits.max_message_bytes // MIB, "size of one message"),
+        ("--max-buffered-mib", _count, limits.max_buffered_bytes // MIB, "total size of large messages"),
+        ("--stall-timeout", _seconds, limits.stall_timeout_s, "time for a client to continue a transfer"),
+    ):
+        add(
+            flag,
+            type=parse,
+            metavar="N" if parse is _count else "SECONDS",
+            default=value,
+            help=f"{meaning} (default: {value:g})",
+        )
+    return parser
+
+
+def _read_password(path: str | None, variable: str) -> str | None:
+    if path is None:
+        return os.environ.get(variable)
+    try:
+        with Path(path).expanduser().open("rb") as file:
+            content = file.read(_PASSWORD_BYTES + 1)
+        if len(content) > _PASSWORD_BYTES:
+            raise SpecError(f"the password file {path} is longer than {_PASSWORD_BYTES} bytes")
+        return content.decode("utf-8-sig").rstrip("\r\n")
+    except OSError as error:
+        raise SpecError(f"cannot read the password file {path}: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise SpecError(f"the password file {path} is not UTF-8") from None
+
+
+def _fit_descriptors(limits: Limits) -> Limits:
+    """Raise the limit on open files for the connections, or else lower theirs so that the store can open files."""
+    if sys.platform == "win32":
+        return limits
+    import resource
+
+    n_sockets = limits.max_connections + limits.max_pending_logins
+    needed = n_sockets + _STORE_DESCRIPTORS
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= needed:
+        return limits
+    allowed = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+    except (OSError, ValueError):
+        allowed = soft
+    if allowed == needed:
+        return limits
+    available = max(2, allowed - _STORE_DESCRIPTORS)
+    n_pending = min(limits.max_pending_logins, max(1, available // 8, available - limits.max_connections))
+    n_connections = min(limits.max_connections, available - n_pending)
+    if n_connections < limits.max_connections:
+        _log.warning(
+            "the limit of %d open files allows only %d connections; raise it with ulimit -n",
+            allowed,
+            n_connections,
+        )
+    return replace(limits, max_connections=n_connections, max_pending_logins=n_pending)
+
+
+def _open_store(args: argparse.Namespace) -> crescando.Store[Any]:
+    if not args.db:
+        raise SpecError("--db is empty; give a data directory or a crescando:// URL")
+    store: crescando.Store[Any]
+    if "://" in args.db:
+        store = crescando.connect(
+            args.db, tls=args.tls, client=args.client, transport=args.transport, atomic_statements=True
+        )
+    else:
+        store = crescando.open(args.db, atomic_statements=True)
+    return store
+
+
+async def _serve(server: Server, announcement: str) -> None:
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+
+    def request_stop(*_: object) -> None:
+        for number in _SIGNALS:
+            signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
+        loop.call_soon_threadsafe(stop.set)
+
+    async with server:
+        for number in _SIGNALS:
+            signal.signal(number, request_stop)
+        crescando.tune_interpreter()
+        print(announcement, flush=True)
+        await stop.wait()
+
+
+def _run(args: argparse.Namespace) -> None:
+    # Opening the store comes last: it may take long, and it creates the directory.
+    given = _read_password(args.password_file, PASSWORD_VARIABLE)
+    password = auth.generate_password() if given is None else given
+    read_only_password = _read_password(args.readonly_password_file, READ_ONLY_PASSWORD_VARIABLE)
+    auth.Logins(password, read_only_password)
+    limits = Limits(
+        max_connections=args.max_connections,
+        max_pending_logins=args.max_pending_logins,
+        login_timeout_s=args.login_timeout,
+        max_message_bytes=args.max_message_mib * MIB,
+        max_buffered_bytes=args.max_buffered_mib * MIB,
+        stall_timeout_s=args.stall_timeout,
+    )
+    limits = _fit_descriptors(limits)
+    endpoint = Endpoint(
+        args.listen, certificate=args.ssl_cert, key=args.ssl_key, require_tls=args.require_ssl
+    )
+    endpoint.bind()
+    url = connection_url(endpoint, auth.USER, password if given is None else None)
+    with closing(endpoint), _open_store(args) as store, asyncio.Runner(loop_factory=new_event_loop) as runner:
+        server = Server(
+            store, endpoint, password=password, read_only_password=read_only_password, limits=limits
+        )
+        runner.run(_serve(server, f"listening on {url}"))
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the server until SIGINT or SIGTERM, and return the exit status."""
+    args = make_parser().parse_args(argv)
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    try:
+        _run(args)
+    except (CrescandoError, OSError) as error:
+        print(f"{PROGRAM}: error: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,94 @@
+"""The logins, and their SCRAM-SHA-256 exchange."""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+
+from scramp import ScramException, ScramMechanism
+
+from crescando.errors import SpecError
+from crescando_postgres.errors import PgError
+
+USER = "crescando"
+READ_ONLY_USER = "crescando_readonly"
+DATABASE = "crescando"
+
+_PLAIN, _BOUND = "SCRAM-SHA-256", "SCRAM-SHA-256-PLUS"
+_ITERATIONS = 4096
+
+_Verifier = tuple[bytes, bytes, bytes, int]
+"""The salt, the stored key, the server key and the iteration count."""
+
+
+def generate_password() -> str:
+    """Return 144 random bits in characters that need no quoting in a URL or a shell."""
+    return secrets.token_hex(18)
+
+
+class Logins:
+    """The verifiers of the users. They are computed once, so a login costs only a few hashes."""
+
+    def __init__(self, password: str, read_only_password: str | None = None) -> None:
+        self._secret = secrets.token_bytes()
+        self._verifiers = {USER: self._derive(USER, password)}
+        if read_only_password == password:
+            raise SpecError(f"the passwords of {USER} and {READ_ONLY_USER} must differ")
+        if read_only_password is not None:
+            self._verifiers[READ_ONLY_USER] = self._derive(READ_ONLY_USER, read_only_password)
+
+    def verifier(self, user: str) -> _Verifier:
+        """Return the user's verifier; for an unknown user, one that looks the same and matches no password."""
+        decoy = self._salt(user), secrets.token_bytes(32), secrets.token_bytes(32), _ITERATIONS
+        return self._verifiers.get(user, decoy)
+
+    def _salt(self, user: str) -> bytes:
+        return hmac.digest(self._secret, user.encode(), "sha256")[:16]
+
+    def _derive(self, user: str, password: str) -> _Verifier:
+        if not password:
+            raise SpecError(f"the password of {user} is empty")
+        try:
+            verifier: _Verifier = ScramMechanism(_PLAIN).make_auth_info(
+                password, _ITERATIONS, self._salt(user)
+            )
+        except ScramException as error:
+            raise SpecError(f"the password of {user} cannot be used with SCRAM: {error.args[0]}") from None
+        return verifier
+
+
+class Exchange:
+    """One client's authentication. ``channel_binding`` is the hash of the certificate, if TLS is in use."""
+
+    def __init__(self, logins: Logins, user: str, channel_binding: bytes | None) -> None:
+        self._user = user
+        self._verifier = logins.verifier(user)
+        self._binding = ("tls-server-end-point", channel_binding) if channel_binding else None
+        self.mechanisms = (_BOUND, _PLAIN) if channel_binding else (_PLAIN,)
+
+    def challenge(self, mechanism: str, client_first: bytes) -> bytes:
+        """Return the server-first-message."""
+        if mechanism not in self.mechanisms:
+            raise PgError("08P01", "client selected an invalid SASL authentication mechanism")
+        self._scram = ScramMechanism(mechanism).make_server(lambda _: self._verifier, self._binding)
+        try:
+            flag, identity, name, rest = client_first.decode().split(",", 3)
+            if not name.startswith("n=") or flag.startswith("p=") != (mechanism == _BOUND):
+                raise ValueError
+            # PostgreSQL ignores this user name and libpq leaves it empty, which scramp rejects.
+            # scramp parses a placeholder, and verifies the proof against what the client sent.
+            self._scram.set_client_first(f"{flag},{identity},n=*,{rest}")
+            self._scram.client_first_bare = f"{name},{rest}"
+            return str(self._scram.get_server_first()).encode()
+        except ValueError:
+            raise PgError("08P01", "malformed SCRAM message") from None
+        except ScramException as error:
+            raise PgError("08P01", "malformed SCRAM message", detail=f"{error.args[0]:.200}") from None
+
+    def verify(self, client_final: bytes) -> bytes:
+        """Check the client's proof and return the server-final-message."""
+        try:
+            self._scram.set_client_final(client_final.decode())
+            return str(self._scram.get_server_final()).encode()
+        except (ScramException, ValueError):
+            raise PgError("28P01", f'password authentication failed for user "{self._user:.63}"') from None

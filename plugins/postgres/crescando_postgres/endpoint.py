@@ -1,0 +1,148 @@
+"""The address that the server listens on, and its TLS settings."""
+
+from __future__ import annotations
+
+import errno
+import ipaddress
+import os
+import socket
+import ssl
+from pathlib import Path
+from typing import NoReturn
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+
+from crescando.errors import SpecError
+
+DEFAULT_ADDRESS = "127.0.0.1:5432"
+BACKLOG = 1024
+
+
+class Endpoint:
+    """An address to listen on. Any address other than loopback requires TLS.
+
+    Parameters
+    ----------
+    address : str
+        ``HOST:PORT``, with an IPv6 address in brackets. Port 0 selects a free port.
+    certificate, key : path, optional
+        PEM files with the server's certificate chain and its unencrypted private key.
+    require_tls : bool
+        Whether to refuse unencrypted connections on a loopback address too.
+
+    Raises
+    ------
+    SpecError
+        If the address or the files are invalid, or TLS is required and there is no certificate.
+    """
+
+    def __init__(
+        self,
+        address: str = DEFAULT_ADDRESS,
+        *,
+        certificate: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
+        require_tls: bool = False,
+    ) -> None:
+        self.host, self.port = _split(address)
+        try:
+            found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            raise SpecError(f"cannot resolve the host {self.host!r}: {error}") from None
+        # These addresses are checked and bound, so a second lookup cannot change the outcome.
+        self._addresses = list(dict.fromkeys((family, where) for family, _, _, _, where in found))
+        is_loopback = all(ipaddress.ip_address(where[0]).is_loopback for _, where in self._addresses)
+        self.requires_tls = require_tls or not is_loopback
+        self.tls: ssl.SSLContext | None = None
+        self.channel_binding: bytes | None = None
+        self._sockets: list[socket.socket] = []
+        if certificate is not None and key is not None:
+            self.tls, self.channel_binding = _load_tls(Path(certificate), Path(key))
+        elif certificate is not None or key is not None:
+            raise SpecError("TLS needs both a certificate and a key (--ssl-cert and --ssl-key)")
+        elif self.requires_tls:
+            reason = (
+                "TLS is required"
+                if is_loopback
+                else f"{self.host} is not a loopback address and requires TLS"
+            )
+            raise SpecError(f"{reason}; give a certificate and a key (--ssl-cert and --ssl-key)")
+
+    @property
+    def address(self) -> str:
+        """``HOST:PORT``; after `bind`, with the selected port."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    def bind(self) -> list[socket.socket]:
+        """Return the listening sockets, which the first call opens."""
+        if self._sockets:
+            return self._sockets
+        for family, where in self._addresses:
+            try:
+                listener = socket.create_server(
+                    (where[0], self.port, *where[2:]), family=family, backlog=BACKLOG
+                )
+            except OSError as error:
+                failure = error.errno or errno.EINVAL
+                # A name such as localhost may resolve to an IPv6 address on a host without IPv6.
+                if failure not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                    self.close()
+                    break
+            else:
+                self._sockets.append(listener)
+                self.port = listener.getsockname()[1]
+        if not self._sockets:
+            raise SpecError(
+                f"cannot listen on {self.address}: {os.strerror(failure)}; choose another address with --listen"
+            )
+        return self._sockets
+
+    def close(self) -> None:
+        """Close the listening sockets."""
+        while self._sockets:
+            self._sockets.pop().close()
+
+
+def _split(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    host = host[1:-1] if is_bracketed else host
+    is_port = port.isascii() and port.isdigit() and len(port) <= 5 and int(port) <= 65535
+    if not host or not is_port or (":" in host and not is_bracketed):
+        raise SpecError(
+            f"the address must have the form HOST:PORT, such as {DEFAULT_ADDRESS}, not {address!r}"
+        )
+    return host, int(port)
+
+
+def _load_tls(certificate: Path, key: Path) -> tuple[ssl.SSLContext, bytes | None]:
+    def refuse_passphrase() -> NoReturn:
+        raise SpecError(f"the TLS key {key} is encrypted; give a key without a passphrase")
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
+    context.num_tickets = 0  # PostgreSQL clients do not resume sessions.
+    context.set_alpn_protocols(["postgresql"])
+    try:
+        key.open("rb").close()  # The error of load_cert_chain does not name the file.
+        leaf = x509.load_pem_x509_certificate(certificate.read_bytes())
+        context.load_cert_chain(certificate, key, refuse_passphrase)
+    except (ssl.SSLError, ValueError):
+        raise SpecError(f"{certificate} and {key} must be a PEM certificate and its private key") from None
+    except OSError as error:
+        raise SpecError(f"cannot read {error.filename}: {error.strerror}") from None
+    return context, _end_point_hash(leaf)
+
+
+def _end_point_hash(certificate: x509.Certificate) -> bytes | None:
+    """Return the tls-server-end-point value of RFC 5929, which is undefined for signatures such as Ed25519."""
+    try:
+        algorithm = certificate.signature_hash_algorithm
+    except UnsupportedAlgorithm:
+        return None
+    if algorithm is None:
+        return None
+    return certificate.fingerprint(hashes.SHA256() if algorithm.name in ("md5", "sha1") else algorithm)

@@ -1,0 +1,235 @@
+"""The server, which accepts connections and keeps the state that they share."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import logging
+import secrets
+import threading
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Self
+from urllib.parse import quote
+
+from crescando_postgres import auth
+from crescando_postgres.connection import READ_AHEAD_BYTES, Connection
+from crescando_postgres.endpoint import BACKLOG, DEFAULT_ADDRESS, Endpoint
+from crescando_postgres.errors import PgError
+from crescando_postgres.limits import Limits
+from crescando_postgres.session import Shared
+
+if TYPE_CHECKING:
+    import crescando
+
+_log = logging.getLogger(__name__)
+
+_CHECK_INTERVAL_S = 0.5
+_SHUTDOWN_S = 10.0
+
+
+class Server:
+    """Serves a store to PostgreSQL clients on the running event loop.
+
+    Parameters
+    ----------
+    store : Store
+        The store to serve. The caller closes it after the server.
+    listen : str or Endpoint
+        A loopback ``HOST:PORT``, or an `Endpoint` with TLS settings.
+    password : str, optional
+        The password of the user ``crescando``. By default one is generated; see `password` and `url`.
+    read_only_password : str, optional
+        The password of the user ``crescando_readonly``, who cannot log in without one.
+    limits : Limits, optional
+        Resource limits.
+
+    Raises
+    ------
+    SpecError
+        If the address or a password is invalid.
+    """
+
+    def __init__(
+        self,
+        store: crescando.Store[Any],
+        listen: str | Endpoint = DEFAULT_ADDRESS,
+        *,
+        password: str | None = None,
+        read_only_password: str | None = None,
+        limits: Limits | None = None,
+    ) -> None:
+        self.store = store
+        self.endpoint = Endpoint(listen) if isinstance(listen, str) else listen
+        self.password = auth.generate_password() if password is None else password
+        self.logins = auth.Logins(self.password, read_only_password)
+        self.limits = limits or Limits()
+        self.buffered_bytes = 0
+        # The loop fills and empties this within one callback, so all connections can share it.
+        self.read_buffer = memoryview(bytearray(READ_AHEAD_BYTES))
+        self._pending: dict[Connection, None] = {}
+        self._admitted: dict[int, Connection] = {}
+        self._listeners: list[asyncio.Server] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def port(self) -> int:
+        """The port; after `start`, the selected one."""
+        return self.endpoint.port
+
+    @property
+    def url(self) -> str:
+        """The connection URL, including the password."""
+        return connection_url(self.endpoint, auth.USER, self.password)
+
+    @property
+    def n_connections(self) -> int:
+        """The number of authenticated connections."""
+        return len(self._admitted)
+
+    async def start(self) -> None:
+        """Accept connections; raise `SpecError` if the address cannot be bound."""
+        loop = asyncio.get_running_loop()
+        sockets = self.endpoint.bind()
+        self.shared = Shared(self.store)
+        self._check()
+        for each in sockets:
+            self._listeners.append(
+                await loop.create_server(lambda: Connection(self), sock=each, backlog=BACKLOG)
+            )
+
+    async def close(self) -> None:
+        """Stop listening, roll back open transactions and disconnect the clients with SQLSTATE 57P01."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        while self._listeners:
+            self._listeners.pop().close()
+        self.endpoint.close()
+        connections = [*self._pending, *self._admitted.values()]
+        for connection in connections:
+            connection.end(PgError("57P01", "terminating connection due to administrator command"))
+        if connections:
+            _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
+            if unfinished:
+                _log.warning("%d sessions did not close within %g s", len(unfinished), _SHUTDOWN_S)
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    def _check(self) -> None:
+        """Enforce all timeouts with one timer, which costs less than a timer for each message."""
+        interval_s = min(_CHECK_INTERVAL_S, self.limits.login_timeout_s, self.limits.stall_timeout_s)
+        self._timer = asyncio.get_running_loop().call_later(interval_s, self._check)
+        now = monotonic()
+        for connection in (*self._pending, *self._admitted.values()):
+            connection.check(now)
+
+    # Called by connections
+
+    def add_pending(self, connection: Connection) -> None:
+        """Register a new connection."""
+        if len(self._pending) >= self.limits.max_pending_logins:
+            # Refusing the newest instead would let silent connections lock everybody out.
+            oldest = next(iter(self._pending))
+            del self._pending[oldest]
+            oldest.end(PgError("53300", "too many connections are waiting to authenticate"))
+        self._pending[connection] = None
+        if self._timer is None:
+            connection.end()  # Accepted just before `close`.
+
+    def admit(self, connection: Connection) -> int:
+        """Count an authenticated connection against the limit, and return its process ID."""
+        if len(self._admitted) >= self.limits.max_connections:
+            hint = f"The limit is {self.limits.max_connections}; the option --max-connections sets it."
+            raise PgError("53300", "sorry, too many clients already", hint=hint)
+        process_id = 0
+        while not process_id or process_id in self._admitted:
+            process_id = secrets.randbits(31)
+        self._pending.pop(connection, None)
+        self._admitted[process_id] = connection
+        return process_id
+
+    def remove(self, connection: Connection, process_id: int) -> None:
+        """Forget a connection that has ended."""
+        self._pending.pop(connection, None)
+        self._admitted.pop(process_id, None)
+
+    def cancel(self, process_id: int, key: bytes) -> None:
+        """Serve a CancelRequest."""
+        if process_id in self._admitted:
+            self._admitted[process_id].cancel(key)
+
+
+def connection_url(endpoint: Endpoint, user: str, password: str | None = None) -> str:
+    """Return the URL with which ``user`` connects to ``endpoint``."""
+    login = user if password is None else f"{user}:{quote(password, safe='')}"
+    options = "?sslmode=require" if endpoint.requires_tls else ""
+    return f"postgresql://{login}@{endpoint.address}/{auth.DATABASE}{options}"
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return a loop of uvloop where that is installed."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
+
+
+class ServerThread:
+    """Runs a `Server` on a thread of its own, from construction until `close`. Also a context manager.
+
+    The arguments are those of `Server`, except that ``listen`` defaults to a free loopback port.
+    """
+
+    def __init__(
+        self, store: crescando.Store[Any], listen: str | Endpoint = "127.0.0.1:0", **options: Any
+    ) -> None:
+        self.server = Server(store, listen, **options)
+        self._stop: concurrent.futures.Future[None] = concurrent.futures.Future()
+        started: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._thread = threading.Thread(
+            target=self._run, args=(started,), name="crescando-postgres", daemon=True
+        )
+        self._thread.start()
+        started.result()
+        self.store, self.password = store, self.server.password
+        self.host, self.port, self.url = self.server.endpoint.host, self.server.port, self.server.url
+
+    @property
+    def conninfo(self) -> str:
+        """The libpq connection string, including the password."""
+        password = self.password.replace("\\", "\\\\").replace("'", "\\'")
+        return (
+            f"host={self.host} port={self.port} dbname={auth.DATABASE} user={auth.USER} password='{password}'"
+        )
+
+    def close(self) -> None:
+        """Close the server and wait for its thread. The store stays open."""
+        if not self._stop.done():
+            self._stop.set_result(None)
+        self._thread.join()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _run(self, started: concurrent.futures.Future[None]) -> None:
+        async def serve() -> None:
+            async with self.server:
+                started.set_result(None)
+                await asyncio.wrap_future(self._stop)
+
+        try:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                runner.run(serve())
+        except BaseException as error:
+            if started.done():
+                raise
+            started.set_exception(error)
