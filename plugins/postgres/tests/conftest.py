@@ -1,7 +1,6 @@
 """Servers for the tests, on loopback."""
 
 import pytest
-from crescando_postgres import ServerThread
 
 import crescando
 
@@ -9,6 +8,8 @@ READ_ONLY_PASSWORD = "only-reading"
 
 
 def _serve():
+    from crescando_postgres.server import ServerThread
+
     with (
         crescando.open(atomic_statements=True) as store,
         ServerThread(store, read_only_password=READ_ONLY_PASSWORD) as running,
