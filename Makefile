@@ -6,7 +6,7 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 PLUGINS := $(dir $(wildcard plugins/*/pyproject.toml))
 LOCK := requirements.lock
-INSTALL := $(BIN)/python -m pip install --quiet --constraint $(LOCK)
+INSTALL := $(BIN)/python -m pip install --quiet --no-compile --constraint $(LOCK)
 # Two workers, because the smallest supported machine has two cores.
 PYTEST_ARGS := -m pytest -q -n 2 --dist loadgroup --durations=12
 PYTEST := $(BIN)/python $(PYTEST_ARGS)
@@ -39,8 +39,12 @@ docs: $(READY) ## Build the manual in build/docs
 ##@ Development
 
 test: $(READY) ## Run what CI runs: lint, docs and a sample of every kind of test
-	$(MAKE) -j 2 kernels lint docs
+	$(MAKE) -j 2 kernels lint docs bytecode
 	$(PYTEST)
+
+# Collection caches the bytecode of the tests, which each worker would otherwise compile.
+bytecode: $(READY)
+	-$(BIN)/python -m pytest --collect-only -q >/dev/null
 
 test-full: ## The same with all seeds and cases, and test-sqlalchemy
 	CRESCANDO_TEST_FULL=1 $(MAKE) test
@@ -145,7 +149,7 @@ bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreS
 	$(BIN)/python -m benchmarks.application $(BENCH)
 
 bench-shared: kernels ## Unplanned statements of many kinds, embedded and served, against DuckDB and PostgreSQL
-	$(INSTALL) -e '.[bench-engine]' matplotlib
+	$(INSTALL) -e '.[bench-engine]' -e plugins/postgres
 	$(BIN)/python -m benchmarks.shared $(BENCH)
 
 bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
