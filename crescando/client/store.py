@@ -39,9 +39,10 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.description import Description
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.dispatcher import Catalog, Dispatcher, SubsessionDispatcher
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
+from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
@@ -135,16 +136,24 @@ class Session:
         self._executor: Executor | None = None
         self._on_close: Callable[[], None] | None = None
 
-    def subsession(self, *, atomic_statements: bool = True) -> Session:
+    def subsession(
+        self, *, timeout_s: float | None = None, read_only: bool = False, atomic_statements: bool = True
+    ) -> Session:
         """Open a lightweight session over this session's connection, for example one per client of a server.
 
         A subsession has its own transaction and its own order of statements, so it never waits for those of
-        another. It shares this session's timeout, batches, cached plans, shared joins and worker threads, and
-        adds no thread or cluster member. Closing this session closes it. When it is closed from an event
-        loop, it cancels its unfinished statements instead of waiting for them.
+        another. It adds no thread or cluster member, and shares this session's batches and worker threads.
+        Those with equal timeouts also share cached plans and the reads of joins.
+
+        Closing this session closes its subsessions. One that is closed from an event loop cancels its
+        unfinished statements instead of waiting for them.
 
         Parameters
         ----------
+        timeout_s : float, optional
+            Its default timeout. Defaults to this session's.
+        read_only : bool
+            Whether writes, loads and DDL raise `ReadOnlyError`. Subsessions of such a session inherit this.
         atomic_statements : bool
             Whether a SQL statement that fails changes nothing.
 
@@ -158,7 +167,9 @@ class Session:
         ...     second.sql("SELECT count(*) FROM items").rows()
         [(0,)]
         """
-        opened = _Subsession(self, checked_atomic(atomic_statements))
+        kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
+        dispatcher = kind(self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        opened = _Subsession(self, dispatcher, checked_atomic(atomic_statements))
         with self._dispatcher.lock:
             self._dispatcher.check_usable()
             self._subsessions.add(opened)
@@ -255,7 +266,16 @@ class Session:
     @property
     def in_transaction(self) -> bool:
         """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
-        return self._executor is not None and self._executor.in_transaction
+        return self._executor is not None and self._executor.transaction is not None
+
+    @property
+    def current_transaction(self) -> SerializableTransaction | None:
+        """The transaction that the SQL statement BEGIN has opened, if any, for the use of its tables.
+
+        Wait for the session's earlier statements before using it, and end it with SQL.
+        """
+        opened = None if self._executor is None else self._executor.transaction
+        return None if opened is None else SerializableTransaction(opened, self.table)
 
     @property
     def atomic_statements(self) -> bool:
@@ -757,6 +777,8 @@ class Session:
         return StagedPart(self._dispatcher, ticket, schema, partition, attempt)
 
     def _schema_of(self, ticket: LoadTicket) -> TableSchema:
+        if self._dispatcher.is_read_only:
+            refuse_change()
         schema = self.table(ticket.table).schema
         if schema.id != ticket.table_id or (ticket.schema is None and schema.version != ticket.version):
             # The cached catalog may be older than the load.
@@ -931,8 +953,8 @@ class Session:
 class _Subsession(Session):
     """See `Session.subsession`."""
 
-    def __init__(self, parent: Session, atomic_statements: bool) -> None:
-        self._open(SubsessionDispatcher(parent._dispatcher.root), parent.name, atomic_statements)
+    def __init__(self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool) -> None:
+        self._open(dispatcher, parent.name, atomic_statements)
         self._parent, self._visible = parent, parent._visible
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:

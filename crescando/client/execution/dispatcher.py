@@ -138,11 +138,11 @@ class Dispatcher:
     atomic_statements = False
     """Whether SQL writes that could fail half way need guards. Those of a transaction never do."""
 
+    is_read_only = False
+    """Whether this is the `home` of a subsession that refuses all changes."""
+
     order: WriteOrder
     """Set by the session."""
-
-    query_workers: Any = None
-    """The `sql.executor.QueryWorkers` of a session and its subsessions; set on `root` by the first SQL."""
 
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self.backend = backend
@@ -166,6 +166,11 @@ class Dispatcher:
     def root(self) -> Dispatcher:
         """The dispatcher of the session that owns the backend; it differs from `home` in a subsession."""
         return self if self.home is self else self.home.root
+
+    @cached_property
+    def shared(self) -> dict[Hashable, Any]:
+        """On `root`, the objects that its subsessions share; each is added by its first user."""
+        return {}
 
     @cached_property
     def unordered(self) -> Dispatcher:
@@ -358,24 +363,6 @@ class _Unordered(Dispatcher):
 
     def spawn(self, steps: Steps[None], name: str) -> None:
         self._session.spawn(steps, name)
-
-
-class SubsessionDispatcher(Dispatcher):
-    """The `home` of a subsession, which has its own `order` but uses the backend and caches of `root`.
-
-    A cached plan may keep the dispatcher of any subsession, even a closed one, so plans must send through the
-    dispatcher that they are given.
-    """
-
-    def __init__(self, root: Dispatcher) -> None:
-        super().__init__(root.unordered.backend, root.timeout_s)
-        self._root, self.statements, self.lock = root, root.statements, root.lock
-        self.unread, self.renewals = root.unread, root.renewals
-
-    @property
-    def root(self) -> Dispatcher:
-        """The dispatcher of the session that owns the backend."""
-        return self._root
 
 
 _READ = Kind.READ

@@ -21,9 +21,11 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindabl
 from crescando.client.execution.generation import Generation, identities_of
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
+from crescando.client.execution.subsessions import refuse_change
 from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
+from crescando.client.serializable.blind_updates import BlindUpdates
 from crescando.client.serializable.commit import commit, leave_snapshot, validate_read_only
 from crescando.client.serializable.conflicts import depends_on_rows, write_resolving
 from crescando.client.serializable.enforcement import Enforcement, Write
@@ -155,6 +157,7 @@ class TransactionDispatcher(Dispatcher):
         self._read_point = ReadPoint(self._sender, self._overlays.values())
         self._savepoints = Savepoints(self._overlays.values(), self._worker_handles, self._failed)
         self._n_writing = 0
+        self._blind = BlindUpdates()
         self._enforcement: Enforcement | None = None
 
     @property
@@ -166,6 +169,16 @@ class TransactionDispatcher(Dispatcher):
     def is_ended(self) -> bool:
         """Whether the transaction has been committed or rolled back."""
         return self._is_ended
+
+    @property
+    def is_commit_sent(self) -> bool:
+        """Whether the commit has its place in the session's order of operations."""
+        return self._is_commit_sent
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the commit takes so little computation that an event loop can prepare it."""
+        return not self._queue and all(each.is_small for each in self._overlays.values())
 
     @property
     def can_continue(self) -> bool:
@@ -221,6 +234,8 @@ class TransactionDispatcher(Dispatcher):
             self.mode, self._needs_snapshot = mode, mode.reads_snapshot
 
     def _check_writable(self) -> None:
+        if self._home.is_read_only:
+            refuse_change()
         if self.mode.is_read_only:
             raise ReadOnlyError("the transaction is read-only; begin one without READ ONLY to write")
 
@@ -318,6 +333,7 @@ class TransactionDispatcher(Dispatcher):
         return catalog if self._sender.snapshot is None else self.catalog()
 
     def _read_together(self, requests: Sequence[Request], is_recorded: bool) -> Steps[list[Any]]:
+        self._blind.clear()
         reads: list[tuple[Overlay, Request]] = []
         try:
             for each in requests:
@@ -357,6 +373,8 @@ class TransactionDispatcher(Dispatcher):
 
         def steps() -> Steps[list[Any]]:
             yield from ()
+            if verb == "rollback to":
+                self._blind.clear()
             action()
             return []
 
@@ -441,16 +459,19 @@ class TransactionDispatcher(Dispatcher):
         if overlay is None:
             self._check_schema(parts[0][0])
             if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
+                self._blind.clear()
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
             if _has_identities(parts):
                 parts = yield from self._generated(parts)
             overlay = self._prefetch(parts)
         first = parts[0][0]
         if first.arbiters is not None:
-            return (yield from self._run_arbitrated(overlay, parts, source))
-        if first.shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
-            return (yield from _run_statement(overlay, parts, source, self._writer(overlay, parts)))
-        return (yield from _run_statement(overlay, parts, source, overlay.write))
+            steps = self._run_arbitrated(overlay, parts, source)
+        elif first.shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
+            steps = _run_statement(overlay, parts, source, self._writer(overlay, parts))
+        else:
+            steps = _run_statement(overlay, parts, source, overlay.write)
+        return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
 
     def _generated(self, parts: list[list[Request]]) -> Steps[list[list[Request]]]:
         generations = [[Generation(self.backend, each) for each in writes] for writes in parts]
@@ -589,6 +610,8 @@ class TransactionDispatcher(Dispatcher):
                 return None
             if not writes and (yield from validate_read_only(self._sender, overlays)):
                 return None
+            if writes:
+                self._blind.relax_checks()
             return (yield from commit(self._sender, overlays, writes, self._mark_sent))
         except (SchemaChanged, RefusedError) as error:
             self._is_commit_sent = False

@@ -82,6 +82,11 @@ class Overlay:
         self.probes: dict[tuple[str, ...], Any] = {}
         self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
 
+    @property
+    def is_small(self) -> bool:
+        """Whether there are so few reads and writes that a commit sends them as they are."""
+        return len(self.log) <= FEW and len(self.reads.completed) <= FEW
+
     def mark(self) -> Mark:
         """Return the current state, for `revert`."""
         return len(self.log), len(self._undo), self._n_expanded
@@ -386,6 +391,10 @@ class KeyedOverlay(Overlay):
                 if key in self._rows:
                     raise ConflictError(CONFLICT_MESSAGE)
         return [(key, self._rows.get(key, found.get(key))) for key in keys]
+
+    def has_read(self, key: Values) -> bool:
+        """Return whether a statement has fetched the row with this key, or has found that there is none."""
+        return key in self._base
 
     def current(self, key: Values) -> Steps[Values | None]:
         """Return the row with a key that `prefetch` has seen, if it exists."""

@@ -27,13 +27,15 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
-from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
+from crescando.client.futures.promise import Waitable
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import Control, parse_control
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.describe import ParameterTypes, describe, given_types, parameter_keys
+from crescando.client.sql.inference import infer
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.joined_writes import plan_update_or_delete
 from crescando.client.sql.joins import JoinScheduler, SharedJoin, plan_join
@@ -180,17 +182,19 @@ class Executor:
         self._transaction: TransactionDispatcher | None = None
         self._queued: dict[Future[Any], StatementRun] = {}
         self._reading: dict[Future[Any], StatementRun] = {}
+        self._commits: set[Future[Any]] = set()
+        """The commits that have been sent without a worker, and whose outcome is still unknown."""
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
         self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
-        root = dispatcher.root
-        workers = root.query_workers = root.query_workers or QueryWorkers()
+        shared = dispatcher.root.shared
+        workers: QueryWorkers = shared.get("sql") or shared.setdefault("sql", QueryWorkers())
         self._readers, self._joins = workers.readers, workers.joins
         self._is_closed = False
 
     @property
-    def in_transaction(self) -> bool:
-        """Whether BEGIN has been executed, and neither COMMIT nor ROLLBACK since."""
-        return self._transaction is not None
+    def transaction(self) -> TransactionDispatcher | None:
+        """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
+        return self._transaction
 
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
@@ -283,13 +287,55 @@ class Executor:
         return current.savepoint(verb, control.name)
 
     def _submit_control(self, control: Control, params: Params) -> StatementHandle:
+        ending = self._transaction
         action = self._control(control, params, self._dispatcher.timeout_s)
-        if self._queued or control.verb == "commit":
+        if self._queued:
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
-        action()
         done = Future[None]()
-        done.set_result(None)
+        if ending is None or control.verb != "commit":
+            action()
+            done.set_result(None)
+        elif ending.is_small:
+            return self._submit_commit(ending)
+        else:
+            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
         return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+
+    def _submit_commit(self, transaction: TransactionDispatcher) -> StatementHandle:
+        """Begin a commit in the caller's thread. It needs a worker only if it must read before it is sent."""
+        steps, done = transaction.commit_steps(), Future[None]()
+        done.set_running_or_notify_cancel()
+
+        def advance() -> Waitable | None:
+            try:
+                awaited = next((each for each in steps if not each.done()), None)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                transaction.rollback()
+                done.set_exception(error)
+                return None
+            if awaited is None:
+                transaction.rollback()
+                done.set_result(None)
+            return awaited
+
+        def resume_after(awaited: Waitable | None) -> None:
+            if awaited is not None:
+                awaited.add_done_callback(lambda _: resume_after(advance()))
+
+        if (awaited := advance()) is None or transaction.is_commit_sent:
+            self._commits.add(done)
+            done.add_done_callback(self._commits.discard)
+            resume_after(awaited)
+            return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+
+        def rest() -> Steps[None]:
+            yield awaited
+            yield from steps
+
+        timeout_s = self._dispatcher.timeout_s
+        return self._defer(
+            self._dispatcher, self._queue, self._queued, lambda _: finish(transaction, rest(), timeout_s)
+        )
 
     def submit(self, text: str, params: Params) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
@@ -333,14 +379,14 @@ class Executor:
             return Description((), ())
         parsed, catalog = parse(text), self.catalog()
         keys = parameter_keys(parsed)
-        types = given_types(keys, given)
         if parsed.ddl is None and parsed.tree.key in ("insert", "update", "delete"):
-            self._plan(parsed, catalog)
+            self._plan(parse(text), catalog)  # Planning may change the tree.
+        types = infer(parsed, catalog, given_types(keys, given))
         return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
 
     def wait_for_queue(self, timeout_s: float | None) -> None:
         """Wait until the queued statements have completed or been sent."""
-        wait(self._queued.copy(), timeout_s)
+        wait([*self._queued.copy(), *self._commits.copy()], timeout_s)
 
     def close(self, timeout_s: float) -> None:
         """Wait for the workers, then cancel what is left."""

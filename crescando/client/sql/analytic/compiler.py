@@ -385,8 +385,13 @@ class QueryCompiler:
             return source._replace(scans=query.scans)
         if (key := (schema.id, schema.name)) not in self._stored:
             self._stored[key] = {name: self._column(name) for name in schema.column_names}
-        scan, stored, types = TableScan(schema), self._stored[key], {x.name: x.type for x in schema.columns}
-        fields = [CompiledField(name, stored[name], types[name], (scan, name)) for name in names]
+        scan, stored, columns = TableScan(schema), self._stored[key], {x.name: x for x in schema.columns}
+        fields = [
+            CompiledField(
+                name, stored[name], columns[name].type, (scan, name), declared=columns[name].declared
+            )
+            for name in names
+        ]
         if alias and not self._expands_views:  # A list of column aliases depends on the columns' positions.
             scan.used.update(names[: len(alias.columns)])
         source = self._aliased(f"t{self._context.pushdown.add(scan)}", fields, alias, label_of(schema))

@@ -89,6 +89,8 @@ class CompileContext:
     query: Callable[[Node, NameScope], Query]
     bindings: Bindings = field(default_factory=Bindings)
     now: datetime = field(default_factory=current_time)
+    on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
+    """Receives each expression before it is typed, with its columns and the type that is expected of it."""
 
     def coerced(self, value: CompiledField, kind: DataType) -> str:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
@@ -109,6 +111,14 @@ class CompileContext:
 def is_aggregate(node: Node) -> bool:
     """Return whether a node calls an aggregate or window function."""
     return bool(node.key == "anonymous" and node.this in _SIGNATURES)
+
+
+def argument_types(call: Node) -> Sequence[DataType | None]:
+    """Return the types that the arguments of a call of `FUNCTIONS` must have; None where any will do."""
+    if call.this == "generate_series":
+        return (_INT,) * 3
+    kinds = _SIGNATURES[call.this][1] if call.this in _SIGNATURES else ()
+    return kinds[1:] if call.this in _ORDERED_SETS else kinds
 
 
 def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
@@ -149,6 +159,12 @@ class ScalarCompiler(StatementTranslator):
     def equality(self, left: CompiledField, right: CompiledField, scans: Sequence[TableScan]) -> str:
         """Like `condition`, for the equality of two columns."""
         return self._condition(self._leaf(left) == self._leaf(right), scans)
+
+    def expect(self, node: Node, kind: DataType | None) -> None:
+        """Pass an expression to `CompileContext.on_expression`, without compiling it."""
+        if self._context.on_expression is not None:
+            expression = self.expression(node)
+            self._context.on_expression(expression, self._leaves_of(expression), kind)
 
     def constant(self, node: Node) -> Value:
         """Return the value of a literal or parameter, and `UNBOUND` for any other expression."""
@@ -244,6 +260,8 @@ class ScalarCompiler(StatementTranslator):
     def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[CompiledField, Term]:
         """Type an expression over its temporary columns with the binder, and write its SQL."""
         leaves = self._leaves_of(expression)
+        if self._context.on_expression is not None:
+            self._context.on_expression(expression, leaves, _BOOL if is_predicate else None)
         if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
             expression = self._adapted(expression)
             leaves = self._leaves_of(expression)
@@ -276,8 +294,11 @@ class ScalarCompiler(StatementTranslator):
 
     def _quantified(self, tested: Node, operator: str, node: Node) -> Expr:
         """Compile IN, ANY or ALL."""
-        values = list(map(self.value, tested.expressions if tested.key == "tuple" else [tested]))
+        operands = tested.expressions if tested.key == "tuple" else [tested]
+        values = list(map(self.value, operands))
         query = self._subquery(node, len(values))
+        for operand, other in zip(operands, query.fields, strict=True):
+            self.expect(operand, None if other.constant is None else other.type)
         left, kinds = [], []
         for pair in zip(values, query.fields, strict=True):
             # DuckDB compares exact numbers in a wider type than any of ours.

@@ -29,6 +29,8 @@ class CompiledField(NamedTuple):
     """The value of a bare constant, whose type still adapts to the values that it is combined with."""
     literal_scale: int | None = None
     """For a float64 computed only from decimal literals, the scale at which `exact` recovers a decimal."""
+    declared: str = ""
+    """The `ColumnDef.declared` of the table's column that this is."""
 
     def exact(self) -> CompiledField:
         """Return a column of decimal literals as a decimal, and any other unchanged."""

@@ -1,0 +1,85 @@
+"""The dispatchers of subsessions, which have their own order of writes but use one session's backend."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Any, NoReturn, cast
+
+from crescando.client.execution.backend import Backend, OperationFuture
+from crescando.client.execution.dispatcher import Dispatcher, Rebindable
+from crescando.engine.statement.shape import Kind
+from crescando.errors import ReadOnlyError
+from crescando.protocol.requests import Request
+
+_CHANGING = frozenset(
+    {"add_column", "create_table", "drop_column", "drop_table", "redefine", "rename_column"}
+    | {"abort_load", "begin_load", "close_load", "renew_load", "set_last_value", "take_values"}
+)
+"""The backend's methods, besides `submit_batch`, that change tables or their rows."""
+
+
+def refuse_change(*_: object, **__: object) -> NoReturn:
+    """Raise the error of a read-only subsession."""
+    raise ReadOnlyError("the session is read-only; use another one to write")
+
+
+class SubsessionDispatcher(Dispatcher):
+    """The `home` of a subsession of the session whose dispatcher is `root`.
+
+    A cached plan keeps the dispatcher that made it, even a closed one. Plans send through the dispatcher that
+    they are given, but their handles have the timeout of the one that they keep. So only subsessions with
+    the same timeout share a cache.
+    """
+
+    def __init__(self, root: Dispatcher, timeout_s: float) -> None:
+        super().__init__(root.unordered.backend, timeout_s)
+        self._root, self.lock, self.unread, self.renewals = root, root.lock, root.unread, root.renewals
+        if timeout_s == root.timeout_s:
+            self.statements = root.statements
+        else:
+            self.statements = root.shared.setdefault(("statements", timeout_s), OrderedDict())
+
+    @property
+    def root(self) -> Dispatcher:
+        """The dispatcher of the session that owns the backend."""
+        return self._root
+
+
+class ReadOnlyDispatcher(SubsessionDispatcher):
+    """The `home` of a subsession that refuses writes, loads and DDL."""
+
+    is_read_only = True
+
+    def __init__(self, root: Dispatcher, timeout_s: float) -> None:
+        super().__init__(root, timeout_s)
+        # Joins share a round only if they have the same backend.
+        self.backend = cast("Backend", root.shared.setdefault("read-only", _ReadOnlyBackend(self.backend)))
+
+    def send(
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> Sequence[OperationFuture]:
+        """See `Dispatcher.send`."""
+        if any(each.shape.kind is not Kind.READ for each in requests):
+            refuse_change()
+        return super().send(requests, sources, inputs)
+
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
+        """See `Dispatcher.send_one`."""
+        if request.shape.kind is not Kind.READ:
+            refuse_change()
+        return super().send_one(request, source, inputs)
+
+    def before_ddl(self, table: str | None) -> None:
+        """Refuse DDL."""
+        refuse_change()
+
+
+class _ReadOnlyBackend:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        # Every statement calls these, and `__getattr__` is slow.
+        self.catalog, self.submit_batch = backend.catalog, backend.submit_batch
+
+    def __getattr__(self, name: str) -> Any:
+        return refuse_change if name in _CHANGING else getattr(self._backend, name)
