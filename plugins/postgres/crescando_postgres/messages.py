@@ -268,6 +268,8 @@ def _report(kind: bytes, error: PgError, severity: str) -> bytes:
         (b"D", error.detail),
         (b"H", error.hint),
         (b"P", str(error.position or "")),
+        (b"W", getattr(error, "context", "")),
+        (b"R", getattr(error, "routine", "")),
         (b"s", "public" if error.table else ""),
         (b"t", error.table),
         (b"c", error.column),

@@ -1,10 +1,18 @@
 """Servers for the tests, on loopback."""
 
+import os
+
 import pytest
 
 import crescando
 
 READ_ONLY_PASSWORD = "only-reading"
+
+
+def pytest_runtest_setup(item):
+    # The repository's tests/conftest.py deselects these, but is not loaded when only this directory runs.
+    if item.get_closest_marker("full") and os.environ.get("CRESCANDO_TEST_FULL") != "1":
+        pytest.skip("set CRESCANDO_TEST_FULL=1")
 
 
 def _serve():

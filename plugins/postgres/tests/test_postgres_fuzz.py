@@ -11,11 +11,34 @@ import pytest
 from crescando_postgres import messages
 from crescando_postgres.errors import PgError
 from crescando_postgres.session import Session
-from postgres_socket import SSL_REQUEST, Client, error_fields, frame, logged_in, query, sasl_initial, sqlstates, startup, wait_until
+from postgres_socket import (
+    SSL_REQUEST,
+    Client,
+    error_fields,
+    frame,
+    logged_in,
+    query,
+    sasl_initial,
+    sqlstates,
+    startup,
+    wait_until,
+)
 
 FULL = os.environ.get("CRESCANDO_TEST_FULL") == "1"
 
-EXTREMES = [b"\0", b"\xff", b"\0\0", b"\xff\xff", b"\x7f\xff", b"\xff" * 4, b"\x7f\xff\xff\xff", b"\x80\0\0\0", b"\xed\xa0\x80", b"'", b"$9"]
+EXTREMES = [
+    b"\0",
+    b"\xff",
+    b"\0\0",
+    b"\xff\xff",
+    b"\x7f\xff",
+    b"\xff" * 4,
+    b"\x7f\xff\xff\xff",
+    b"\x80\0\0\0",
+    b"\xed\xa0\x80",
+    b"'",
+    b"$9",
+]
 
 
 def parse(name, text, *oids):
@@ -60,7 +83,9 @@ PARSERS = [
     (messages.parse_startup, b"user\0u\0options\0\0\0", {"user": "u", "options": ""}),
     (messages.parse_sasl_initial_response, b"SCRAM\0\0\0\0\3n,,", ("SCRAM", b"n,,")),
 ]
-each_parser = pytest.mark.parametrize(("parser", "body", "value"), PARSERS, ids=[each[0].__name__ for each in PARSERS])
+each_parser = pytest.mark.parametrize(
+    ("parser", "body", "value"), PARSERS, ids=[each[0].__name__ for each in PARSERS]
+)
 
 
 @each_parser
@@ -163,7 +188,9 @@ def fuzz(server, seed):
 
 @pytest.fixture(scope="module")
 def fuzzed(server):
-    server.store.sql("CREATE TABLE fuzzed (k BIGINT PRIMARY KEY, s TEXT); INSERT INTO fuzzed VALUES (1, 'a'), (2, 'b')")
+    server.store.sql(
+        "CREATE TABLE fuzzed (k BIGINT PRIMARY KEY, s TEXT); INSERT INTO fuzzed VALUES (1, 'a'), (2, 'b')"
+    )
     return server
 
 

@@ -215,7 +215,14 @@ def test_only_the_right_key_cancels_even_on_a_full_server(serve, probe, version)
     server = serve(max_connections=1)
     with logged_in(server, version=version) as client:
         key = client.key
-        for wrong in (key[:-1] + bytes([key[-1] ^ 1]), key[:-1], key[:4], key + b"\0", bytes(4) + key[4:], b""):
+        for wrong in (
+            key[:-1] + bytes([key[-1] ^ 1]),
+            key[:-1],
+            key[:4],
+            key + b"\0",
+            bytes(4) + key[4:],
+            b"",
+        ):
             send_cancel(server, wrong)
         assert probe.cancels == 0
         send_cancel(server, key)
@@ -237,7 +244,9 @@ def test_closing_the_server_reports_57p01_and_rolls_back(serve, probe):
     assert server.store.sql("SELECT * FROM closing").rows() == []
 
 
-@pytest.mark.parametrize("limits", [{"max_connections": 0}, {"login_timeout_s": float("nan")}, {"max_buffered_bytes": 1}])
+@pytest.mark.parametrize(
+    "limits", [{"max_connections": 0}, {"login_timeout_s": float("nan")}, {"max_buffered_bytes": 1}]
+)
 def test_invalid_limits_are_refused(limits):
     with pytest.raises(SpecError, match="must be"):
         Limits(**limits)

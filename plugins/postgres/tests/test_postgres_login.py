@@ -13,7 +13,17 @@ from crescando_postgres import Endpoint, ServerThread
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
-from postgres_socket import GSS_REQUEST, SSL_REQUEST, Client, error_fields, frame, logged_in, sasl_initial, sqlstates, startup
+from postgres_socket import (
+    GSS_REQUEST,
+    SSL_REQUEST,
+    Client,
+    error_fields,
+    frame,
+    logged_in,
+    sasl_initial,
+    sqlstates,
+    startup,
+)
 
 from crescando.errors import SpecError
 
@@ -23,12 +33,18 @@ def write_certificate(folder, algorithm, passphrase=None):
     name = x509.Name.from_rfc4514_string("CN=localhost")
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False).sign(key, algorithm)
-    encryption = serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
+    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False).sign(
+        key, algorithm
+    )
+    encryption = (
+        serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
+    )
     folder.mkdir(exist_ok=True)
     files = {"certificate": folder / "server.crt", "key": folder / "server.key"}
     files["certificate"].write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    files["key"].write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption))
+    files["key"].write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
     return files
 
 
@@ -176,7 +192,9 @@ def test_the_protocol_version_is_negotiated(server, version, options, negotiatio
 def test_drivers_connect_with_tls(tls_server, files):
     options = {"host": "localhost", "hostaddr": "127.0.0.1", "sslrootcert": str(files["certificate"])}
     for binding in ("require", "disable"):
-        with psycopg.connect(tls_server.conninfo, sslmode="verify-full", channel_binding=binding, **options) as connection:
+        with psycopg.connect(
+            tls_server.conninfo, sslmode="verify-full", channel_binding=binding, **options
+        ) as connection:
             value = "x" * 300_000
             assert connection.execute("SELECT %s::text", [value]).fetchall() == [(value,)]
 
@@ -240,7 +258,9 @@ def test_loopback_needs_no_tls(address):
     assert (endpoint.address, endpoint.requires_tls) == (address, False)
 
 
-@pytest.mark.parametrize("address", ["", "5432", ":5432", "localhost", "::1:5432", "localhost:65536", "localhost:-1"])
+@pytest.mark.parametrize(
+    "address", ["", "5432", ":5432", "localhost", "::1:5432", "localhost:65536", "localhost:-1"]
+)
 def test_a_malformed_address_is_refused(address):
     with pytest.raises(SpecError, match="HOST:PORT"):
         Endpoint(address)
