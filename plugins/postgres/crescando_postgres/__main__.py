@@ -86,7 +86,7 @@ def make_parser() -> argparse.ArgumentParser:
     add(
         "--readonly-password-file",
         metavar="FILE",
-        help=f"the password of {auth.READ_ONLY_USER} (default: ${READ_ONLY_PASSWORD_VARIABLE}, or no such login)",
+        help=f"the password of {auth.READ_ONLY_USER} (default: ${READ_ONLY_PASSWORD_VARIABLE}, or no login)",
     )
 
     add = parser.add_argument_group("limits").add_argument
@@ -125,7 +125,7 @@ def _read_password(path: str | None, variable: str) -> str | None:
 
 
 def _fit_descriptors(limits: Limits) -> Limits:
-    """Raise the limit on open files for the connections, or else lower theirs so that the store can open files."""
+    """Raise the limit on open files, or else allow fewer connections so that the store can open files."""
     if sys.platform == "win32":
         return limits
     import resource

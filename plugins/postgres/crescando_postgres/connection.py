@@ -55,6 +55,7 @@ class Connection(asyncio.BufferedProtocol):
         self._input_limit = READ_AHEAD_BYTES
         self._charged_bytes = 0
         self._readable: asyncio.Future[None] | None = None
+        self._lost: asyncio.Future[None] = self._loop.create_future()
         self._is_paused = self._is_at_eof = self._is_ending = False
         self._farewell: PgError | None = None
         self._session: Session | None = None
@@ -100,6 +101,8 @@ class Connection(asyncio.BufferedProtocol):
             self.end()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if not self._lost.done():
+            self._lost.set_result(None)
         self._output.unblock()
         self.eof_received()
 
@@ -166,7 +169,7 @@ class Connection(asyncio.BufferedProtocol):
                 await self._serve(session)
         except (asyncio.CancelledError, EOFError):
             pass
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - from_exception logs what is unexpected
             self._farewell = from_exception(error)
         self._is_ending = True
         self._input.clear()
@@ -176,21 +179,19 @@ class Connection(asyncio.BufferedProtocol):
         if self._session is not None:
             try:
                 await self._session.close()
-            except Exception:
+            except Exception:  # noqa: BLE001 - the connection must close in any case
                 _log.exception("cannot close the session of %s", self._peer)
+        self._output.transport.close()
+        if not self._lost.done():
+            await asyncio.wait([self._lost], timeout=LINGER_S)
 
     def _release(self, task: asyncio.Task[None]) -> None:
         # A callback, because a task that is cancelled before it starts runs none of its code.
         self._charge(0)
         self._server.remove(self, self._output.process_id)
         self._session = self._farewell = None
-        transport = self._output.transport
-        if transport.get_write_buffer_size():
-            transport.abort()
-        else:
-            transport.close()
-            if self._output.is_tls:
-                self._loop.call_later(LINGER_S, transport.abort)  # The client may not confirm the shutdown.
+        if not self._lost.done():
+            self._output.transport.abort()
 
     async def _read_startup(self) -> dict[str, str] | None:
         """Negotiate encryption and the version. Return the parameters, or None after a CancelRequest."""
@@ -237,7 +238,8 @@ class Connection(asyncio.BufferedProtocol):
         if version >> 16 != 3:
             raise PgError(
                 "0A000",
-                f"unsupported frontend protocol {version >> 16}.{version & 0xFFFF}: server supports 3.0 to 3.2",
+                f"unsupported frontend protocol {version >> 16}.{version & 0xFFFF}",
+                hint="Use version 3.0 or 3.2.",
             )
         if self._server.endpoint.requires_tls and not self._output.is_tls:
             raise PgError("28000", "this server requires TLS", hint="Connect with sslmode=verify-full.")

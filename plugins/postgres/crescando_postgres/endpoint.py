@@ -95,7 +95,7 @@ class Endpoint:
                 self.port = listener.getsockname()[1]
         if not self._sockets:
             raise SpecError(
-                f"cannot listen on {self.address}: {os.strerror(failure)}; choose another address with --listen"
+                f"cannot listen on {self.address}: {os.strerror(failure)}; choose another with --listen"
             )
         return self._sockets
 
@@ -138,7 +138,7 @@ def _load_tls(certificate: Path, key: Path) -> tuple[ssl.SSLContext, bytes | Non
 
 
 def _end_point_hash(certificate: x509.Certificate) -> bytes | None:
-    """Return the tls-server-end-point value of RFC 5929, which is undefined for signatures such as Ed25519."""
+    """Return RFC 5929's tls-server-end-point value, which is undefined for signatures such as Ed25519."""
     try:
         algorithm = certificate.signature_hash_algorithm
     except UnsupportedAlgorithm:

@@ -1,8 +1,8 @@
 """The messages of the PostgreSQL protocol, version 3.
 
-The ``parse_*`` functions take the body of a frontend message, without its kind and length. They raise ``PgError`` with
-SQLSTATE 08P01 for a malformed body and 22021 for a string that is not UTF-8. The other functions and the byte constants
-are complete backend messages.
+The ``parse_*`` functions take the body of a frontend message, without its kind and length. They raise
+``PgError`` with SQLSTATE 08P01 for a malformed body and 22021 for a string that is not UTF-8. The other
+functions and the byte constants give complete backend messages.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Parse(NamedTuple):
 
 
 class Bind(NamedTuple):
-    """``parameter_formats`` has one entry per parameter; ``result_formats`` is as sent (see ``expand_formats``)."""
+    """``parameter_formats`` has one entry per parameter; ``result_formats`` still needs `expand_formats`."""
 
     portal: str
     statement: str

@@ -27,7 +27,7 @@ def serve(server):
 
 @pytest.fixture
 def probe(monkeypatch):
-    """Add statements with known behaviour: WAIT never ends, WORK takes 1 ms of the loop, and BIG returns 64 KiB."""
+    """Add three statements: WAIT never ends, WORK blocks the loop for 1 ms, and BIG returns 64 KiB."""
     seen = types.SimpleNamespace(waiting=threading.Event(), cancels=0, handled=[])
     handle, cancel = Session.handle, Session.cancel
 
