@@ -8,8 +8,12 @@ from functools import lru_cache
 from typing import Any
 
 from crescando import Answer
+from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
 from crescando_postgres.types.fields import Field
+
+VECTOR_ROWS_MIN = 256
+"""The number of rows from which encoding by columns repays its fixed cost."""
 
 _NULL = b"\xff\xff\xff\xff"
 _length = struct.Struct(">i").pack
@@ -25,7 +29,10 @@ def data_rows(
     """
     if start or (stop is not None and stop < len(answer)):
         answer = answer.slice(start, stop)
-    return data_rows_of(answer.rows(), fields, formats)
+    if len(answer) < VECTOR_ROWS_MIN or not fields:
+        return data_rows_of(answer.rows(), fields, formats)
+    columns = map(vectors.encode_column, answer.to_arrow().columns, fields, _are_binary(len(fields), formats))
+    return vectors.framed(b"D", vectors.tuples(list(columns)))
 
 
 def data_rows_of(rows: Iterable[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:

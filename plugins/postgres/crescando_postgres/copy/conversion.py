@@ -1,0 +1,196 @@
+"""Convert the fields of a COPY to Arrow columns of the table's types.
+
+Arrow converts a column whose fields all have their usual form. Any other column is converted field by field,
+which applies all of PostgreSQL's rules and finds the row of an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from crescando import ColumnDef, DataType, TableSchema
+from crescando_postgres.copy.splitting import Block
+from crescando_postgres.copy.statement import Copy
+from crescando_postgres.errors import PgError
+from crescando_postgres.types import field_of, oids
+from crescando_postgres.types.decoding import BOOLEANS, decoder
+from crescando_postgres.types.invalid import quoted
+from crescando_postgres.types.numbers import fit_numeric
+from crescando_postgres.types.vectors import content
+
+_ARROW_TYPES = {
+    DataType.BOOL: pa.bool_(),
+    DataType.INT8: pa.int8(),
+    DataType.INT16: pa.int16(),
+    DataType.INT32: pa.int32(),
+    DataType.INT64: pa.int64(),
+    DataType.FLOAT32: pa.float32(),
+    DataType.FLOAT64: pa.float64(),
+    DataType.STRING: pa.large_string(),
+    DataType.BYTES: pa.large_binary(),
+    DataType.DATE: pa.date32(),
+    DataType.TIMESTAMP: pa.timestamp("us", "UTC"),
+    DataType.TIMESTAMP_NTZ: pa.timestamp("us"),
+}
+
+_DATE = r"[1-8]\d{3}-\d\d-\d\d"
+_TIMESTAMP = _DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
+_ZONE = r"(Z|[+-](0\d|1[0-5])(:[0-5]\d)?)"
+_FLOATS = {
+    oids.FLOAT4: r"-?\d{1,20}(\.\d{1,20})?([eE][+-]?(0?\d|1[0-7]))?",
+    oids.FLOAT8: r"-?\d{1,25}(\.\d{1,25})?([eE][+-]?\d\d?)?",
+}
+"""Numbers that can neither overflow nor underflow."""
+
+
+class _FieldError(Exception):
+    def __init__(self, row: int, error: PgError, place: str) -> None:
+        super().__init__()
+        self.row, self.error, self.place = row, error, place
+
+
+class Converter:
+    """Converts the blocks of one COPY."""
+
+    def __init__(self, copy: Copy, table: TableSchema, columns: Sequence[ColumnDef]) -> None:
+        self._table, self._names = table.name, [column.name for column in columns]
+        forced = (copy.forced(option, self._names) for option in ("force_not_null", "force_null"))
+        self._columns = list(map(partial(_Column, copy), columns, *forced))
+        required = (x.name for x in table.columns if not (x.nullable or x.default or x.identity))
+        self._omitted = sorted(set(required) - set(self._names))
+
+    def convert(self, block: Block) -> pa.Table:
+        """Return a block's rows, or raise the error of its first invalid field."""
+        arrays = []
+        failures = [_FieldError(0, _null_error(self._table, name), "") for name in self._omitted]
+        for column, fields in zip(self._columns, block.columns, strict=True):
+            try:
+                arrays.append(column.convert(fields))
+            except _FieldError as failure:
+                failures.append(failure)
+        if failures:
+            first = min(failures, key=lambda each: each.row)
+            first.error.context = f"COPY {self._table}, line {block.line_of(first.row)}{first.place}"
+            raise first.error
+        return pa.table(arrays, self._names)
+
+
+def _null_error(table: str, column: str) -> PgError:
+    message = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
+    return PgError("23502", message, table=table, column=column)
+
+
+class _Column:
+    def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
+        self._copy, self._column, self._field = copy, column, field_of(column)
+        self._force_not_null, self._force_null = force_not_null, force_null
+        kind = column.type
+        self._type = _ARROW_TYPES.get(kind) or pa.decimal128(kind.precision, kind.scale)
+
+    def convert(self, fields: Sequence[bytes | None] | pa.Array) -> pa.Array:
+        if isinstance(fields, pa.Array):
+            if self._force_not_null or self._force_null:
+                fields = pa.array(self._forced(fields.to_pylist()), fields.type)
+            if self._column.nullable or not fields.null_count:
+                with suppress(pa.ArrowInvalid):
+                    if (array := self._convert_at_once(fields.cast(pa.large_string()))) is not None:
+                        return array
+            return self._convert_each(fields.to_pylist())
+        return self._convert_each(self._forced(fields))
+
+    def _forced(self, fields: Sequence[bytes | None]) -> Sequence[bytes | None]:
+        if not (self._force_not_null or self._force_null):
+            return fields
+        null = self._copy.null
+        unquoted, in_quotes = null if self._force_not_null else None, None if self._force_null else null
+        return [unquoted if each is None else in_quotes if each == null else each for each in fields]
+
+    def _convert_each(self, fields: Sequence[bytes | None]) -> pa.Array:
+        decode, name = self._decoder(), self._column.name
+        # Input often repeats a value, and the distinct fields keep the order of their first rows.
+        values: dict[bytes | None, Any] = dict.fromkeys(fields)
+        for field in values:
+            try:
+                if field is not None:
+                    values[field] = decode(field)
+                elif not self._column.nullable:
+                    raise _null_error(self._copy.table, name)
+            except PgError as error:
+                shown = "" if field is None or self._copy.is_binary else field[:500].decode(errors="replace")
+                place = f", column {name}" + (f": {quoted(shown)}" if shown else "")
+                raise _FieldError(fields.index(field), error, place) from None
+        return pa.array(list(map(values.__getitem__, fields)), self._type)
+
+    def _decoder(self) -> Callable[[bytes], Any]:
+        decode, typmod = decoder(self._field.oid, self._copy.is_binary), self._field.typmod
+        if self._column.type is DataType.INT8:
+            return lambda field: _fit_byte(decode(field))
+        if self._column.type.is_decimal:
+            return lambda field: _finite(fit_numeric(decode(field), typmod))
+        return (lambda field: self._fit_string(decode(field))) if typmod >= 0 else decode
+
+    def _fit_string(self, string: str) -> str:
+        _, oid, typmod, _ = self._field
+        if string[typmod - oids.HEADER :].strip(" "):
+            raise PgError("22001", f"value too long for type {oids.type_name(oid, typmod)}")
+        return string[: typmod - oids.HEADER]
+
+    def _convert_at_once(self, strings: pa.Array) -> pa.Array | None:
+        """Convert with Arrow. Return None or raise `ArrowInvalid` unless every field has the usual form."""
+        kind, (_, oid, typmod, _) = self._column.type, self._field
+        if strings.null_count == len(strings):
+            return pa.nulls(len(strings), self._type)
+        if oid in (oids.TEXT, oids.VARCHAR, oids.BPCHAR):
+            strings = pc.ascii_rtrim(strings, " ") if oid == oids.BPCHAR else strings
+            fits = typmod < 0 or pc.max(pc.utf8_length(strings)).as_py() <= typmod - oids.HEADER
+            return strings if fits and b"\0" not in content(strings) else None
+        if kind.is_integer:
+            # Arrow would also accept hexadecimal numbers.
+            return None if content(strings).translate(None, b"-0123456789") else strings.cast(self._type)
+        if oid == oids.BOOL:
+            found = pc.index_in(pc.ascii_lower(strings), pa.array(list(BOOLEANS), strings.type))
+            return (
+                pa.array(list(BOOLEANS.values())).take(found)
+                if found.null_count == strings.null_count
+                else None
+            )
+        if kind.is_timestamp:
+            return self._timestamps(strings)
+        if kind.is_decimal:
+            whole = rf"\d{{1,{kind.precision - kind.scale}}}" if kind.precision > kind.scale else "0"
+            pattern = f"-?{whole}" + (rf"(\.\d{{1,{kind.scale}}})?" if kind.scale else "")
+        else:
+            pattern = _DATE if oid == oids.DATE else _FLOATS.get(oid, "")
+        return strings.cast(self._type) if pattern and _all_match(strings, pattern) else None
+
+    def _timestamps(self, strings: pa.Array) -> pa.Array | None:
+        if _all_match(strings, _TIMESTAMP + _ZONE):
+            if self._type.tz:
+                return strings.cast(self._type)
+            strings = pc.replace_substring_regex(strings, _ZONE + "$", "")
+        elif not _all_match(strings, _TIMESTAMP):
+            return None
+        return strings.cast(pa.timestamp("us")).view(self._type)
+
+
+def _all_match(strings: pa.Array, pattern: str) -> bool:
+    return not pc.match_substring_regex(strings, f"^{pattern}$").false_count
+
+
+def _fit_byte(value: int) -> int:
+    if -128 <= value <= 127:
+        return value
+    raise PgError("22003", f"value {value} is out of range for a column of 8 bits")
+
+
+def _finite(value: Decimal) -> Decimal:
+    if value.is_finite():
+        return value
+    raise PgError("0A000", "a numeric column cannot store NaN", hint="Use NULL, or double precision.")

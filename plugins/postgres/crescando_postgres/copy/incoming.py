@@ -1,0 +1,183 @@
+"""``COPY ... FROM STDIN``: one atomic write of the rows that a client sends."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+
+import pyarrow as pa
+
+from crescando import Load, SerializableTransaction, Session, StagedPart, errors
+from crescando_postgres.copy.conversion import Converter
+from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
+from crescando_postgres.copy.statement import Copy
+from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
+from crescando_postgres.errors import PgError, from_exception
+
+BLOCK_BYTES = 1 << 20
+"""How much input is parsed at a time."""
+
+INSERT_ROWS_MAX = 2_048
+"""Outside a transaction, a COPY of more rows than this, or of more than one block, is a bulk load."""
+
+TRANSACTION_BYTES_MAX = 64 << 20
+"""The store's limit on the size of a commit. It bounds the rows that wait for the end of a COPY."""
+
+
+class CopyIn:
+    """Receives one COPY. Call `start`, then `feed`, then `finish`; after any error, call `abort`.
+
+    A thread of its own parses and writes one block while the next arrives. It is not taken from a shared
+    pool, since it can wait long for the store.
+    """
+
+    def __init__(self, session: Session, copy: Copy) -> None:
+        self._session, self._copy = session, copy
+        self._thread = ThreadPoolExecutor(1, "crescando-copy")
+        self._running: Future[None] | None = None
+        self._received, self._wanted = bytearray(), BLOCK_BYTES
+        self._held: list[pa.Table] = []
+        self._load: Load | None = None
+        self._part: StagedPart | None = None
+        self._is_over = False
+        self._n_rows = self._n_bytes = self.n_columns = 0
+
+    async def start(self) -> None:
+        """Find the table. The COPY belongs to the transaction that is open now, if there is one."""
+        self._table, columns = await find_table(self._session, self._copy)
+        self._names, self.n_columns = [column.name for column in columns], len(columns)
+        self._splitter = splitter(self._copy, self._names)
+        self._converter = Converter(self._copy, self._table, columns)
+        self._overrides_identity = any(each.identity and each.identity.is_always for each in columns)
+        self._transaction = self._session.current_transaction
+
+    async def feed(self, data: bytes) -> None:
+        """Accept the body of a CopyData message. It may raise an error of earlier data."""
+        self._received += data
+        if len(self._received) >= self._wanted:
+            await self._submit(is_last=False)
+
+    async def finish(self) -> int:
+        """Write all rows, and return their number."""
+        await self._submit(is_last=True)
+        await self._wait()
+        self._is_over = True
+        self._thread.shutdown(wait=False)
+        return self._n_rows
+
+    async def abort(self) -> None:
+        """Discard the rows. This has no effect once the COPY is over."""
+        if not self._is_over:
+            self._is_over, self._received = True, bytearray()
+            discarded = self._thread.submit(self._discard)
+            self._thread.shutdown(wait=False)
+            await asyncio.shield(asyncio.wrap_future(discarded))
+
+    async def _wait(self) -> None:
+        if self._running is not None:
+            await asyncio.wrap_future(self._running)
+
+    async def _submit(self, is_last: bool) -> None:
+        await self._wait()
+        data, self._received = bytes(self._received), bytearray()
+        # An incomplete row is scanned again with each block, so the blocks grow with it.
+        pending = self._splitter.n_pending
+        self._wanted = max(BLOCK_BYTES, min(pending, (ROW_BYTES_MAX - pending) // 2))
+        self._running = self._thread.submit(self._process, data, is_last)
+
+    def _process(self, data: bytes, is_last: bool) -> None:
+        try:
+            for block in self._splitter.blocks(data, is_last):
+                self._add(self._converter.convert(block))
+        except PgError as error:
+            error.context = error.context or f"COPY {self._copy.table}, line {self._splitter.line}"
+            raise
+        try:
+            self._write(is_last)
+        except errors.CrescandoError as error:
+            raise self._translated(error) from error
+
+    def _add(self, rows: pa.Table) -> None:
+        self._held.append(rows)
+        self._n_rows += len(rows)
+        self._n_bytes += _stored_bytes(rows)
+        if self._transaction is not None and self._n_bytes > TRANSACTION_BYTES_MAX:
+            raise PgError(
+                "54000",
+                f"a COPY inside a transaction can write at most {TRANSACTION_BYTES_MAX >> 20} MiB",
+                hint="Outside a transaction (with autocommit), COPY is also atomic and has no such limit.",
+            )
+
+    def _write(self, is_last: bool) -> None:
+        if self._is_over or not self._n_rows:
+            return
+        is_small = self._n_rows <= INSERT_ROWS_MAX and self._n_bytes <= BLOCK_BYTES
+        if self._transaction is None and not is_small:
+            self._stage(is_last)
+        elif is_last and self._transaction is not None:
+            self._insert(self._transaction)
+        elif is_last:
+            self._session.run_transaction(self._insert)
+
+    def _insert(self, transaction: SerializableTransaction) -> None:
+        """Insert all rows in one statement, so that they may reference each other in any order."""
+        rows = pa.concat_tables(self._held)
+        if self._overrides_identity:
+            target = f"{quoted_names([self._table.name])} ({quoted_names(self._names)})"
+            transaction.sql_many(
+                f"INSERT INTO {target} OVERRIDING SYSTEM VALUE VALUES ({', '.join('?' * self.n_columns)})",
+                zip(*(column.to_pylist() for column in rows.columns), strict=True),
+                timeout_s=LEASE_S,
+            )
+        else:
+            transaction.table(self._table.name).insert(rows, nan_is_null=False).result(LEASE_S)
+
+    def _stage(self, is_last: bool) -> None:
+        if self._load is None or self._part is None:
+            job = f"~copy-{uuid.uuid4()}"
+            self._load = self._session.begin_load(
+                self._table.name, job=job, columns=self._names, lease_s=LEASE_S
+            )
+            self._part = self._session.stage(self._load.ticket, 0, 0)
+        while self._held:
+            self._part.write(self._held.pop(0), nan_is_null=False)
+        if is_last:
+            receipt = self._part.finish()
+            if not self._is_over:
+                self._load.commit([receipt], LEASE_S)
+
+    def _discard(self) -> None:
+        self._held.clear()
+        # If the store cannot be reached, the lease ends the load.
+        with suppress(errors.CrescandoError):
+            if self._load is not None:
+                self._load.abort()
+
+    def _translated(self, error: errors.CrescandoError) -> PgError:
+        table = self._table
+        keys = error.keys if isinstance(error, errors.LoadConflictError) else ()
+        if type(error) is errors.RowsRejectedError and (error.applied, error.cause) == (
+            "no",
+            "duplicate key",
+        ):
+            keys = (error.key,)
+        translated = from_exception(error)
+        if keys:
+            translated = PgError(
+                "23505",
+                f'duplicate key value violates unique constraint "{table.key_name}"',
+                detail=f"Key ({', '.join(table.primary_key)})=({', '.join(map(str, keys[0])):.200}) already exists.",
+                table=table.name,
+                constraint=table.key_name,
+            )
+        translated.context = f"COPY {table.name}"
+        return translated
+
+
+def _stored_bytes(rows: pa.Table) -> int:
+    """Estimate the size of rows in the store, which keeps a string's offset and a decimal in half the room."""
+    halved = {pa.large_string(): 4, pa.large_binary(): 4}
+    saved = sum(8 if pa.types.is_decimal(kind) else halved.get(kind, 0) for kind in rows.schema.types)
+    return int(rows.nbytes) - saved * len(rows)

@@ -1,0 +1,32 @@
+"""Find the table and the columns that a COPY names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crescando import ColumnDef, Session, TableSchema
+from crescando_postgres.copy.statement import Copy
+from crescando_postgres.errors import PgError
+
+LEASE_S = 600.0
+"""The lease of a load or a pin, and so the longest pause that a client may make in a large COPY."""
+
+
+async def find_table(session: Session, copy: Copy) -> tuple[TableSchema, list[ColumnDef]]:
+    """Return the current definitions of the table and of the copied columns."""
+    table = (await session.schemas_nowait()).get(copy.table)
+    if table is None:
+        raise PgError("42P01", f'relation "{copy.table}" does not exist')
+    if table.view:
+        hint = "" if copy.is_in else "Try the COPY (SELECT ...) TO variant."
+        raise PgError("42809", f'cannot copy {"to" if copy.is_in else "from"} view "{table.name}"', hint=hint)
+    columns = {column.name: column for column in table.columns}
+    for name in copy.columns:
+        if name not in columns:
+            raise PgError("42703", f'column "{name}" of relation "{table.name}" does not exist')
+    return table, [columns[name] for name in copy.columns or columns]
+
+
+def quoted_names(names: Iterable[str]) -> str:
+    """Return names as a list for the store's SQL."""
+    return ", ".join('"' + name.replace('"', '""') + '"' for name in names)
