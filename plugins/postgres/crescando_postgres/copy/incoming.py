@@ -165,10 +165,11 @@ class CopyIn:
             keys = (error.key,)
         translated = from_exception(error)
         if keys:
+            values = ", ".join(map(str, keys[0]))
             translated = PgError(
                 "23505",
                 f'duplicate key value violates unique constraint "{table.key_name}"',
-                detail=f"Key ({', '.join(table.primary_key)})=({', '.join(map(str, keys[0])):.200}) already exists.",
+                detail=f"Key ({', '.join(table.primary_key)})=({values:.200}) already exists.",
                 table=table.name,
                 constraint=table.key_name,
             )
@@ -177,7 +178,7 @@ class CopyIn:
 
 
 def _stored_bytes(rows: pa.Table) -> int:
-    """Estimate the size of rows in the store, which keeps a string's offset and a decimal in half the room."""
+    """Estimate the size of rows in the store, where string offsets and decimals take half the space."""
     halved = {pa.large_string(): 4, pa.large_binary(): 4}
     saved = sum(8 if pa.types.is_decimal(kind) else halved.get(kind, 0) for kind in rows.schema.types)
     return int(rows.nbytes) - saved * len(rows)
