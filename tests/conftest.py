@@ -18,14 +18,29 @@ settings.register_profile(
 settings.load_profile("seeded")
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
-    if not FULL:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("full")])
-        items[:] = [item for item in items if not item.get_closest_marker("full")]
+    if FULL:
+        return
+    config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("full")])
+    items[:] = [item for item in items if not item.get_closest_marker("full")]
+    if config.pluginmanager.hasplugin("xdist") and len({item.path for item in items}) > 1:
+        group_by_file(items)
 
 
-def pytest_collection_finish() -> None:
-    """Leave what is there by now out of every look for garbage; each elastic seed asks for a whole one."""
+def group_by_file(items):
+    """Run each file on one worker, so that its fixtures are set up once.
+
+    It also spares xdist's scheduler, whose cost is quadratic in the number of groups and ungrouped tests.
+    """
+    for item in items:
+        if not item.get_closest_marker("xdist_group"):
+            item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
+
+
+@pytest.fixture(autouse=True, scope="module")
+def frozen_heap() -> None:
+    """Exclude what earlier modules left from garbage collection, which some tests request repeatedly."""
     gc.collect()
     gc.freeze()
 

@@ -14,6 +14,8 @@ import pytest
 
 import crescando
 from crescando.cli.main import main
+from crescando.warming import VARIABLE
+from tests.scale import FULL
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([ROOT / "README.md", ROOT / "plugins" / "README.md", *(ROOT / "docs").rglob("*.md")])
@@ -59,7 +61,11 @@ WITH_BLOCKS = [
 
 
 @pytest.mark.parametrize("page", WITH_BLOCKS, ids=relative)
-def test_blocks_of_a_page_run(page: Path) -> None:
+def test_blocks_of_a_page_run(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not FULL and page.name not in ("README.md", "tutorial.md"):
+        # Loading the compiled kernels costs more than running most pages.
+        monkeypatch.setenv(VARIABLE, "numpy")
+
     done = run(script(page.read_text(encoding="utf-8")))
 
     assert done.returncode == 0, f"{page.name}, by the page's own line numbers:\n{done.stderr}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from dataclasses import replace
 from functools import cache
@@ -15,6 +16,7 @@ from crescando.demo.progress import NoProgress
 from crescando.demo.report import DemoReport
 from crescando.demo.runner import DemoPlan, run
 from tests.demo.fake import FakeStore, Faults
+from tests.scale import scaled
 
 PLAN = DemoPlan(seed=7, operations=1_500, agents=4, rows=4_000)
 
@@ -25,6 +27,12 @@ _flights = cache(load_flights)
 @pytest.fixture(autouse=True)
 def _read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "load_flights", _flights)
+
+
+@pytest.fixture(autouse=True)
+def _stay_frozen(monkeypatch):
+    """The runner collects garbage three times, and would traverse the worker's whole heap each time."""
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)
 
 
 def run_against(faults: Faults, plan: DemoPlan = PLAN) -> DemoReport:
@@ -93,8 +101,12 @@ PLANTED = {
 }
 
 
-@pytest.mark.parametrize(("faults", "told"), PLANTED.values(), ids=PLANTED.keys())
-def test_planted_fault_is_found(faults: Faults, told: str) -> None:
+ONE_PER_FAILURE = {failure: name for name, (_, failure) in reversed(PLANTED.items())}
+
+
+@pytest.mark.parametrize("name", scaled(sorted(ONE_PER_FAILURE.values()), PLANTED))
+def test_planted_fault_is_found(name: str) -> None:
+    faults, told = PLANTED[name]
     report = run_against(replace(faults, done=[]))
 
     assert any(told in failure for failure in report.failures()), report.failures()
