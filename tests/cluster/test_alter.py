@@ -21,6 +21,7 @@ from tests.cluster.stores import standstill
 from tests.durability.sample import Thirds, stage, write_crashed
 from tests.durability.torture import Site
 from tests.nodes.test_reconnect import await_disconnection
+from tests.scale import full_only
 
 ROWS = {"k": [1, 2], "a": [10, 20], "b": [100, 200]}
 NUMBERS = itertools.count()
@@ -237,6 +238,7 @@ def test_changes_survive_a_crash_a_move_and_a_backup(tmp_path, engine):
         check(store, "moved")
 
 
+@full_only
 def test_an_ordinary_client_alters_over_tls_and_after_a_restart(tmp_path):
     site = Site(tmp_path, replication=1, routers=1, storages=1, supers=1)
     Authority(tmp_path / "certs").ensure("client/app")

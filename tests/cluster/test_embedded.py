@@ -427,7 +427,7 @@ print("end", flush=True)
         pytest.param("", marks=full_only),
         "session = store.session('other'); session.table('t')",
         pytest.param("del store", marks=full_only),
-        "store.cluster.kill('router/r1')",
+        pytest.param("store.cluster.kill('router/r1')", marks=full_only),
     ],
 )
 def test_an_interpreter_that_ends_without_close_is_silent(rest: str) -> None:

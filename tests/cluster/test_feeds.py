@@ -16,7 +16,7 @@ from crescando.client.feeds import subscription
 from crescando.constraints import Index
 from crescando.engine.scan.write import capture
 from crescando.spec import ClusterSpec, StorageLimits
-from tests.scale import scaled
+from tests.scale import full_only, scaled
 
 WAIT_S = 60
 
@@ -79,7 +79,9 @@ def write(rng, table):
 
 
 @pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
-@pytest.mark.parametrize("layout", [{}, {"storages": 3, "replication": 2}, {"engine": "kv"}])
+@pytest.mark.parametrize(
+    "layout", [pytest.param({}, marks=full_only), {"storages": 3, "replication": 2}, {"engine": "kv"}]
+)
 def test_mirrors_equal_the_table(layout, key):
     rng = random.Random(1)
     with crescando.open(**layout) as store:

@@ -42,9 +42,8 @@ def test_verifier_finds_a_lost_and_a_partial_write(tmp_path):
             torture.verify(store, tmp_path)
 
 
-@pytest.mark.parametrize(
-    ("routers", "victims"), [(1, ["s1"]), pytest.param(3, ["r1", "r2"], marks=full_only)]
-)
+@pytest.mark.parametrize(("routers", "victims"), [(1, ["s1"]), (3, ["r1", "r2"])])
+@full_only
 def test_cluster_recovers_by_itself_from_what_replication_cannot_mask(tmp_path, routers, victims):
     site = torture.Site(tmp_path, replication=1, routers=routers, storages=1, supers=1)
     with site.up():

@@ -15,7 +15,7 @@ from tests.testing.worlds.durable import run_durable_seed
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_DISK_SEEDS", scaled(4, 20)))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("CRESCANDO_DISK_SEEDS", scaled(3, 20)))))
 def test_seed(seed):
     verdict = run_durable_seed(seed, engine=ScanEngine if seed % 4 == 1 else KvEngine, to_rest=seed % 25 == 2)
     assert verdict.violations == []

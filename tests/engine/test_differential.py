@@ -40,7 +40,7 @@ pytestmark = pytest.mark.differential
 
 CHUNKS = scaled(2, 40)
 SEEDS_PER_CHUNK = scaled(12, 20)
-BATCHES_PER_SEED = scaled(15, 25)
+BATCHES_PER_SEED = scaled(10, 25)
 """A full run has 40 x 20 x 25 = 20,000 batches."""
 
 BATCH_SIZE = 9

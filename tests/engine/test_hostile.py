@@ -44,7 +44,7 @@ from tests.scale import scaled
 pytestmark = pytest.mark.differential
 
 SEED = 20_250
-ATTACKS = scaled(320, 1_600)
+ATTACKS = scaled(160, 1_600)
 
 CALLS_MAX = 2_000_000
 """Function calls allowed for one input, from parsing to the result."""

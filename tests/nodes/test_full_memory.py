@@ -10,6 +10,7 @@ from crescando.nodes.launch.run_directory import is_alive
 from tests.cluster.test_memory_limit import LIMIT, accepts, count, create, fill, rows
 from tests.durability.torture import ROOT, Site
 from tests.nodes.clusters import until
+from tests.scale import full_only
 
 pytestmark = pytest.mark.slow
 
@@ -36,6 +37,7 @@ with crescando.open(timeout_s=120) as store:
 """
 
 
+@full_only
 def test_all_replicas_of_a_full_cluster_stay_up(tmp_path):
     site = Site(tmp_path, routers=1, storages=2, supers=1)
     with site.file.path.open("a") as file:

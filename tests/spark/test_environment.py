@@ -13,6 +13,7 @@ from crescando.errors import SpecError
 from crescando.spark import environment, extract
 from crescando.spark.options import read_options
 from pyspark_crescando import DefaultSource
+from tests.scale import full_only
 from tests.spark.conftest import PATIENCE_S
 from tests.spark.tables import fresh
 
@@ -22,6 +23,7 @@ def save(frame, name, **options):
     writer.save(table=name, create_table=True, primary_key="id", **options)
 
 
+@full_only
 def test_writes_follow_the_drivers_variables_and_frames_keep_their_cluster(
     spark, at, store, tmp_path, monkeypatch
 ):

@@ -131,7 +131,8 @@ def small_batches(spark: SparkSession) -> Iterator[None]:
     spark.conf.unset(setting)
 
 
-@pytest.mark.parametrize("way", scaled(["function"], WAYS))
+@pytest.mark.parametrize("way", WAYS)
+@full_only
 def test_a_task_that_fails_and_is_tried_again_counts_once(
     spark: SparkSession, at: dict[str, str], table: Table, tmp_path: Path, way: str
 ) -> None:

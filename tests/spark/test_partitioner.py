@@ -7,6 +7,7 @@ from crescando.errors import PluginError, SpecError
 from crescando.spark import load
 from crescando.spark.options import write_options
 from tests.client.partitioners import installed
+from tests.scale import full_only
 from tests.spark.tables import fresh
 
 NEW = {"create_table": True, "primary_key": "id"}
@@ -43,7 +44,8 @@ def test_load_ships_a_factory_to_the_workers(spark, store, at):
 
 
 @pytest.mark.parametrize(
-    ("partitioner", "message"), [("unshipped", "is not installed"), ("stripes", "has version 1 here")]
+    ("partitioner", "message"),
+    [("unshipped", "is not installed"), pytest.param("stripes", "has version 1 here", marks=full_only)],
 )
 def test_workers_without_the_same_plugin_write_nothing(spark, store, at, tmp_path, partitioner, message):
     name = fresh("refused")

@@ -206,6 +206,7 @@ def test_an_extract_during_writes_equals_one_position(
     assert now > seen[1], "nothing was written meanwhile"
 
 
+@full_only
 def test_a_frame_that_is_used_after_its_lease_says_so(
     spark: SparkSession, at: dict[str, str], table: str
 ) -> None:

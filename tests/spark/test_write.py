@@ -190,6 +190,7 @@ def test_a_frame_that_does_not_fit_is_refused_on_the_driver(
     assert there(table) == []
 
 
+@full_only
 def test_null_in_a_key_is_told_with_its_partition(
     spark: SparkSession, at: dict[str, str], table: Table
 ) -> None:
@@ -271,6 +272,7 @@ def test_rows_are_written_from_for_each_batch(
     assert table.count(col("amount") == 0) == 30
 
 
+@full_only
 def test_a_missing_table_is_created_and_takes_every_value_that_fits(spark, at, store):
     name, odd = fresh("created"), "`a.b, ``c```"
     # Clocks in New York skipped this time.

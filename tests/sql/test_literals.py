@@ -6,6 +6,7 @@ import crescando
 from crescando.client.sql import executor
 from crescando.client.sql.literals import lift
 from crescando.errors import StatementError
+from tests.scale import scaled
 from tests.sql import differential, generator
 
 LITERALS = ["1", "-2", "0.1", "1e-1", "9223372036854775808", "'it''s'", "DATE '2020-01-02'"]
@@ -69,7 +70,7 @@ def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
         return shared[-1]
 
     monkeypatch.setattr(executor.Executor, "_lifted", at_first_sight)
-    seeds = [n for n in range(1500) if lift(generator.statement(n).sql)][:100]
+    seeds = [n for n in range(1500) if lift(generator.statement(n).sql)][: scaled(50, 100)]
     with differential.own_paths() as paths:
         assert not differential.compare(paths, [], seeds).differences
-    assert sum(map(bool, shared)) > 20
+    assert sum(map(bool, shared)) > len(seeds) // 5

@@ -10,7 +10,7 @@ from crescando_regions import EveryZone, Regions
 import crescando
 from crescando.testing.simulation.placement import run_placement_seed
 
-SEEDS = 300 if os.environ.get("CRESCANDO_TEST_FULL") == "1" else 4
+SEEDS = 300 if os.environ.get("CRESCANDO_TEST_FULL") == "1" else 2
 
 
 def run_regions(seed, placement="regions"):

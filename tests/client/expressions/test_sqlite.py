@@ -149,7 +149,7 @@ def _tables(rng: random.Random) -> tuple[sqlite3.Connection, Table]:
 
 
 @pytest.mark.differential
-@pytest.mark.parametrize("seed", range(scaled(2, 4)))
+@pytest.mark.parametrize("seed", range(scaled(1, 4)))
 def test_random_predicates_select_what_sqlite_selects(seed: int) -> None:
     rng = random.Random(seed)
     base, table = _tables(rng)

@@ -23,6 +23,7 @@ from crescando.errors import InvariantError, TypeMismatchError
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 STRING, BYTES, INT64 = DataType.STRING, DataType.BYTES, DataType.INT64
 
@@ -65,7 +66,7 @@ def draw_text(rng: random.Random, binary: bool) -> Any:
 @pytest.mark.usefixtures("_kernels")
 @pytest.mark.parametrize("binary", [False, True])
 @pytest.mark.parametrize("collides", [False, True])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(1, 4)))
 def test_a_pool_is_a_dict_that_knows_its_order(
     seed: int, binary: bool, collides: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

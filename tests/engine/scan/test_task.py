@@ -85,7 +85,7 @@ def teams() -> Iterator[dict[int, HelperPool]]:
         team.close(10)
 
 
-@pytest.mark.parametrize("seed", range(200_000, scaled(200_002, 200_008)))
+@pytest.mark.parametrize("seed", range(200_000, scaled(200_001, 200_008)))
 def test_random_batches_in_any_number_of_parts_equal_the_oracle(
     seed: int, kernel_set: str, teams: dict[int, HelperPool]
 ) -> None:

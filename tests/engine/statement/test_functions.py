@@ -34,6 +34,7 @@ from crescando.schema import DataType as T
 from crescando.types import FULL_RING
 from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 day, at = dt.date.fromisoformat, dt.datetime.fromisoformat
 INVALID, HUGE = Cause.INVALID_ARGUMENT, 2**63 - 1
@@ -241,7 +242,7 @@ def comparable(value):
 def test_engines_agree_on_edge_values(op, kernel_set):
     random, found = Random(1), list(signatures(op))
     assert found
-    for kinds, n_rows in product(found, (0, 1, 40, 41)):
+    for kinds, n_rows in product(found, scaled((0, 1, 41), (0, 1, 40, 41))):
         term = applied(op, [par(place, kind) for place, kind in enumerate(kinds)])
         sizes = [n_rows if n_rows == 40 else random.choice((1, n_rows)) for _ in kinds]
         lists = [random.choices([None, *EDGES[kind]], k=n) for kind, n in zip(kinds, sizes, strict=True)]

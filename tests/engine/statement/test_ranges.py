@@ -28,14 +28,16 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.generator import World
 from tests.engine.oracle import Err, Oracle, inside
 from tests.engine.workbench import CLIENT, apply, par, table
+from tests.scale import scaled
 
 INT64, FLOAT64, STRING = DataType.INT64, DataType.FLOAT64, DataType.STRING
 KEY = ColumnRef(0, INT64)
 
 
 def test_every_row_that_matches_or_errs_lies_in_the_ranges() -> None:
-    narrow = sum(check_seed(seed) for seed in range(50))
-    assert narrow > 400
+    n_seeds = scaled(20, 50)
+    narrow = sum(check_seed(seed) for seed in range(n_seeds))
+    assert narrow > 8 * n_seeds
 
 
 def check_seed(seed: int) -> int:

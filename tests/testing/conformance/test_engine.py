@@ -103,8 +103,9 @@ BUGS = {
 }
 
 
-@pytest.mark.parametrize(("rule", "method", "bug"), BUGS.values(), ids=list(BUGS))
-def test_planted_bugs_are_found(rule, method, bug):
+@pytest.mark.parametrize("name", scaled(list(BUGS)[::3], BUGS))
+def test_planted_bugs_are_found(name):
+    rule, method, bug = BUGS[name]
     with pytest.raises(ConformanceError, match=r"Buggy.*seed 0") as caught:
         check_engine(type("Buggy", (Stored,), {method: bug}))
     assert caught.value.rule == rule

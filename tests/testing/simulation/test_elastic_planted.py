@@ -19,9 +19,7 @@ FOUND_AT = {"count_layouts": 16, "take_the_image_before_the_batch": 22}
 """Where the search begins for what few seeds find; should runs have changed since, the others follow."""
 
 
-@pytest.mark.parametrize(
-    "name", scaled(["take_the_image_before_the_batch", "keep_what_was_given_up"], ELASTIC_PLANTS)
-)
+@pytest.mark.parametrize("name", scaled(["keep_what_was_given_up"], ELASTIC_PLANTS))
 def test_a_planted_fault_is_found(
     name: str, monkeypatch: pytest.MonkeyPatch, record_property: Callable[[str, object], None]
 ) -> None:

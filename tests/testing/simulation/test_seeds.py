@@ -13,8 +13,8 @@ from tests.testing.simulation.runs import run
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = scaled(10, 300)
-SEEDS_A_TEST = 10
+SEEDS = scaled(5, 300)
+SEEDS_A_TEST = scaled(5, 10)
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))

@@ -137,9 +137,7 @@ PLANTS = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", scaled(["lost update", "live snapshot", "limit", "purge across a cut"], PLANTS)
-)
+@pytest.mark.parametrize("name", scaled(["lost update", "purge across a cut"], PLANTS))
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]
     plant(monkeypatch)

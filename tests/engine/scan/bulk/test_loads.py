@@ -47,7 +47,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holding, "SMALL_ROWS", 24)
 
 
-@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in scaled(["mixed"], KINDS))])
+@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in scaled([], KINDS))])
 @pytest.mark.usefixtures("small")
 def test_loads_among_operations_and_moves_equal_their_rows_one_by_one(
     chunk: int, kind: str, kernels_in_turn: str

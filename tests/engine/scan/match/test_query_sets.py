@@ -214,7 +214,7 @@ def scale_down(monkeypatch, seed):
         monkeypatch.setattr(module, name, rng.choice(values))
 
 
-@pytest.mark.parametrize("seed", range(scaled(6, 60)))
+@pytest.mark.parametrize("seed", range(scaled(3, 60)))
 def test_random_statements_equal_the_reference_engine(kernel_set, monkeypatch, seed):
     scale_down(monkeypatch, seed)
     compare_with_reference(seed)
