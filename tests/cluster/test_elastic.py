@@ -75,7 +75,7 @@ def check_nothing_is_left(store: crescando.Store[Cluster], table: str = SCHEMA.n
     assert {name: rows for name, rows in held(store).items() if name in owned} == owned
 
 
-@pytest.mark.parametrize("replication", [1, 3])
+@pytest.mark.parametrize("replication", scaled([3], [1, 3]))
 def test_a_store_grows_and_shrinks_under_load(replication: int) -> None:
     with opened(replication) as store:
         cluster = store.cluster

@@ -12,6 +12,7 @@ from crescando import LoadTicket, PartReceipt, PinTicket, Store
 from crescando.cluster.embedded import Cluster
 from crescando.errors import LoadGoneError, SnapshotExpiredError
 from tests.cluster.test_pins import eventually, n_pins
+from tests.scale import full_only
 
 LEASE_S = 3.0
 """Long for a busy machine, and short for whoever waits for several of them."""
@@ -27,6 +28,7 @@ def store() -> Iterator[Store[Cluster]]:
         yield store
 
 
+@full_only
 def test_a_load_lasts_as_long_as_rows_are_staged(store: Store[Cluster]) -> None:
     table = store.create_table("staged", like={"id": [1]}, primary_key="id")
     load = store.begin_load("staged", job="slow", rule="keep", lease_s=LEASE_S)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import json
 from dataclasses import replace
 from functools import cache
@@ -27,12 +26,6 @@ _flights = cache(load_flights)
 @pytest.fixture(autouse=True)
 def _read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "load_flights", _flights)
-
-
-@pytest.fixture(autouse=True)
-def _stay_frozen(monkeypatch):
-    """The runner collects garbage three times, and would traverse the worker's whole heap each time."""
-    monkeypatch.setattr(gc, "unfreeze", lambda: None)
 
 
 def run_against(faults: Faults, plan: DemoPlan = PLAN) -> DemoReport:

@@ -1,5 +1,6 @@
 """The plug-in in real stores."""
 
+import os
 import time
 
 import numpy as np
@@ -44,6 +45,7 @@ def test_flights_embedded():
         assert stored(store, "flights", 4) == {"s1": {"JFK"}, "s2": {"LGA"}, "s3": {"EWR"}}
 
 
+@pytest.mark.skipif(os.environ.get("CRESCANDO_TEST_FULL") != "1", reason="run only by make test-full")
 def test_flights_in_separate_processes(tmp_path):
     settings = """
         cluster = { replication = 1, placement = "regions" }

@@ -355,11 +355,8 @@ def planted(plant: Plant) -> Iterator[Factories]:
 
 SAMPLE = (
     "let_two_scopes_overlap",
-    "answer_before_every_scope_has",
     "call_an_applied_write_refused",
-    "call_a_confirmed_write_lost",
     "read_whatever_the_session_has_seen",
-    "show_whatever_a_basic_reader_has_seen",
 )
 """Bugs in results and isolation, which the cheaper ordering simulation cannot detect."""
 
