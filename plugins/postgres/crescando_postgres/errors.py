@@ -27,12 +27,15 @@ class PgError(Exception):
         table: str = "",
         column: str = "",
         constraint: str = "",
+        context: str = "",
+        routine: str = "",
         severity: str = "ERROR",
     ) -> None:
         super().__init__(sqlstate, message)
         self.sqlstate, self.message, self.severity = sqlstate, message, severity
         self.detail, self.hint, self.position = detail, hint, position
         self.table, self.column, self.constraint = table, column, constraint
+        self.context, self.routine = context, routine
 
     def __str__(self) -> str:
         return self.message
@@ -178,6 +181,9 @@ def _violation(error: errors.ConstraintError) -> PgError:
     elif error.kind == "not null":
         column, detail = error.columns[0], ""
         message = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
+    elif error.kind == "check" and name.startswith("pg_length$"):  # The limit of a varchar(n) or char(n).
+        message = "value too long for type character varying"
+        return PgError("22001", message, table=table, column=error.columns[0])
     elif error.kind == "check":
         message = f'new row for relation "{table}" violates check constraint "{name}"'
     elif error.cause.startswith("still references"):

@@ -1,0 +1,10 @@
+"""What a client does after authentication.
+
+Read `protocol` first. It passes each statement to `planner` and then to `executor`, which runs it
+under the rules of `transactions` and `settings`.
+"""
+
+from crescando_postgres.session.protocol import Session
+from crescando_postgres.session.planner import Shared
+
+__all__ = ["Session", "Shared"]

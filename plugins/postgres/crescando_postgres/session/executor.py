@@ -1,0 +1,356 @@
+"""Executes the statements of one session, and holds its settings, transaction, statements and portals."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any
+
+import crescando
+from crescando.errors import StatementError
+from crescando_postgres import messages
+from crescando_postgres.catalog import Context
+from crescando_postgres.dialect.lexer import scan
+from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.output import Output
+from crescando_postgres.session import commands
+from crescando_postgres.session.interrupts import Interrupts
+from crescando_postgres.session.planner import Planner, Shared
+from crescando_postgres.session.settings import Settings, display_name
+from crescando_postgres.session.statements import (
+    Fields,
+    Plan,
+    Portal,
+    Result,
+    portal_registry,
+    statement_registry,
+)
+from crescando_postgres.session.transactions import Transaction
+from crescando_postgres.types import Field, oids, type_name
+
+_WRITES = ("insert", "update", "delete")
+_SHOW_ALL = tuple(Field.of(name, oids.TEXT) for name in ("name", "setting", "description"))
+
+
+class Executor:
+    """Runs plans. `is_last` means that no other statement follows in the same implicit transaction."""
+
+    def __init__(
+        self, store: crescando.Session, output: Output, user: str, is_read_only: bool, shared: Shared
+    ) -> None:
+        self._store, self._output, self._shared = store, output, shared
+        self._is_read_only_login = is_read_only
+        self.interrupts = Interrupts()
+        self.planner = Planner(store, shared, self.interrupts, self._context)
+        self.settings = Settings(user, is_read_only, self._warn)
+        self.transaction = Transaction(store, self.settings, is_read_only, self._warn)
+        self.statements, self.portals = statement_registry(), portal_registry()
+
+    def _warn(self, warning: PgError) -> None:
+        self._output.write(messages.notice_response(warning))
+
+    def _context(self) -> Context:
+        return Context(
+            self.settings.user,
+            self._all_settings(),
+            self._store.schemas() if self.transaction.is_open and self.transaction.reads_snapshot else None,
+            self._output.process_id,
+            self._is_read_only_login,
+            self._set,
+        )
+
+    # Transactions
+
+    def check_not_failed(self, text: str) -> None:
+        """In an aborted transaction, refuse every statement that cannot end it."""
+        first = next(scan(text), None)
+        if first is not None and first.value not in ("commit", "end", "rollback", "abort", ";"):
+            message = "current transaction is aborted, commands ignored until end of transaction block"
+            raise PgError("25P02", message)
+
+    async def end_transaction(self, is_commit: bool) -> None:
+        """Commit or roll back, and close the portals that do not outlive the transaction."""
+        try:
+            await (self.transaction.commit() if is_commit else self.transaction.rollback())
+        except Exception:
+            is_commit = False
+            raise
+        finally:
+            self.close_portals(is_commit)
+
+    def close_portals(self, is_commit: bool) -> None:
+        """Close the portals at the end of a transaction."""
+        for name, portal in list(self.portals.items.items()):
+            if portal.is_held or (is_commit and portal.is_holdable):
+                portal.is_held = True
+            else:
+                self.portals.discard(name)
+
+    def needs_transaction(self, plan: Plan) -> bool:
+        """Return whether the statement must join the store's transaction, unless it runs alone."""
+        translated = plan.translated
+        if translated.kind == "query":
+            return self.transaction.reads_snapshot or plan.is_locking
+        return translated.kind in _WRITES or translated.tag.startswith("TRUNCATE")
+
+    # Statements
+
+    async def run(self, plan: Plan, parameters: tuple[Any, ...], is_last: bool) -> Result:
+        """Execute any statement but COPY."""
+        translated, transaction = plan.translated, self.transaction
+        if self.interrupts.reason:
+            self.interrupts.check()
+        if plan.command is not None:
+            return await self._command(plan, parameters, is_last)
+        if translated.is_write:
+            transaction.check_writable(translated.tag)
+        transaction.has_queried = True
+        if translated.kind == "catalog":
+            query = self._shared.catalog.query(plan.text, parameters, self._context(), plan.parameter_oids)
+            fields, rows = await self.interrupts.run(query)
+            return Result("SELECT", plan.fields or tuple(fields), rows, True)
+        if (transaction.is_explicit or not is_last) and not transaction.is_open:
+            if self.needs_transaction(plan):
+                await transaction.open()
+        if translated.kind == "ddl":
+            return await self._change_schema(plan)
+
+        # The store finds out about another server's DDL while it runs the statement.
+        store = self._store
+        try:
+            outcome = await self.interrupts.wait(
+                store.sql_nowait(translated.sql, parameters[: translated.n_parameters])
+            )
+            is_stale = translated.kind == "query" and store.schemas() is not plan.schemas
+        except StatementError:
+            if not (is_stale := store.schemas() is not plan.schemas):
+                raise
+        if is_stale:
+            plan = await self.planner.renew(plan)
+            translated = plan.translated
+            outcome = await self.interrupts.wait(
+                store.sql_nowait(translated.sql, parameters[: translated.n_parameters])
+            )
+        if translated.kind not in _WRITES:
+            return Result(translated.tag, _fields(plan, outcome), outcome, translated.kind == "query")
+        tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
+        if outcome.returned is None:
+            return Result(tag)
+        return Result(tag, _fields(plan, outcome.returned), outcome.returned)
+
+    async def _change_schema(self, plan: Plan) -> Result:
+        translated, transaction = plan.translated, self.transaction
+        try:
+            outcome = await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+        except StatementError as error:
+            # The store cannot change a table under uncommitted writes, which migrations often ask for.
+            if not (transaction.is_open and "has uncommitted writes" in from_exception(error).message):
+                raise
+            await transaction.commit_early()
+            outcome = await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+        transaction.n_irreversible += translated.tag.startswith(("CREATE", "ALTER", "DROP", "SELECT"))
+        if isinstance(outcome, crescando.WriteResult) and translated.tag in ("CREATE TABLE", "SELECT"):
+            return Result(f"SELECT {outcome.affected}")
+        return Result(translated.tag)
+
+    async def query(self, text: str, is_last: bool) -> Result:
+        """Run a query that is part of another statement."""
+        return await self.run(_only_query(await self.plan_alone(text)), (), is_last)
+
+    async def plan_alone(self, text: str) -> Plan:
+        """Plan a statement that is given no parameters."""
+        plan = await self.planner.translate(text)
+        if plan.translated.n_parameters and not isinstance(plan.command, commands.Prepare):
+            raise PgError("42P02", f"there is no parameter ${plan.translated.n_parameters}")
+        return plan
+
+    def fields(self, plan: Plan) -> Fields:
+        """Return the result columns of a described plan; those of a command depend on the session."""
+        match plan.command:
+            case commands.Show(name):
+                return _SHOW_ALL if name is None else (Field.of(display_name(name), oids.TEXT),)
+            case commands.Fetch(name, is_move=False) if name in self.portals.items:
+                portal = self.portals.get(name)
+                return (portal.plan.fields or ()) if portal.result is None else portal.result.fields
+            case commands.Execute(name) if name in self.statements.items:
+                return self.statements.get(name).fields or ()
+        return plan.fields or ()
+
+    # Commands
+
+    async def _command(self, plan: Plan, parameters: tuple[Any, ...], is_last: bool) -> Result:
+        transaction = self.transaction
+        is_in_block = transaction.is_explicit or not is_last
+        match command := plan.command:
+            case commands.Begin(tag, modes):
+                if transaction.is_explicit:
+                    self._warn(
+                        PgError("25001", "there is already a transaction in progress", severity="WARNING")
+                    )
+                for name, mode in modes:
+                    self._set(name, mode, True)
+                transaction.is_explicit = True
+                return Result(tag)
+            case commands.End():
+                return await self._end(command)
+            case commands.Savepoint(verb, name):
+                await transaction.savepoint(verb, name)
+                return Result(verb)
+            case commands.Set(tag, assignments, local):
+                if local and not is_in_block:
+                    self._warn(_outside_block(local, "WARNING"))
+                for name, value in assignments:
+                    self._set(name, value, bool(local))
+                return Result(tag)
+            case commands.Show():
+                return Result("SHOW", self.fields(plan), self._show(command.name))
+            case commands.Reset(tag):
+                self._reset(tag)
+                return Result(tag)
+            case commands.Prepare():
+                await self._prepare(command)
+                return Result("PREPARE")
+            case commands.Execute():
+                return await self._execute(command, is_last)
+            case commands.Deallocate(None):
+                self.statements.discard_named()
+                return Result("DEALLOCATE ALL")
+            case commands.Deallocate(str(name)):
+                self.statements.get(name)
+                self.statements.discard(name)
+                return Result("DEALLOCATE")
+            case commands.Declare():
+                if not (is_in_block or command.is_holdable):
+                    raise _outside_block("DECLARE CURSOR", "ERROR")
+                await self._declare(command, plan.parameter_oids, parameters, is_last)
+                return Result("DECLARE CURSOR")
+            case commands.Fetch():
+                return await self._fetch(command)
+            case commands.Close(None):
+                self.portals.discard_named()
+                return Result("CLOSE CURSOR ALL")
+            case commands.Close(str(name)):
+                self._cursor(name)
+                self.portals.discard(name)
+                return Result("CLOSE CURSOR")
+        raise PgError("0A000", f"{plan.translated.tag} is not supported here")
+
+    async def _end(self, command: commands.End) -> Result:
+        transaction = self.transaction
+        is_commit, modes = command.is_commit and not transaction.is_failed, transaction.modes()
+        tag = "COMMIT" if is_commit else "ROLLBACK"
+        if not transaction.is_explicit:
+            if command.chains:
+                raise _outside_block(f"{tag} AND CHAIN", "ERROR")
+            self._warn(PgError("25P01", "there is no transaction in progress", severity="WARNING"))
+        await self.end_transaction(is_commit)
+        if command.chains:
+            transaction.is_explicit = True
+            for name, value in modes.items():
+                transaction.set_mode(name, value)
+        return Result(tag)
+
+    def _set(self, name: str, value: str | None, is_local: bool) -> None:
+        if (name := name.lower()) in self.transaction.modes():
+            self.transaction.set_mode(name, value)
+        else:
+            self.settings.set(name, value, is_local)
+
+    def _all_settings(self) -> dict[str, str]:
+        return self.settings.all() | self.transaction.modes()
+
+    def _show(self, name: str | None) -> list[tuple[str, ...]]:
+        if name is None:
+            return [(display_name(key), value, "") for key, value in sorted(self._all_settings().items())]
+        return [(self.transaction.modes().get(name) or self.settings.get(name),)]
+
+    def _reset(self, tag: str) -> None:
+        if tag == "DISCARD ALL":
+            if self.transaction.is_explicit:
+                raise PgError("25001", "DISCARD ALL cannot run inside a transaction block")
+            self.statements.discard_named()
+            self.portals.discard_named()
+        if tag in ("RESET", "DISCARD ALL"):
+            self.settings.reset_all()
+
+    async def _prepare(self, command: commands.Prepare) -> None:
+        declared: tuple[int, ...] = ()
+        if command.types:
+            casts = ", ".join(f"CAST(NULL AS {each})" for each in command.types)
+            declared = tuple(
+                each.oid for each in (await self.planner.prepare(f"SELECT {casts}", ())).fields or ()
+            )
+        plan = await self.planner.prepare(command.text, declared)
+        if plan.translated.kind not in ("query", "catalog", *_WRITES):
+            raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
+        self.statements.add(command.name, plan)
+
+    async def _execute(self, command: commands.Execute, is_last: bool) -> Result:
+        plan = await self.statement(command.name)
+        if plan.command is not None or plan.translated.kind == "empty":
+            raise PgError("0A000", "EXECUTE takes a prepared query, INSERT, UPDATE or DELETE")
+        if len(command.arguments) != len(plan.parameter_oids):
+            detail = f"Expected {len(plan.parameter_oids)} parameters but got {len(command.arguments)}."
+            message = f'wrong number of parameters for prepared statement "{command.name}"'
+            raise PgError("42601", message, detail=detail)
+        parameters: Sequence[Any] = ()
+        if command.arguments:
+            pairs = zip(command.arguments, plan.parameter_oids, strict=True)
+            casts = ", ".join(f"CAST(({argument}) AS {type_name(oid)})" for argument, oid in pairs)
+            [parameters] = (await self.query(f"SELECT {casts}", is_last)).rows
+        return await self.run(plan, tuple(parameters), is_last)
+
+    async def statement(self, name: str) -> Plan:
+        """Return a prepared statement's plan for the current schemas."""
+        plan = self.statements.get(name)
+        if plan.schemas is not self._store.schemas() and plan.command is None:
+            plan = self.statements.items[name] = await self.planner.renew(plan)
+        return plan
+
+    async def _declare(
+        self, command: commands.Declare, declared: tuple[int, ...], parameters: tuple[Any, ...], is_last: bool
+    ) -> None:
+        plan = _only_query(await self.planner.prepare(command.text, declared, is_lazy=True))
+        portal = Portal(plan, (), (int(command.is_binary),), plan.size)
+        portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
+        portal.result = await self.run(plan, parameters, is_last)
+        self.portals.add(command.name, portal)
+
+    def _cursor(self, name: str) -> Portal:
+        if name not in self.portals.items:
+            raise PgError("34000", f'cursor "{name}" does not exist')
+        return self.portals.get(name)
+
+    async def _fetch(self, command: commands.Fetch) -> Result:
+        portal = self._cursor(command.name)
+        if portal.result is None:
+            portal.result = await self.run(_only_query(portal.plan), portal.parameters, False)
+        indexes = portal.move(command)
+        if command.is_move:
+            return Result(f"MOVE {len(indexes)}")
+        result = Result("FETCH", portal.result.fields, portal.result.rows, True)
+        result.indexes, result.is_binary = indexes, portal.formats == (1,)
+        return result
+
+
+def _fields(plan: Plan, answer: crescando.Answer) -> Fields:
+    if plan.fields is None:
+        return plan.translated.fields(_columns(answer.names, answer.types))
+    return plan.fields
+
+
+@lru_cache(maxsize=1024)
+def _columns(
+    names: tuple[str, ...], types: tuple[crescando.DataType, ...]
+) -> tuple[crescando.ColumnDef, ...]:
+    return tuple(map(crescando.ColumnDef, names, types))
+
+
+def _only_query(plan: Plan) -> Plan:
+    if plan.translated.kind not in ("query", "catalog"):
+        raise PgError("0A000", f"{plan.translated.tag} is not supported here; use a query")
+    return plan
+
+
+def _outside_block(what: str, severity: str) -> PgError:
+    return PgError("25P01", f"{what} can only be used in transaction blocks", severity=severity)

@@ -1,0 +1,399 @@
+"""The simple, extended and COPY sub-protocols.
+
+The statements of one Query message, or before one Sync, form an implicit transaction. The store runs a lone
+write much faster than a transaction, and retries it after a conflict. So the Execute of a write is deferred
+until the next message shows whether it is the last before Sync.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from functools import lru_cache
+
+import crescando
+from crescando_postgres import messages
+from crescando_postgres.copy import Copy, CopyIn, CopyOut
+from crescando_postgres.dialect import split
+from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.output import Output
+from crescando_postgres.session.executor import Executor
+from crescando_postgres.session.planner import SHORT_LENGTH, Shared
+from crescando_postgres.session.settings import REPORTED, State
+from crescando_postgres.session.statements import Fields, Portal, Result, Rows
+from crescando_postgres.types import data_rows, data_rows_of, decode_parameter
+
+FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 64, 8192, 256 * 1024
+"""Rows are encoded in slices, whose number of rows adapts so that each has about `SLICE_BYTES`."""
+
+_COPY_KINDS = (messages.COPY_DATA, messages.COPY_DONE, messages.COPY_FAIL)
+
+_row_description = lru_cache(maxsize=1024)(messages.row_description)
+
+
+class Session:
+    """Serves the messages of one authenticated client, one at a time."""
+
+    def __init__(
+        self,
+        store: crescando.Session,
+        output: Output,
+        parameters: Mapping[str, str],
+        is_read_only: bool,
+        shared: Shared,
+    ) -> None:
+        self._store, self._output, self._parameters = store, output, parameters
+        self._executor = executor = Executor(store, output, parameters["user"], is_read_only, shared)
+        self._transaction, self._settings = executor.transaction, executor.settings
+        self._interrupts = executor.interrupts
+        self._reported: dict[str, str] = {}
+        self._reported_state: State | None = None
+        self._is_handling = self._is_extended = self._is_skipping = False
+        self._deferred: tuple[Portal, int] | None = None
+        self._script: deque[str] | None = None
+        """The statements of a Query message that wait for the end of a COPY."""
+        self._copy: CopyIn | None = None
+
+    async def start(self) -> None:
+        """Apply the startup parameters, and report that the session is ready."""
+        self._settings.start(self._parameters)
+        self._transaction.reset()
+        self._ready()
+
+    def cancel(self) -> None:
+        """Interrupt the current statement, if there is one."""
+        if self._is_handling or self._copy is not None:
+            self._interrupts.interrupt("user request")
+
+    async def close(self) -> None:
+        """Discard unfinished work."""
+        self._interrupts.clear()
+        try:
+            await self._abort_copy()
+        finally:
+            self._store.close()
+
+    async def handle(self, kind: int, body: bytes) -> None:
+        """Process one message, and report any error to the client."""
+        if self._is_skipping and kind != messages.SYNC:
+            return
+        self._is_handling = True
+        try:
+            if self._copy is not None:
+                await self._copy_message(self._copy, kind, body)
+                return
+            if self._deferred is not None:
+                deferred, self._deferred = self._deferred, None
+                await self._run_portal(*deferred, kind == messages.SYNC)
+            if kind == messages.QUERY:
+                self._is_extended = False
+                await self._query(body)
+            elif kind == messages.SYNC:
+                self._is_skipping = False
+                if not self._transaction.is_explicit:
+                    await self._commit()
+                self._ready()
+            elif kind == messages.BIND:
+                self._is_extended = True
+                await self._bind(body)
+            elif kind == messages.EXECUTE:
+                self._is_extended = True
+                await self._execute(body)
+            else:
+                await self._other_message(kind, body)
+        except Exception as error:
+            await self._fail(error, kind)
+        finally:
+            self._is_handling = False
+
+    async def _other_message(self, kind: int, body: bytes) -> None:
+        if kind in _COPY_KINDS:
+            return  # The remainder of a COPY that has failed.
+        self._is_extended = kind != messages.FUNCTION_CALL
+        if kind == messages.DESCRIBE:
+            await self._describe(*messages.parse_describe(body))
+        elif kind == messages.PARSE:
+            await self._parse(*messages.parse_parse(body))
+        elif kind == messages.CLOSE:
+            target, name = messages.parse_close(body)
+            (self._executor.portals if target == messages.PORTAL else self._executor.statements).discard(name)
+            self._output.write(messages.CLOSE_COMPLETE)
+        elif kind == messages.FLUSH:
+            self._output.flush()
+        else:
+            raise PgError("0A000", "the function call protocol is not supported")
+
+    async def _fail(self, error: Exception, kind: int) -> None:
+        report = from_exception(error)
+        if report.severity == "FATAL" or self._store.is_closed:
+            raise report
+        self._script = None
+        self._interrupts.clear()
+        await self._abort_copy()
+        if self._transaction.is_explicit:
+            self._transaction.is_failed = True
+        else:
+            await self._executor.end_transaction(is_commit=False)
+        self._output.write(messages.error_response(report))
+        self._is_skipping = self._is_extended and kind != messages.SYNC
+        if not self._is_skipping:
+            self._ready()
+
+    async def _commit(self) -> None:
+        """End the implicit transaction."""
+        if self._transaction.is_open:
+            await self._executor.end_transaction(is_commit=True)
+        else:
+            self._transaction.reset()
+            if self._executor.portals.items:
+                self._executor.close_portals(True)
+
+    def _ready(self) -> None:
+        write, transaction = self._output.write, self._transaction
+        self._interrupts.clear()
+        if self._settings.state is not self._reported_state:
+            self._reported_state = self._settings.state
+            for name in REPORTED:
+                if self._reported.get(name) != (value := self._settings.get(name)):
+                    self._reported[name] = value
+                    write(messages.parameter_status(name, value))
+        if not transaction.is_explicit:
+            write(messages.READY_IDLE)
+        else:
+            write(messages.READY_FAILED if transaction.is_failed else messages.READY_IN_TRANSACTION)
+
+    def _start_timer(self) -> None:
+        if self._settings.timeout_s:
+            self._interrupts.start_timer(self._settings.timeout_s)
+
+    # Simple queries
+
+    async def _query(self, body: bytes) -> None:
+        text = messages.parse_query(body)
+        self._executor.statements.items.pop("", None)
+        statements = split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(split, text)
+        if not statements:
+            self._output.write(messages.EMPTY_QUERY_RESPONSE)
+            await self._complete("", is_last=True)
+        await self._run_script(deque(statements))
+
+    async def _run_script(self, script: deque[str]) -> None:
+        executor = self._executor
+        while script:
+            text = script.popleft()
+            is_last = not script
+            if self._transaction.is_failed:
+                executor.check_not_failed(text)
+            self._start_timer()
+            plan = await executor.plan_alone(text)
+            if isinstance(plan.command, Copy):
+                tag = await self._start_copy(plan.command, is_last)
+                if self._copy is not None:
+                    self._script = script
+                    return
+            else:
+                result = await executor.run(plan, (), is_last)
+                if result.fields:
+                    formats = (1,) * len(result.fields) if result.is_binary else ()
+                    self._output.write(_row_description(result.fields, formats))
+                    await self._send_rows(result, result.indexes, formats)
+                tag = f"{result.tag} {len(result.indexes)}" if result.is_counted else result.tag
+            await self._complete(tag, is_last)
+        self._ready()
+
+    async def _complete(self, tag: str, is_last: bool) -> None:
+        """End a statement of a Query message. The last one must not report success before its commit."""
+        self._interrupts.stop_timer()
+        if is_last and not self._transaction.is_explicit:
+            await self._commit()
+        if tag:
+            self._output.write(messages.command_complete(tag))
+        if not is_last:
+            await self._output.drain()
+            await asyncio.sleep(0)  # Commands never wait, so a long script would keep the loop.
+
+    async def _send_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
+        step = FIRST_SLICE_ROWS
+        while indexes:
+            data = _data_rows(result.rows, indexes[:step], result.fields, formats)
+            self._output.write(data)
+            if len(indexes) <= step:
+                return
+            indexes = indexes[step:]
+            step = max(1, min(step * SLICE_BYTES // len(data), 8 * step, SLICE_ROWS_MAX))
+            await self._output.drain()
+            self._interrupts.check()
+
+    # The extended protocol
+
+    async def _parse(self, name: str, text: str, declared: tuple[int, ...]) -> None:
+        executor = self._executor
+        if not name:
+            executor.statements.discard(name)
+        statements = split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(split, text)
+        if len(statements) > 1:
+            raise PgError("42601", "cannot insert multiple commands into a prepared statement")
+        text = statements[0] if statements else ""
+        if self._transaction.is_failed:
+            executor.check_not_failed(text)
+        executor.statements.add(name, await executor.planner.prepare(text, declared, is_lazy=not name))
+        self._output.write(messages.PARSE_COMPLETE)
+
+    async def _bind(self, body: bytes) -> None:
+        name, statement, formats, values, result_formats = messages.parse_bind(body)
+        executor = self._executor
+        if self._transaction.is_failed:
+            executor.check_not_failed(executor.statements.get(statement).text)
+        plan = await executor.statement(statement)
+        if len(values) != len(plan.parameter_oids):
+            raise PgError(
+                "08P01",
+                f"bind message supplies {len(values)} parameters, "
+                f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
+            )
+        parameters = tuple(map(decode_parameter, values, plan.parameter_oids, map(bool, formats)))
+        executor.portals.add(name, Portal(plan, parameters, result_formats, len(body) + plan.size))
+        self._output.write(messages.BIND_COMPLETE)
+
+    async def _describe(self, target: int, name: str) -> None:
+        executor, formats = self._executor, ()
+        if target == messages.STATEMENT:
+            plan = await executor.statement(name)
+            if plan.fields is None:
+                plan = executor.statements.items[name] = await executor.planner.prepare(plan.text, ())
+            self._output.write(messages.parameter_description(plan.parameter_oids))
+            self._write_description(executor.fields(plan), formats)
+            return
+        portal = executor.portals.get(name)
+        if portal.result is None and portal.plan.fields is None:
+            # Only a query can lack a description, and running it is cheaper than describing it.
+            if self._transaction.is_failed:
+                executor.check_not_failed(portal.plan.text)
+            self._start_timer()
+            portal.result = await executor.run(portal.plan, (), False)
+            self._interrupts.stop_timer()
+        fields = executor.fields(portal.plan) if portal.result is None else portal.result.fields
+        self._write_description(fields, portal.formats)
+
+    def _write_description(self, fields: Fields, formats: tuple[int, ...]) -> None:
+        if fields:
+            self._output.write(_row_description(fields, messages.expand_formats(formats, len(fields))))
+        else:
+            self._output.write(messages.NO_DATA)
+
+    async def _execute(self, body: bytes) -> None:
+        name, n_rows = messages.parse_execute(body)
+        executor, transaction = self._executor, self._transaction
+        portal = executor.portals.get(name)
+        plan = portal.plan
+        if transaction.is_failed:
+            executor.check_not_failed(plan.text)
+        if plan.translated.kind == "empty":
+            self._output.write(messages.EMPTY_QUERY_RESPONSE)
+        elif portal.result is not None and not portal.result.fields:
+            raise PgError("55000", f'portal "{name:.100}" cannot be run')
+        elif isinstance(plan.command, Copy):
+            portal.result = Result("COPY")
+            self._start_timer()
+            if tag := await self._start_copy(plan.command, not transaction.is_open):
+                self._interrupts.stop_timer()
+                self._output.write(messages.command_complete(tag))
+        elif (
+            portal.result is None
+            and not (transaction.is_explicit or transaction.is_open)
+            and (plan.translated.tag == "EXECUTE" or executor.needs_transaction(plan))
+        ):
+            self._deferred = portal, n_rows
+        else:
+            await self._run_portal(portal, n_rows, True)
+
+    async def _run_portal(self, portal: Portal, n_rows: int, is_last: bool) -> None:
+        self._start_timer()
+        result = portal.result
+        if result is None:
+            if len(portal.formats) > 1 and (fields := self._executor.fields(portal.plan)):
+                messages.expand_formats(portal.formats, len(fields))  # A bad count must precede a write.
+            result = portal.result = await self._executor.run(portal.plan, portal.parameters, is_last)
+        indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]
+        if indexes:
+            portal.position += len(indexes)
+            await self._send_rows(
+                result, indexes, messages.expand_formats(portal.formats, len(result.fields))
+            )
+        self._interrupts.stop_timer()
+        if n_rows and len(indexes) == n_rows:
+            self._output.write(messages.PORTAL_SUSPENDED)
+        else:
+            tag = f"{result.tag} {len(indexes)}" if result.is_counted else result.tag
+            self._output.write(messages.command_complete(tag))
+
+    # COPY
+
+    async def _start_copy(self, copy: Copy, is_last: bool) -> str:
+        """Run a COPY TO and return its tag, or begin a COPY FROM and return ""."""
+        transaction = self._transaction
+        if copy.is_in:
+            transaction.check_writable("COPY FROM")
+        transaction.has_queried = True
+        if (transaction.is_explicit or not is_last) and not transaction.is_open:
+            if copy.is_in or transaction.reads_snapshot:
+                await transaction.open()
+        if not copy.is_in:
+            return await self._copy_out(copy, is_last)
+        self._copy = CopyIn(self._store, copy)
+        await self._copy.start()
+        self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
+        return ""
+
+    async def _copy_out(self, copy: Copy, is_last: bool) -> str:
+        source, output = CopyOut(self._store, copy), self._output
+        try:
+            if copy.query:
+                result = await self._executor.query(copy.query, is_last)
+                source.start_with(result.fields, result.rows)
+            else:
+                await source.start()
+            output.write(messages.copy_out_response(source.n_columns, copy.is_binary))
+            async for data in source.messages():
+                output.write(data)
+                await output.drain()
+                self._interrupts.check()
+        finally:
+            await source.close()
+        output.write(messages.COPY_OUT_DONE)
+        return f"COPY {source.n_rows}"
+
+    async def _copy_message(self, copy: CopyIn, kind: int, body: bytes) -> None:
+        if kind in (messages.FLUSH, messages.SYNC):
+            return  # Clients send these before they know that the statement is a COPY.
+        self._interrupts.check()
+        if kind == messages.COPY_DATA:
+            await copy.feed(body)
+            return
+        if kind == messages.COPY_FAIL:
+            raise PgError("57014", f"COPY from stdin failed: {messages.parse_copy_fail(body):.1000}")
+        if kind != messages.COPY_DONE:
+            raise PgError("08P01", f"unexpected message type 0x{kind:02X} during COPY from stdin")
+        tag = f"COPY {await copy.finish()}"
+        script, self._script, self._copy = self._script, None, None
+        if script is None:
+            self._interrupts.stop_timer()
+            self._output.write(messages.command_complete(tag))
+        else:
+            await self._complete(tag, not script)
+            await self._run_script(script)
+
+    async def _abort_copy(self) -> None:
+        copy, self._copy = self._copy, None
+        if copy is not None:
+            await copy.abort()
+
+
+def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...]) -> bytes:
+    start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
+    if not isinstance(rows, crescando.Answer):
+        return data_rows_of(rows[start:stop][:: indexes.step], fields, formats)
+    if indexes.step > 0:
+        return data_rows(rows, fields, formats, start, stop)
+    return data_rows_of(rows.slice(start, stop).rows()[::-1], fields, formats)

@@ -1,0 +1,308 @@
+"""Run-time parameters. A value that would change the meaning of statements is refused."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from crescando_postgres.errors import PgError
+
+SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
+
+CUSTOM_SETTINGS_MAX = 200
+VALUE_LENGTH_MAX = 16_384
+
+READ_COMMITTED = "read committed"
+LEVELS = ("serializable", "repeatable read", READ_COMMITTED, "read uncommitted")
+
+_Check = Callable[[str], str | None]
+"""Returns the canonical form of a value, or None if it is invalid or not supported."""
+
+_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1, "us": 0.001}
+_DURATION = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{0,12})?)\s*(d|h|min|s|ms|us)?\s*")
+_UTC = re.compile(r"(etc/)?(utc|uct|gmt|z|zulu|universal|greenwich)?([+-]?00?(:?00){0,2})?", re.IGNORECASE)
+_CUSTOM_NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)+")
+
+
+def boolean(value: str) -> str | None:
+    """Return "on" or "off", or None if `value` is not a Boolean."""
+    if (value := value.lower()) in ("on", "true", "t", "yes", "y", "1"):
+        return "on"
+    return "off" if value in ("off", "false", "f", "no", "n", "0") else None
+
+
+def _milliseconds(value: str) -> int | None:
+    found = _DURATION.fullmatch(value)
+    return round(float(found[1]) * _UNITS_MS[found[2] or "ms"]) if found else None
+
+
+def _duration(value: str) -> str | None:
+    if (n := _milliseconds(value)) is None or n >= 1 << 31:
+        return None
+    return next(f"{n // size:.0f}{unit}" for unit, size in _UNITS_MS.items() if not n % size) if n else "0"
+
+
+def _one_of(*allowed: str) -> _Check:
+    return lambda value: value.lower() if value.lower() in allowed else None
+
+
+def _always(state: str) -> _Check:
+    return lambda value: state if boolean(value) == state else None
+
+
+def _encoding(value: str) -> str | None:
+    # SQL_ASCII asks for no conversion, and is what psql requests in the C locale.
+    name = re.sub(r"[^a-z0-9]", "", value.lower())
+    return {"utf8": "UTF8", "unicode": "UTF8", "sqlascii": "SQL_ASCII"}.get(name)
+
+
+def _items(value: str) -> set[str]:
+    return {each.strip().strip('"') for each in value.lower().split(",")}
+
+
+def _date_style(value: str) -> str | None:
+    return "ISO, MDY" if _items(value) <= {"iso", "mdy", "us", "noneuropean", "default"} else None
+
+
+def _search_path(value: str) -> str | None:
+    # pg_dump sets an empty path, and then qualifies every name.
+    return value if _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""} else None
+
+
+def _time_zone(value: str) -> str | None:
+    return "UTC" if value and _UTC.fullmatch(value) else None
+
+
+class _Setting(NamedTuple):
+    name: str
+    default: str
+    check: _Check | None
+    """None if the setting cannot be changed."""
+    supported: str = ""
+    """The supported values, if PostgreSQL accepts more."""
+
+
+_IDLE_TIMEOUTS = ("idle_in_transaction_session_timeout", "idle_session_timeout", "transaction_timeout")
+_SWITCHES = (
+    "check_function_bodies enable_bitmapscan enable_hashagg enable_hashjoin enable_indexonlyscan "
+    "enable_indexscan enable_material enable_mergejoin enable_nestloop enable_seqscan enable_sort "
+    "escape_string_warning row_security"
+)
+_CONSTANTS = {
+    "block_size": "8192",
+    "in_hot_standby": "off",
+    "integer_datetimes": "on",
+    "is_superuser": "off",
+    "lc_collate": "C",
+    "lc_ctype": "C.UTF-8",
+    "max_identifier_length": "63",
+    "max_index_keys": "32",
+    "max_prepared_transactions": "0",
+    "server_encoding": "UTF8",
+    "server_version": SERVER_VERSION,
+    "server_version_num": SERVER_VERSION_NUMBER,
+}
+_WITHOUT_EFFECT = {
+    "client_min_messages": "notice",
+    "cursor_tuple_fraction": "0.1",
+    "default_statistics_target": "100",
+    "default_table_access_method": "heap",
+    "default_tablespace": "",
+    "effective_cache_size": "4GB",
+    "IntervalStyle": "postgres",
+    "lc_messages": "C",
+    "lc_monetary": "C",
+    "lc_numeric": "C",
+    "lc_time": "C",
+    "maintenance_work_mem": "64MB",
+    "max_parallel_workers_per_gather": "0",
+    "plan_cache_mode": "auto",
+    "random_page_cost": "4",
+    "synchronous_commit": "on",
+    "tcp_keepalives_count": "0",
+    "tcp_keepalives_idle": "0",
+    "tcp_keepalives_interval": "0",
+    "temp_buffers": "8MB",
+    "work_mem": "4MB",
+    "xmloption": "content",
+}
+_SETTINGS = {
+    each.name.lower(): each
+    for each in (
+        *(_Setting(name, value, None) for name, value in _CONSTANTS.items()),
+        *(_Setting(name, value, str) for name, value in _WITHOUT_EFFECT.items()),
+        *(_Setting(name, "on", boolean) for name in _SWITCHES.split()),
+        *(_Setting(name, "0", _duration) for name in (*_IDLE_TIMEOUTS, "lock_timeout", "statement_timeout")),
+        _Setting("application_name", "", lambda value: re.sub(r"[^ -~]", "?", value[:63])),
+        _Setting("array_nulls", "on", _always("on"), "on"),
+        _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
+        _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
+        _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
+        _Setting("default_transaction_deferrable", "off", boolean),
+        _Setting("default_transaction_isolation", READ_COMMITTED, _one_of(*LEVELS)),
+        _Setting("default_transaction_read_only", "off", boolean),
+        _Setting("default_with_oids", "off", _always("off"), "off"),
+        _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
+        _Setting("jit", "off", boolean),
+        _Setting("role", "none", _one_of("none"), "NONE"),
+        _Setting("search_path", '"$user", public', _search_path, "public"),
+        _Setting("session_authorization", "", None),
+        _Setting("session_replication_role", "origin", _one_of("origin", "local"), "origin"),
+        _Setting("standard_conforming_strings", "on", _always("on"), "on"),
+        _Setting("TimeZone", "UTC", _time_zone, "UTC"),
+        _Setting("transaction_deferrable", "off", boolean),
+        _Setting("transform_null_equals", "off", _always("off"), "off"),
+    )
+}
+_DEFAULTS = {name: each.default for name, each in _SETTINGS.items()}
+
+REPORTED = (
+    "application_name",
+    "client_encoding",
+    "DateStyle",
+    "default_transaction_read_only",
+    "in_hot_standby",
+    "integer_datetimes",
+    "IntervalStyle",
+    "is_superuser",
+    "server_encoding",
+    "server_version",
+    "session_authorization",
+    "standard_conforming_strings",
+    "TimeZone",
+)
+"""The settings that ParameterStatus messages report."""
+
+
+def display_name(name: str) -> str:
+    """Return the usual spelling of a name in lower case."""
+    return _SETTINGS[name].name if name in _SETTINGS else name
+
+
+class State(NamedTuple):
+    """The values that differ from the defaults. The mappings are replaced, never modified."""
+
+    session: Mapping[str, str]
+    """As they will be after a commit."""
+    current: Mapping[str, str]
+    """With those of SET LOCAL."""
+
+
+class Settings:
+    """The settings of one session, by name in lower case. Changes are undone with their transaction."""
+
+    def __init__(self, user: str, is_read_only: bool, warn: Callable[[PgError], None]) -> None:
+        self.user, self._is_read_only_login, self._warn = user, is_read_only, warn
+        self._initial: Mapping[str, str] = {
+            "session_authorization": user,
+            "default_transaction_read_only": "on" if is_read_only else "off",
+        }
+        self.committed = State(self._initial, self._initial)
+        self.restore(self.committed)
+
+    def start(self, parameters: Mapping[str, str]) -> None:
+        """Apply the parameters of a StartupMessage, to which RESET then returns."""
+        given = [(name, value) for name, value in parameters.items() if name not in _NOT_SETTINGS]
+        for name, value in (*_options(parameters.get("options", "")), *given):
+            if name.lower() == "timezone" and not _time_zone(value):
+                # JDBC always sends the zone of its machine, and must be able to connect.
+                message = f'time zone "{value:.100}" is not supported; the session uses UTC'
+                self._warn(PgError("01000", message, severity="WARNING"))
+            else:
+                self.set(name, value)
+        self._initial, self.committed = self.state.session, self.state
+
+    def restore(self, state: State) -> None:
+        """Make `state` the current one."""
+        self.state = state
+        self.timeout_s = (_milliseconds(self.get("statement_timeout")) or 0) / 1000
+        self.default_isolation = self.get("default_transaction_isolation")
+        self.default_read_only = self.get("default_transaction_read_only") == "on"
+
+    def end_transaction(self, is_commit: bool) -> None:
+        """Keep or undo the changes of the transaction."""
+        if is_commit:
+            self.committed = State(self.state.session, self.state.session)
+        self.restore(self.committed)
+
+    def get(self, name: str) -> str:
+        """Return the current value."""
+        value = self.state.current.get(name := name.lower(), _DEFAULTS.get(name))
+        if value is None:
+            raise _unrecognized(name)
+        return value
+
+    def all(self) -> dict[str, str]:
+        """Return all current values."""
+        return {**_DEFAULTS, **self.state.current}
+
+    def set(self, name: str, value: str | None, is_local: bool = False) -> None:
+        """Change a setting; None resets it."""
+        name, (session, current) = name.lower(), self.state
+        value = self._checked(
+            name, self._initial.get(name, _DEFAULTS.get(name, "")) if value is None else value
+        )
+        if name not in _SETTINGS and name not in current:
+            if sum(each not in _SETTINGS for each in current) >= CUSTOM_SETTINGS_MAX:
+                raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
+        self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
+
+    def reset_all(self) -> None:
+        """Return every setting to its value at the start of the session."""
+        self.restore(State(self._initial, self._initial))
+
+    def _checked(self, name: str, value: str) -> str:
+        if len(value) > VALUE_LENGTH_MAX or len(name) > VALUE_LENGTH_MAX:
+            raise PgError("54000", f"a setting can have at most {VALUE_LENGTH_MAX:,} characters")
+        if name in ("role", "session_authorization") and value == self.user:
+            return value
+        if (setting := _SETTINGS.get(name)) is None:
+            if not _CUSTOM_NAME.fullmatch(name):
+                raise _unrecognized(name)
+            return value
+        checked = setting.check(value) if setting.check else None
+        if checked is None:
+            raise _refusal(setting, value)
+        if name == "default_transaction_read_only" and checked == "off" and self._is_read_only_login:
+            return "on"  # Drivers reset this routinely; the reported value shows that it stays on.
+        if name in _IDLE_TIMEOUTS and checked != "0":
+            self._warn(
+                PgError("01000", f'parameter "{name}" has no effect on this server', severity="WARNING")
+            )
+        return checked
+
+
+_NOT_SETTINGS = ("user", "database", "options")
+
+
+def _refusal(setting: _Setting, value: str) -> PgError:
+    if setting.name in ("role", "session_authorization"):
+        return PgError("42501", f'permission denied to set {setting.name} "{value:.100}"')
+    if setting.check is None:
+        return PgError("55P02", f'parameter "{setting.name}" cannot be changed')
+    if setting.supported:
+        message = f'value "{value:.100}" is not supported for parameter "{setting.name}"'
+        return PgError("0A000", message, hint=f"Use {setting.supported}.")
+    return invalid_value(setting.name, value)
+
+
+def invalid_value(name: str, value: str) -> PgError:
+    """Return the error for a value that PostgreSQL refuses too."""
+    return PgError("22023", f'invalid value for parameter "{name}": "{value:.100}"')
+
+
+def _unrecognized(name: str) -> PgError:
+    return PgError("42704", f'unrecognized configuration parameter "{name:.100}"')
+
+
+def _options(options: str) -> list[tuple[str, str]]:
+    """Parse ``-c name=value`` and ``--name=value``, where a backslash escapes a space."""
+    words = iter(re.sub(r"\\(.)", r"\1", word) for word in re.findall(r"(?:\\.|\S)+", options))
+    found = []
+    for word in words:
+        name, equals, value = (next(words, "") if word == "-c" else word[2:]).partition("=")
+        if not (word.startswith(("-c", "--")) and equals):
+            raise PgError("42601", f"invalid startup option: {word:.100}", hint="Write -c name=value.")
+        found.append((name.replace("-", "_"), value))
+    return found

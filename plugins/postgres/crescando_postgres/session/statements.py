@@ -1,0 +1,161 @@
+"""Prepared statements, portals, results and their limits."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Generic, Protocol, TypeVar
+
+import crescando
+from crescando_postgres.dialect import Translated
+from crescando_postgres.errors import PgError
+from crescando_postgres.session.commands import Command, Fetch
+from crescando_postgres.types import Field
+
+STATEMENTS_MAX, STATEMENT_BYTES_MAX = 10_000, 16 << 20
+"""Limits of the named prepared statements of one session."""
+
+PORTALS_MAX, PORTAL_BYTES_MAX = 256, 16 << 20
+"""Limits of the named portals and cursors of one session; the size counts statements and parameters."""
+
+Schemas = Mapping[str, crescando.TableSchema]
+Fields = tuple[Field, ...]
+Rows = crescando.Answer | Sequence[Sequence[Any]]
+
+# A false match, inside a string, only opens the store's transaction early.
+_LOCKING = re.compile(r"\bfor\s+(update|share|no|key)\b", re.IGNORECASE)
+
+
+class Plan:
+    """A statement translated for one version of the schemas. Sessions share it.
+
+    `fields` is None until it is described, and empty if it returns no rows.
+    """
+
+    __slots__ = ("command", "declared_oids", "fields", "parameter_oids", "schemas", "text", "translated")
+
+    def __init__(
+        self,
+        text: str,
+        declared_oids: tuple[int, ...],
+        schemas: Schemas,
+        translated: Translated,
+        command: Command | None,
+    ) -> None:
+        self.text, self.declared_oids, self.schemas = text, declared_oids, schemas
+        self.translated, self.command = translated, command
+        self.parameter_oids: tuple[int, ...] = ()
+        self.fields: Fields | None = None
+
+    @property
+    def size(self) -> int:
+        return len(self.text)
+
+    @property
+    def is_locking(self) -> bool:
+        """Whether it may be a query with FOR UPDATE or FOR SHARE."""
+        return self.translated.kind == "query" and _LOCKING.search(self.translated.sql) is not None
+
+
+class Result:
+    """The outcome of a statement. `tag` gets the number of rows sent if `is_counted`.
+
+    `indexes` selects the rows, in ascending or descending order.
+    """
+
+    __slots__ = ("fields", "indexes", "is_binary", "is_counted", "rows", "tag")
+
+    def __init__(self, tag: str, fields: Fields = (), rows: Rows = (), is_counted: bool = False) -> None:
+        self.tag, self.fields, self.rows, self.is_counted = tag, fields, rows, is_counted
+        self.indexes = range(len(rows))
+        self.is_binary = False
+
+
+class Portal:
+    """A statement with its parameters and, once it has run, its result. A cursor is a portal too.
+
+    As in PostgreSQL, `position` is the number of the current row: 0 before the first, and one more than the
+    number of rows after the last. A holdable cursor is held once its transaction has committed.
+    """
+
+    __slots__ = (
+        "can_scroll",
+        "formats",
+        "is_held",
+        "is_holdable",
+        "parameters",
+        "plan",
+        "position",
+        "result",
+        "size",
+    )
+
+    def __init__(self, plan: Plan, parameters: tuple[Any, ...], formats: tuple[int, ...], size: int) -> None:
+        self.plan, self.parameters, self.formats, self.size = plan, parameters, formats, size
+        self.result: Result | None = None
+        self.position = 0
+        self.is_holdable = self.is_held = self.can_scroll = False
+
+    def move(self, fetch: Fetch) -> range:
+        """Move as FETCH does, and return the indexes of the rows that it returns."""
+        assert self.result is not None
+        indexes, old, count = self.result.indexes, self.position, fetch.count
+        n = len(indexes)
+        new = old + count if fetch.direction != "absolute" else count if count >= 0 else n + 1 + count
+        if not self.can_scroll and (count < 0 or new < old or 0 < new == old):
+            hint = "Declare it with SCROLL option to enable backward scan."
+            raise PgError("55000", "cursor can only scan forward", hint=hint)
+        self.position = new = min(max(new, 0), n + 1)
+        if fetch.direction != "forward" or not count:
+            return indexes[max(new - 1, 0) : new]
+        return indexes[old:new] if count > 0 else indexes[max(new - 1, 0) : max(old - 1, 0)][::-1]
+
+
+class _Sized(Protocol):
+    @property
+    def size(self) -> int: ...
+
+
+T = TypeVar("T", bound=_Sized)
+
+
+class Registry(Generic[T]):
+    """The statements or portals of a session, by name. The unnamed one is exempt from the limits."""
+
+    def __init__(self, noun: str, missing: str, duplicate: str, count_max: int, size_max: int) -> None:
+        self._noun, self._missing, self._duplicate = noun, missing, duplicate
+        self._count_max, self._size_max, self._size = count_max, size_max, 0
+        self.items: dict[str, T] = {}
+
+    def get(self, name: str) -> T:
+        try:
+            return self.items[name]
+        except KeyError:
+            raise PgError(self._missing, f'{self._noun} "{name:.100}" does not exist') from None
+
+    def add(self, name: str, item: T) -> None:
+        if name:
+            if name in self.items:
+                raise PgError(self._duplicate, f'{self._noun} "{name:.100}" already exists')
+            size = self._size + len(name) + item.size
+            if len(self.items) - ("" in self.items) >= self._count_max or size > self._size_max:
+                limit = f"{self._count_max:,} {self._noun}s of {self._size_max >> 20} MiB in total"
+                raise PgError("54000", f"a session can have at most {limit}", hint="Close unused ones.")
+            self._size = size
+        self.items[name] = item
+
+    def discard(self, name: str) -> None:
+        if (item := self.items.pop(name, None)) is not None and name:
+            self._size -= len(name) + item.size
+
+    def discard_named(self) -> None:
+        for name in filter(None, list(self.items)):
+            self.discard(name)
+
+
+def statement_registry() -> Registry[Plan]:
+    return Registry("prepared statement", "26000", "42P05", STATEMENTS_MAX, STATEMENT_BYTES_MAX)
+
+
+def portal_registry() -> Registry[Portal]:
+    return Registry("portal", "34000", "42P03", PORTALS_MAX, PORTAL_BYTES_MAX)

@@ -1,0 +1,182 @@
+"""PostgreSQL's transaction states on top of the store's transactions.
+
+The store's transaction is opened only when a statement needs it. Until its first write, a READ COMMITTED
+transaction therefore runs ordinary queries, which is faster and has the same meaning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import crescando
+from crescando.errors import counted
+from crescando_postgres.errors import PgError
+from crescando_postgres.session.settings import LEVELS, Settings, State, boolean, invalid_value
+
+SAVEPOINTS_MAX = 10_000
+
+_SNAPSHOT_LEVELS = ("serializable", "repeatable read")
+
+
+class _Savepoint(NamedTuple):
+    name: str
+    settings: State
+    is_read_only: bool
+    n_irreversible: int
+
+
+class Transaction:
+    """The current transaction of a session: a block after BEGIN, or else an implicit one.
+
+    Attributes
+    ----------
+    is_explicit : bool
+        Whether BEGIN has started a block.
+    is_failed : bool
+        Whether an error has aborted the block.
+    is_open : bool
+        Whether the store's transaction has begun.
+    has_queried : bool
+        Whether a statement has read or written, which fixes the isolation level.
+    n_irreversible : int
+        The number of DDL statements and early commits, which no rollback undoes.
+    """
+
+    def __init__(
+        self,
+        store: crescando.Session,
+        settings: Settings,
+        is_read_only: bool,
+        warn: Callable[[PgError], None],
+    ) -> None:
+        self._store, self._settings, self._warn = store, settings, warn
+        self._is_read_only_login = is_read_only
+        self._savepoints: list[_Savepoint] = []
+        self.is_open = False
+        self.reset()
+
+    def reset(self, is_commit: bool = True) -> None:
+        """Start the next implicit transaction. The store's transaction must have ended."""
+        settings = self._settings
+        if settings.state is not settings.committed:
+            settings.end_transaction(is_commit)
+        self.is_explicit = self.is_failed = self.has_queried = False
+        self.n_irreversible = 0
+        self.isolation = settings.default_isolation
+        self.is_read_only = settings.default_read_only or self._is_read_only_login
+
+    @property
+    def reads_snapshot(self) -> bool:
+        """Whether even queries need the store's transaction."""
+        return self.isolation in _SNAPSHOT_LEVELS
+
+    def modes(self) -> dict[str, str]:
+        """Return the settings that describe the transaction."""
+        read_only = "on" if self.is_read_only else "off"
+        return {"transaction_isolation": self.isolation, "transaction_read_only": read_only}
+
+    def set_mode(self, name: str, value: str | None) -> None:
+        """Change one of `modes`; None selects the session's default."""
+        value = self._settings.get(f"default_{name}") if value is None else value.lower()
+        if name == "transaction_isolation":
+            if value not in LEVELS:
+                raise invalid_value(name, value)
+            if value != self.isolation and (self.has_queried or self._savepoints):
+                raise PgError("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            self.isolation = value
+        elif (state := boolean(value)) is None:
+            raise invalid_value(name, value)
+        elif state == "on":
+            self.is_read_only = True
+        elif self.is_read_only and not self._is_read_only_login:
+            if self.has_queried or self._savepoints:
+                raise PgError("25001", "transaction read-write mode must be set before any query")
+            self.is_read_only = False
+
+    def check_writable(self, tag: str) -> None:
+        """Refuse a statement that changes something if the transaction is read-only."""
+        if self.is_read_only:
+            hint = "This login is read-only." if self._is_read_only_login else ""
+            raise PgError("25006", f"cannot execute {tag} in a read-only transaction", hint=hint)
+
+    async def open(self) -> None:
+        """Begin the store's transaction."""
+        await self._store.sql_nowait(f"BEGIN ISOLATION LEVEL {self.isolation}")
+        self.is_open = True
+        # Nothing has been written, so the savepoints so far all mark the beginning.
+        for depth in range(len(self._savepoints)):
+            await self._store.sql_nowait(f"SAVEPOINT s{depth}")
+
+    async def commit(self) -> None:
+        """Commit, or roll back if that fails."""
+        try:
+            await self._end("COMMIT")
+        except Exception:
+            await self.rollback()
+            raise
+        self._savepoints.clear()
+        self.reset()
+
+    async def commit_early(self) -> None:
+        """Commit the writes so far and continue, for DDL on a table that the transaction has used."""
+        try:
+            await self._end("COMMIT")
+        except Exception:
+            self._savepoints.clear()  # The writes that precede them are lost.
+            raise
+        self.n_irreversible += 1
+        message = "the earlier writes of this transaction were committed before the schema change"
+        self._warn(PgError("01000", message, detail="A rollback will not undo them.", severity="WARNING"))
+
+    async def rollback(self) -> None:
+        """Roll back."""
+        self._warn_of_irreversible(0)
+        self._savepoints.clear()
+        self.reset(is_commit=False)
+        await self._end("ROLLBACK")
+
+    async def _end(self, verb: str) -> None:
+        if self.is_open:
+            self.is_open = False
+            try:
+                await self._store.sql_nowait(verb)
+            finally:
+                if self._store.in_transaction and not self._store.is_closed:
+                    await self._store.sql_nowait("ROLLBACK")
+
+    async def savepoint(self, verb: str, name: str) -> None:
+        """Execute SAVEPOINT, RELEASE or ROLLBACK TO. The store knows savepoints by their depth."""
+        stack = self._savepoints
+        if not self.is_explicit:
+            what = {"RELEASE": "RELEASE SAVEPOINT", "ROLLBACK": "ROLLBACK TO SAVEPOINT"}.get(verb, verb)
+            raise PgError("25P01", f"{what} can only be used in transaction blocks")
+        if verb == "SAVEPOINT":
+            if len(stack) >= SAVEPOINTS_MAX:
+                raise PgError("54000", f"a transaction can have at most {SAVEPOINTS_MAX:,} savepoints")
+            await self._if_open(f"SAVEPOINT s{len(stack)}")
+            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, self.n_irreversible))
+            return
+        depth = next((at for at in reversed(range(len(stack))) if stack[at].name == name), None)
+        if depth is None:
+            raise PgError("3B001", f'savepoint "{name}" does not exist')
+        self.is_read_only = stack[depth].is_read_only
+        if verb == "RELEASE":
+            await self._if_open(f"RELEASE s{depth}")
+            del stack[depth:]
+            return
+        await self._if_open(f"ROLLBACK TO s{depth}")
+        del stack[depth + 1 :]
+        self._warn_of_irreversible(stack[depth].n_irreversible)
+        self._settings.restore(stack[depth].settings)
+        self.is_failed = False
+
+    async def _if_open(self, statement: str) -> None:
+        if self.is_open:
+            await self._store.sql_nowait(statement)
+
+    def _warn_of_irreversible(self, n_before: int) -> None:
+        if self.n_irreversible > n_before:
+            message = "schema changes take effect at once and were not rolled back"
+            detail = f"{counted(self.n_irreversible - n_before, 'change')} of this transaction remained."
+            self._warn(PgError("01000", message, detail=detail, severity="WARNING"))
