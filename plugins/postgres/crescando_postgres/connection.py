@@ -40,6 +40,7 @@ _CANCEL_REQUEST, _SSL_REQUEST, _GSS_REQUEST = 80877102, 80877103, 80877104
 _VERSION_3_2 = 3 << 16 | 2
 _HEADER = struct.Struct("!Bi")
 _KINDS = frozenset(b"BCDEFHPQSXcdf")
+_FLUSHING_KINDS = frozenset(b"QS")  # Their responses must not wait for the rest of a pipeline.
 _TERMINATE = messages.message(b"X")
 _HANGUP = getattr(select, "POLLRDHUP", 0)
 
@@ -331,6 +332,8 @@ class Connection(asyncio.BufferedProtocol):
                 continue
             if output.n_bytes >= CHUNK_BYTES or output.is_blocked:
                 await output.drain()
+            elif kind in _FLUSHING_KINDS:
+                output.flush()
             n_handled += 1
             if n_handled >= _TURN_MESSAGES and monotonic() > turn_ends_at:
                 await asyncio.sleep(0)

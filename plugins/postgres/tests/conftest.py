@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from crescando_postgres import ServerThread
 
 import crescando
 
@@ -16,8 +17,6 @@ def pytest_runtest_setup(item):
 
 
 def _serve():
-    from crescando_postgres.server import ServerThread
-
     with (
         crescando.open(atomic_statements=True) as store,
         ServerThread(store, read_only_password=READ_ONLY_PASSWORD) as running,

@@ -169,6 +169,12 @@ def test_input_is_not_read_ahead_without_bound(server, probe):
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
+def test_a_response_does_not_wait_for_the_next_statement(server, probe):
+    with logged_in(server) as client:
+        client.send(query("SELECT 1"), query("WAIT"))
+        assert client.receive(b"Z")[-1] == (b"Z", b"I")
+
+
 def test_a_pipeline_does_not_starve_other_clients(serve, probe):
     server = serve()
     with logged_in(server) as busy, logged_in(server) as other:
