@@ -188,9 +188,8 @@ def fuzz(server, seed):
 
 @pytest.fixture(scope="module")
 def fuzzed(server):
-    server.store.sql(
-        "CREATE TABLE fuzzed (k BIGINT PRIMARY KEY, s TEXT); INSERT INTO fuzzed VALUES (1, 'a'), (2, 'b')"
-    )
+    server.store.sql("CREATE TABLE fuzzed (k BIGINT PRIMARY KEY, s TEXT)")
+    server.store.sql("INSERT INTO fuzzed VALUES (1, 'a'), (2, 'b')")
     return server
 
 

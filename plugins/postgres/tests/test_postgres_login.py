@@ -113,7 +113,8 @@ def test_the_read_only_login_needs_its_own_password(server):
 
 
 def test_the_read_only_login_cannot_write(server):
-    server.store.sql("CREATE TABLE guarded (k INT PRIMARY KEY); INSERT INTO guarded VALUES (1)")
+    server.store.sql("CREATE TABLE guarded (k INT PRIMARY KEY)")
+    server.store.sql("INSERT INTO guarded VALUES (1)")
     with Client(server.port) as client:
         client.log_in("only-reading", user="crescando_readonly")
         for text in (
