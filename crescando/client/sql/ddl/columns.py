@@ -51,7 +51,7 @@ def read_column(cursor: DdlCursor) -> Column:
     name, constraints = cursor.name(), list[Change]()
     fields: dict[str, Any]
     if serial := cursor.accept_any(*_SERIALS):
-        fields = {"type": _SERIALS[serial], "identity": Identity()}
+        fields = {"type": _SERIALS[serial], "identity": Identity(), "declared": serial}
     else:
         fields = read_column_type(cursor)
     while True:

@@ -11,7 +11,7 @@ from crescando.client.expressions.lexer import STRING
 from crescando.client.expressions.type_names import type_name
 from crescando.client.sql.ddl.cursor import string_literal
 from crescando.client.sql.parsing import quote_name
-from crescando.constraints import Check, Constraint, ForeignKey, Unique
+from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
 
@@ -48,7 +48,12 @@ def _names(names: Iterable[str]) -> str:
 
 
 def _column(column: ColumnDef) -> str:
-    text = f"{quote_name(column.name)} {column.declared.upper() or type_name(column.type)}"
+    declared = column.declared.upper()
+    if "SERIAL" in declared:
+        if column.identity == Identity():
+            return f"{quote_name(column.name)} {declared} NOT NULL"
+        declared = ""  # ALTER TABLE has changed or removed the identity that the name implies.
+    text = f"{quote_name(column.name)} {declared or type_name(column.type)}"
     text += " NOT NULL" * (not column.nullable)
     if column.default:
         is_simple = re.fullmatch(rf"{STRING}|[-\w.]+(?:\(\))?", column.default)

@@ -12,7 +12,6 @@ from crescando_postgres.catalog.relations import RELATIONS, Row
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.catalog.standard import standard_rows
 
-_FIXED_SETTINGS = {"max_index_keys": "32", "max_identifier_length": "63", "jit": "off"}
 _OTHER_ROLE_OID = 16382
 
 
@@ -40,7 +39,7 @@ class Scope:
 
     def __init__(self, context: Context, snapshot: Snapshot) -> None:
         self.context, self.snapshot = context, snapshot
-        self.settings = _FIXED_SETTINGS | dict(context.settings)
+        self.settings = dict(context.settings)
         self.roles = {context.user: _OTHER_ROLE_OID, OWNER: OWNER_OID}
         self.assignments: list[tuple[str, str | None, bool]] = []
         self.sleep_s = 0.0

@@ -21,6 +21,8 @@ from crescando_postgres.errors import PgError
 
 _DEPTH_MAX = 64
 _PARAMETERS_MAX = 65_535
+_WITH = "with "
+"""Prefixes the names of WITH queries, so that one that is out of scope cannot denote a relation of DuckDB."""
 _NAMESPACES = ("pg_catalog", "information_schema")
 _NILADIC = {"current_catalog", "current_role", "current_schema", "current_timestamp", "current_user"}
 _NILADIC |= {"session_user", "user"}
@@ -147,9 +149,9 @@ class _Rewriter:
             path.append(self._name())
         return path
 
-    def _declaration(self) -> str:
+    def _declaration(self, prefix: str = "") -> str:
         """Read an alias or the name of a WITH query, and its column list."""
-        sql, columns = quoted(self._name()), []
+        sql, columns = quoted(prefix + self._name()), list[str]()
         if self._take("("):
             while not columns or self._take(","):
                 columns.append(quoted(self._name()))
@@ -189,7 +191,7 @@ class _Rewriter:
                 self._expect(")")
             elif self._is_keyword():
                 self._at += 1
-                parts.append(_syntax(word))
+                parts += map(_syntax, ("select", "*", "from") if word == "table" else (word,))
                 is_clause = word in _CLAUSES and (
                     word != "from" or (before != "distinct" and clause != "call")
                 )
@@ -200,7 +202,7 @@ class _Rewriter:
                 expects_table = word == "," and clause == "from"
             elif clause == "with" and before in ("with", "recursive", ","):
                 self._with_names.add(self._token().value)
-                parts.append(Term(self._declaration()))
+                parts.append(Term(self._declaration(_WITH)))
             else:
                 parts.append(self._table() if expects_table else self._operand())
                 expects_table = False
@@ -221,23 +223,20 @@ class _Rewriter:
             sql, default = self._table_function(path[-1]), f" AS {quoted(path[-1])}"
         else:
             self._take("(", ")")
-            sql = self._relation(path)
+            sql, default = self._relation(path), f" AS {quoted(path[-1])}"
         if self._take("as") or (self._token().kind in ("word", "name") and not self._is_keyword()):
             return Term(f"{sql} AS {self._declaration()}")
         return Term(sql + default)
 
     def _relation(self, path: list[str]) -> str:
         name, relation = path[-1], RELATIONS.get(path[-1])
-        is_local = len(path) == 1 and name in self._with_names
-        if relation and not is_local and relation.namespace == ["pg_catalog", *path][-2]:
+        if len(path) == 1 and name in self._with_names:
+            return quoted(_WITH + name)
+        if relation and relation.namespace == ["pg_catalog", *path][-2]:
             self._relations.add(name)
-            return f"memory.main.{quoted(name)}"
-        if not is_local:
+        else:
             self._others.append(".".join(path))
-        # DuckDB falls back to its own relations if a WITH query of this name is out of scope.
-        elif name.lower() in RELATIONS:
-            self._relations.add(name.lower())
-        return quoted(name)
+        return f"memory.main.{quoted(name)}"
 
     def _table_function(self, name: str) -> str:
         arguments = self._arguments(self._sequence(")", "call"))
