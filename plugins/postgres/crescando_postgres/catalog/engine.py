@@ -126,9 +126,8 @@ class Engine:
         if (known := self._loaded.pop(name, None)) is not rows and known != rows:
             columns = ", ".join(f"{quoted(x)} {TYPES[y].engine}" for x, y in RELATIONS[name].columns.items())
             values = f"CAST(CAST({terms.literal(json.dumps(rows))} AS JSON) AS STRUCT({columns})[])"
-            self._connection.execute(
-                f"CREATE OR REPLACE TABLE {quoted(name)} AS SELECT unnest(r) FROM (SELECT unnest({values}) AS r)"
-            )
+            query = f"SELECT unnest(r) FROM (SELECT unnest({values}) AS r)"
+            self._connection.execute(f"CREATE OR REPLACE TABLE {quoted(name)} AS {query}")
         self._loaded[name] = rows
 
 

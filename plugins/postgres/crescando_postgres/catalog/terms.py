@@ -22,7 +22,7 @@ NATIVE = frozenset(
     split_part starts_with string_agg string_to_array strpos substr substring sum to_json translate trim
     upper""".split()  # noqa: SIM905
 )
-"""DuckDB's functions that a query may call. The others, which include all that reach its state, are refused."""
+"""DuckDB's functions that a query may call. None of them reaches its state."""
 
 RENAMED = {
     "json_build_object": "json_object",
