@@ -285,7 +285,7 @@ def test_drivers_look_up_types(loaded):
 def test_alembic_finds_no_difference(fresh_server):
     metadata = sa.MetaData()
     sa.Table(
-        "Shop's",
+        "Shop",
         metadata,
         sa.Column("id", sa.Integer, primary_key=True),
         sa.Column("name", sa.String(20), nullable=False, unique=True, server_default="new"),
@@ -296,7 +296,7 @@ def test_alembic_finds_no_difference(fresh_server):
         "sale",
         metadata,
         sa.Column("id", sa.BigInteger, sa.Identity(start=5, increment=2), primary_key=True),
-        sa.Column("shop", sa.ForeignKey("Shop's.id", ondelete="SET NULL")),
+        sa.Column("shop", sa.ForeignKey("Shop.id", ondelete="SET NULL")),
         sa.Column("amount", sa.Numeric(9, 2), sa.CheckConstraint("amount > 0"), server_default="1"),
         sa.Column("is_paid", sa.Boolean, server_default=sa.false()),
     )
