@@ -1,6 +1,14 @@
-"""Translates PostgreSQL's SQL into crescando's, keeping its meaning or refusing it."""
+"""Translates PostgreSQL's SQL into the store's, keeping its meaning or refusing it.
 
+A recursive-descent parser gives every expression its PostgreSQL type and writes the store's SQL as it goes;
+what it does not know is never passed on. Read `lexer`, `types`, `literals`, `values`, `operators` and
+`functions`, then the layers of the parser: `cursor`, `expressions`, `queries`, `writes`, `ddl` and
+`statements`. `translator` caches the results.
+"""
+
+from crescando_postgres.dialect.ddl import LENGTH_CHECK
 from crescando_postgres.dialect.lexer import Token, split, tokens
-from crescando_postgres.dialect.translator import Translated, Translator
+from crescando_postgres.dialect.statements import Translated
+from crescando_postgres.dialect.translator import Translator
 
-__all__ = ["Token", "Translated", "Translator", "split", "tokens"]
+__all__ = ["LENGTH_CHECK", "Token", "Translated", "Translator", "split", "tokens"]

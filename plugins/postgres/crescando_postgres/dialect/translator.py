@@ -1,53 +1,127 @@
-"""Classifies and translates statements."""
+"""Caches translations, by their string and by their shape without literals."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+import re
+from collections import OrderedDict
+from collections.abc import Hashable, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
 
-from crescando.schema import ColumnDef, TableSchema
-from crescando_postgres.dialect.lexer import tokens
-from crescando_postgres.types import Field, field_of
+from crescando.schema import TableSchema
+from crescando_postgres.dialect.lexer import NUMBER, STRING
+from crescando_postgres.dialect.literals import number_type
+from crescando_postgres.dialect.statements import Parser, Translated
+from crescando_postgres.dialect.values import Render
+from crescando_postgres.dialect.writes import TEMPLATE_LENGTH_MAX
+from crescando_postgres.errors import PgError
 
-_SYSTEM = {"version", "current_setting", "set_config", "current_user", "current_schema", "current_database"}
+T = TypeVar("T")
+
+CACHED_MAX = 1024
+"""The number of entries in each cache."""
+CACHED_LENGTH_MAX = 32_768
+
+_LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMBER})")
+
+_Used = tuple[tuple[str, TableSchema], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Translated:
-    """A statement in crescando's SQL. `parameter_oids` has one entry per parameter, 0 if it is unknown."""
+class _Template(NamedTuple):
+    """A translation in which `slots` gives the literal and its function for every other one of `parts`."""
 
-    kind: str
-    tag: str
-    sql: str
-    n_parameters: int = 0
-    parameter_oids: tuple[int, ...] = ()
-    is_write: bool = False
-
-    def fields(self, columns: Sequence[ColumnDef]) -> tuple[Field, ...]:
-        """Return PostgreSQL's names and types for the columns of the result."""
-        return tuple(map(field_of, columns))
+    translated: Translated
+    used: _Used
+    parts: list[str]
+    slots: list[tuple[int, int, Render]]
 
 
 class Translator:
-    """Translates statements."""
+    """Translates statements. One instance can serve all connections."""
+
+    def __init__(self) -> None:
+        self._exact: OrderedDict[Hashable, tuple[Translated, _Used]] = OrderedDict()
+        self._pinned: OrderedDict[Hashable, tuple[int, ...]] = OrderedDict()
+        """For each shape, which literals decide the translation."""
+        self._templates: OrderedDict[Hashable, _Template] = OrderedDict()
 
     def translate(
         self, text: str, schemas: Mapping[str, TableSchema], parameter_oids: Sequence[int] = ()
     ) -> Translated:
-        """Translate one statement. `parameter_oids` are the types that the client declared, or 0."""
-        found = tokens(text)
-        if not found:
-            return Translated("empty", "", "")
-        words = [each.value for each in found if each.kind == "word"] + ["", ""]
-        n = max((int(each.value) for each in found if each.kind == "parameter"), default=0)
-        kind, tag = "other", words[0].upper()
-        if words[0] in ("select", "with", "values", "table"):
-            is_system = any(x.startswith("pg_") or x in _SYSTEM for x in words)
-            kind, tag = "catalog" if is_system else "query", "SELECT"
-        elif words[0] in ("insert", "update", "delete", "explain"):
-            kind = words[0]
-        elif words[0] in ("create", "alter", "drop"):
-            kind, tag = "ddl", f"{tag} {words[1].upper()}"
-        elif words[0] in ("truncate", "vacuum", "analyze", "comment"):
-            kind = "ddl"
-        return Translated(kind, tag, text, n, (0,) * n, kind in ("insert", "update", "delete", "ddl"))
+        """Translate one statement, or raise `PgError`.
+
+        `parameter_oids` are the types that the client declared, where 0 means none.
+        """
+        oids = tuple(parameter_oids)
+        if len(text) <= CACHED_LENGTH_MAX:
+            found = self._exact.get((text, oids))
+            if found and _is_current(found[1], schemas):
+                return found[0]
+        pieces = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
+        sources = pieces[1::2]
+        shape = (oids, *pieces[::2], *map(_class_of, sources)) if sources else None
+        if (pinned := self._pinned.get(shape)) is not None:
+            template = self._templates.get((shape, pinned, *[sources[n] for n in pinned]))
+            if template and _is_current(template.used, schemas):
+                return _filled(template, sources)
+        if "\0" in text:
+            raise PgError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+        parser = Parser(text, schemas, oids)
+        marked = parser.statement()
+        if marked.kind not in ("ddl", "catalog", "other") and shape:
+            self._keep_template(parser, marked, shape, pieces)
+        translated = replace(marked, sql=parser.inputs.resolved(marked.sql))
+        # DDL also depends on which tables do not exist.
+        if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
+            used = tuple(parser.used.items())
+            if marked.kind != "catalog" or not used:
+                _keep(self._exact, (text, oids), (translated, used))
+        return translated
+
+    def _keep_template(self, parser: Parser, marked: Translated, shape: Hashable, pieces: list[str]) -> None:
+        spans, at = [], 0
+        for between, source in zip(pieces[::2], pieces[1::2], strict=False):
+            spans.append((at + len(between), at := at + len(between) + len(source)))
+        # The pattern knows nothing of comments, quoted names or other kinds of strings.
+        if spans != [(x.start, x.end) for x in parser.tokens if x.kind in ("number", "string")]:
+            return
+        indexes = {start: n for n, (start, _) in enumerate(spans)}
+        parts, slots = marked.sql.split("\0"), []
+        for place in range(1, len(parts), 2):
+            literal, render = parser.inputs.slots[int(parts[place])]
+            if literal.start in indexes:
+                slots.append((place, indexes[literal.start], render))
+            else:
+                parts[place] = render(literal.text)
+        pinned = tuple(n for start, n in indexes.items() if start in parser.inputs.pinned)
+        _keep(self._pinned, shape, pinned)
+        template = _Template(marked, tuple(parser.used.items()), parts, slots)
+        _keep(self._templates, (shape, pinned, *[pieces[2 * n + 1] for n in pinned]), template)
+
+
+def _class_of(source: str) -> str | bool:
+    """Return what the parser may know of a literal without pinning it."""
+    return "\\" in source if source[0] == "'" else number_type(source)
+
+
+def _is_current(used: _Used, schemas: Mapping[str, TableSchema]) -> bool:
+    for name, schema in used:
+        if (current := schemas.get(name)) is not schema and current != schema:
+            return False
+    return True
+
+
+def _filled(template: _Template, sources: list[str]) -> Translated:
+    parts, marked = template.parts.copy(), template.translated
+    for place, index, render in template.slots:
+        source = sources[index]
+        parts[place] = render(source[1:-1].replace("''", "'") if source[0] == "'" else source)
+    return Translated(
+        marked.kind, marked.tag, "".join(parts), marked.parameter_oids, marked.outputs, marked.checks
+    )
+
+
+def _keep(cache: OrderedDict[Hashable, T], key: Hashable, value: T) -> None:
+    cache[key] = value
+    if len(cache) > CACHED_MAX:
+        cache.popitem(last=False)

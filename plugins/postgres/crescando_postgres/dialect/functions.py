@@ -1,0 +1,264 @@
+"""PostgreSQL's functions, aggregates and window functions. Any that is not here is refused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from crescando.schema import DIGITS_MAX
+from crescando_postgres.dialect import operators
+from crescando_postgres.dialect.literals import unsupported
+from crescando_postgres.dialect.types import (
+    APPROXIMATE,
+    BOOL,
+    BYTEA,
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    INT4,
+    INT8,
+    INTERVAL,
+    NUMERIC,
+    TEXT,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNKNOWN,
+    Type,
+)
+from crescando_postgres.dialect.values import Level, Value, cast, converted, round_even, scalar, unified
+from crescando_postgres.errors import PgError
+
+_ARGUMENTS = {"s": TEXT, "i": INT4, "f": FLOAT8, "b": BOOL, "y": BYTEA}
+_ALIASES = {
+    "ceiling": "ceil", "pow": "power", "char_length": "length", "character_length": "length",
+    "substring": "substr", "btrim": "trim", "position": "strpos", "every": "bool_and",
+    "transaction_timestamp": "now", "statement_timestamp": "now",
+}
+# Functions that mean the same in the store: the result type of each signature, a letter per argument.
+_PLAIN: dict[str, dict[str, Type]] = {
+    "length": {"s": INT4, "y": INT4},
+    **{name: {"s": TEXT} for name in ("lower", "upper", "reverse")},
+    **{name: {"s": TEXT, "ss": TEXT} for name in ("trim", "ltrim", "rtrim")},
+    **{name: {"si": TEXT} for name in ("left", "right", "repeat")},
+    **{name: {"si": TEXT, "sis": TEXT} for name in ("lpad", "rpad")},
+    "substr": {"si": TEXT, "sii": TEXT, "yi": BYTEA, "yii": BYTEA},
+    "replace": {"sss": TEXT},
+    "split_part": {"ssi": TEXT},
+    "strpos": {"ss": INT4},
+    "starts_with": {"ss": BOOL},
+    "now": {"": TIMESTAMPTZ},
+    **{name: {"b": BOOL} for name in ("bool_and", "bool_or")},
+    "string_agg": {"ss": TEXT},
+    **{name: {"ff": FLOAT8} for name in ("corr", "covar_pop", "covar_samp", "regr_slope", "regr_intercept")},
+    **{name: {"": INT8} for name in ("row_number", "rank", "dense_rank")},
+    **{name: {"": FLOAT8} for name in ("percent_rank", "cume_dist")},
+    "ntile": {"i": INT4},
+}
+_MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
+_CLOCK_FIELDS = ("hour", "minute", "second", "milliseconds", "microseconds")
+_DATE_FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear")
+
+Call = Callable[[str, Sequence[Value]], str]
+"""Writes a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
+
+
+def plain_call(name: str, arguments: Sequence[Value]) -> str:
+    """Write a call without clauses."""
+    return f"{name}({', '.join(each.sql for each in arguments)})"
+
+
+def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
+    """Translate a call."""
+    own = _ALIASES.get(name, name)
+    if own not in _PLAIN and own not in _SPECIAL:
+        raise PgError("42883", f"function {name} does not exist or is not supported")
+    value = (_plain if own in _PLAIN else _SPECIAL[own])(own, arguments, call)
+    if value is None:
+        listed = ", ".join(str(each.type) for each in arguments)
+        raise PgError("42883", f"function {name}({listed}) does not exist or is not supported")
+    return value
+
+
+def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    def fits(value: Value, kind: Type) -> bool:
+        if value.type == UNKNOWN:
+            # With a string as its second argument, substring matches a regular expression.
+            return not (name == "substr" and kind == INT4 and value.literal)
+        return value.type.is_integer if kind == INT4 else value.type.category == kind.category
+
+    for letters, result in _PLAIN[name].items():
+        pairs = list(zip(arguments, map(_ARGUMENTS.__getitem__, letters), strict=False))
+        if len(letters) == len(arguments) and all(fits(*pair) for pair in pairs):
+            return Value(call(name, [converted(x, k) if x.type == UNKNOWN else x for x, k in pairs]), result)
+    return None
+
+
+def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    """Translate the functions and aggregates of one number."""
+    if name in ("round", "trunc") and len(arguments) == 2:
+        return _rounded(name, *arguments)
+    if len(arguments) != 1 or arguments[0].type.category not in ("number", "unknown"):
+        return None
+    x = converted(arguments[0], FLOAT8) if arguments[0].type == UNKNOWN else arguments[0]
+    kind = x.type.base
+    if name == "abs":
+        return Value(call(name, [x]), kind, is_wide=x.is_wide)
+    if name in _MEANS:
+        return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE)
+    if name == "sum":
+        if kind in (INT8, FLOAT4):
+            return cast(call(name, [x]), NUMERIC if kind == INT8 else kind)
+        return Value(call(name, [x]), INT8 if kind.is_integer else kind)
+    if name == "sqrt":
+        return Value(call(name, [x]), APPROXIMATE if kind.name == "numeric" else FLOAT8)
+    if kind.name != "numeric":
+        x = converted(x, FLOAT8)
+        return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
+    return cast(call(name, [x]), NUMERIC)
+
+
+def _rounded(name: str, x: Value, places: Value) -> Value | None:
+    x = converted(x, NUMERIC) if x.type == UNKNOWN or x.type.is_integer else x
+    places = converted(places, INT4) if places.type == UNKNOWN else places
+    if x.type.name != "numeric" or not places.type.is_integer:
+        return None
+    sql, n = f"{name}({x.sql}, {places.sql})", places.constant()
+    if n is None or n > DIGITS_MAX:
+        return Value(sql, x.type.base)
+    # A cast rounds a float as it prints, whereas round uses its binary value.
+    scaled = cast(x.sql if name == "round" and n >= 0 else sql, Type("numeric", DIGITS_MAX, max(n, 0)))
+    return replace(scaled, type=NUMERIC)
+
+
+def _operator(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 2:
+        return None
+    return operators.arithmetic(arguments[0], "%" if name == "mod" else "^", arguments[1])
+
+
+def _choice(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if not arguments:
+        return None
+    values, kind = unified(arguments, name.upper())
+    if len(values) == 1:
+        return values[0]
+    return Value(call(name, values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
+
+
+def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if len(arguments) != 2:
+        return None
+    a, b = operators.comparable(list(map(_no_composite, arguments)), "=")
+    if not (a.type.is_float or (a.type.is_integer and b.type.is_integer) or a.type.category != "number"):
+        a = converted(a, FLOAT8 if b.type.is_float else NUMERIC if a.type.is_integer else a.type)
+    return Value(call(name, [a, b]), TEXT if a.type.name == "varchar" else a.type, is_wide=a.is_wide)
+
+
+def _no_composite(value: Value) -> Value:
+    return value if value.type == UNKNOWN else scalar(value)
+
+
+def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    def text(value: Value) -> str:
+        if value.type == BOOL:
+            return f"left({converted(value, TEXT).sql}, 1)"
+        return converted(operators.padded(value), TEXT).at(Level.ATOM)
+
+    if len(arguments) < (1 if name == "concat" else 2):
+        return None
+    parts = list(map(text, arguments))
+    if name == "concat":
+        return Value(" || ".join(f"coalesce({part}, '')" for part in parts), TEXT, Level.OTHER)
+    joined = " || ".join(f"coalesce({parts[0]} || {part}, '')" for part in parts[1:])
+    return Value(f"substr({joined}, length({parts[0]}) + 1)", TEXT)
+
+
+def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    return Value(call(name, [scalar(arguments[0])]), INT8) if len(arguments) == 1 else None
+
+
+def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    return Value(call(name, arguments), INT4)
+
+
+def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    if len(arguments) != 1 or (x := scalar(arguments[0])).type.category not in ("number", "string", "time"):
+        return None
+    # The result of a char(n) has no declared length, so it must carry its padding.
+    sql = operators.padded(Value(call(name, [x]), x.type)).sql
+    return Value(sql, TEXT if x.type.name == "varchar" else x.type.base, is_wide=x.is_wide)
+
+
+def _neighbor(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
+    """Translate the window functions that return the value of another row."""
+    if not 1 <= len(arguments) <= 3:
+        return None
+    values, kind = unified(arguments[::2], name)
+    values[1:1] = [converted(each, INT4) for each in arguments[1:2]]
+    return Value(call(name, values), kind.base, is_wide=kind.is_integer and values[0].is_wide)
+
+
+def _field(value: Value) -> str:
+    if not value.literal:
+        raise unsupported("a date field that is not a literal")
+    name = value.literal.pinned().lower()
+    singular = name.removesuffix("s")
+    return f"{singular}s" if singular in ("millisecond", "microsecond") else singular
+
+
+def _extract(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 2 or arguments[1].type.category not in ("time", "interval"):
+        return None
+    field, x = _field(arguments[0]), arguments[1]
+    if x.type == DATE and name == "date_part":
+        x = converted(x, TIMESTAMP)
+    micros = f"micros_between({x.sql}, date_trunc('minute', {x.sql}))"
+    if x.type == INTERVAL and field == "epoch" and x.items[0].sql == "0":
+        sql = f"{cast(x.items[1].sql, NUMERIC).sql} * CAST(0.000001 AS decimal(6,6))"
+    elif x.type == INTERVAL or field not in ("epoch", *_DATE_FIELDS, *_CLOCK_FIELDS * (x.type != DATE)):
+        raise unsupported(f'the unit "{field:.60}" of type {x.type}')
+    elif field in ("second", "milliseconds"):
+        factor = "0.000001 AS decimal(6,6)" if field == "second" else "0.001 AS decimal(3,3)"
+        sql = f"{cast(micros, NUMERIC).sql} * CAST({factor})"
+    else:
+        sql = micros if field == "microseconds" else f"extract({field} FROM {x.sql})"
+        sql = sql if field == "epoch" and x.type != DATE else cast(sql, NUMERIC).sql
+    return cast(sql, FLOAT8) if name == "date_part" else Value(sql, NUMERIC, Level.PRODUCT)
+
+
+def _date_trunc(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 2 or arguments[1].type.category != "time":
+        return None
+    field, x = _field(arguments[0]), arguments[1]
+    if field not in ("year", "quarter", "month", "week", "day", "hour", "minute", "second"):
+        raise unsupported(f'truncation to the unit "{field:.60}"')
+    x = converted(x, TIMESTAMPTZ) if x.type == DATE else x
+    return Value(f"{name}('{field}', {x.sql})", x.type)
+
+
+def _date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    return converted(arguments[0], DATE) if len(arguments) == 1 else None
+
+
+def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 2 or arguments[1].type.category != "time":
+        return None
+    zone, x = arguments
+    if not zone.literal or zone.literal.pinned().lower() not in ("utc", "gmt", "etc/utc", "z"):
+        raise unsupported("a time zone other than the literal 'UTC'")
+    return cast(x.sql, TIMESTAMPTZ if x.type == TIMESTAMP else TIMESTAMP)
+
+
+_SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
+    **dict.fromkeys(("abs", "floor", "ceil", "round", "trunc", "sign", "sqrt", "sum", *_MEANS), _numeric),
+    **dict.fromkeys(("mod", "power"), _operator),
+    **dict.fromkeys(("coalesce", "greatest", "least"), _choice),
+    **dict.fromkeys(("concat", "concat_ws"), _concat),
+    **dict.fromkeys(("min", "max"), _extreme),
+    **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
+    **dict.fromkeys(("extract", "date_part"), _extract),
+    "nullif": _nullif, "count": _count, "grouping": _grouping,
+    "date_trunc": _date_trunc, "date": _date, "timezone": _timezone,
+}
+NAMES = frozenset({*_ALIASES, *_PLAIN, *_SPECIAL, "percentile_cont", "percentile_disc", "mode"})
+"""The functions that are translated."""

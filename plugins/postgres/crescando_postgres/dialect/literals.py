@@ -1,0 +1,250 @@
+"""Reads literals as PostgreSQL's input functions do, and writes them in the store's SQL."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from decimal import ROUND_HALF_UP, Context, Decimal
+from typing import NoReturn
+
+from crescando.schema import DIGITS_MAX
+from crescando_postgres.dialect.lexer import NUMBER, STRING
+from crescando_postgres.dialect.types import INTERVAL, NUMERIC, Type
+from crescando_postgres.errors import PgError
+
+DAY_US = 86_400_000_000
+
+_BITS = {"int2": 15, "int4": 31, "int8": 63}
+_INTEGER = re.compile(r"\s*[-+]?[0-9]{1,400}\s*", re.ASCII)
+_NUMBER = re.compile(rf"\s*[-+]?{NUMBER}\s*", re.ASCII)
+_SPECIAL = re.compile(r"\s*(?:nan|[-+]?inf(?:inity)?)\s*", re.ASCII | re.IGNORECASE)
+_BOOLEANS = {
+    **{word[:n]: "TRUE" for word in ("true", "yes", "1") for n in range(1, 5)},
+    **{word[:n]: "FALSE" for word in ("false", "no", "0") for n in range(1, 6)},
+    "on": "TRUE", "of": "FALSE", "off": "FALSE",
+}
+_MOMENT = re.compile(
+    r"\s*(\d{4})(?:[-/.]|(?=\d{4}))(\d\d?)[-/.]?(\d\d?)(?:(?:\s+|T)(\d\d?):(\d\d?)(?::(\d\d?)(\.\d*)?)?)?"
+    r"\s*(?:Z|UTC|GMT|([-+])(\d\d?)(?::?(\d\d)(?::(\d\d))?)?)?\s*",
+    re.ASCII | re.IGNORECASE,
+)
+_UUID = re.compile(r"(?:[0-9a-f]{4}-?){7}[0-9a-f]{4}")
+_BYTE = re.compile(rb"\\(\\|[0-3][0-7][0-7])?")
+_ELEMENT = re.compile(r'\s*(?:"((?:[^"\\]|\\.)*+)"\s*|([^",{}\\]++))(?:,(?!\s*\Z)|\Z)', re.DOTALL)
+_PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")
+_MONTHS = {"year y yr": 12, "month mon": 1, "decade": 120}
+_MICROS = {
+    "week w": 7 * DAY_US, "day d": DAY_US, "hour h hr": 3_600_000_000, "minute min m": 60_000_000,
+    "second sec s ": 1_000_000, "millisecond ms msec": 1000, "microsecond us usec": 1,
+}
+_UNITS = {
+    **{name: (n, 0) for names, n in _MONTHS.items() for name in names.split(" ")},
+    **{name: (0, n) for names, n in _MICROS.items() for name in names.split(" ")},
+}
+_WIDE = Context(prec=60, rounding=ROUND_HALF_UP)
+
+
+def unsupported(what: str, hint: str = "", position: int = 0) -> PgError:
+    """Return the error for something that PostgreSQL has and the store lacks."""
+    return PgError("0A000", f"{what} is not supported", hint=hint, position=position)
+
+
+def _invalid(kind: Type, text: str, sqlstate: str = "22P02") -> NoReturn:
+    raise PgError(sqlstate, f'invalid input syntax for type {kind}: "{text:.200}"')
+
+
+def quoted(text: str) -> str:
+    """Return a string literal."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def quoted_name(name: str) -> str:
+    """Return a name in double quotes, which the store matches exactly."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def number_type(text: str) -> str:
+    """Return the name of the type of an unsigned number literal."""
+    if not text.isdigit() or len(text) > 19:
+        return "numeric"
+    return "int4" if (value := int(text)) < 1 << 31 else "int8" if value < 1 << 63 else "numeric"
+
+
+def _integer(kind: Type, text: str) -> str:
+    if not _INTEGER.fullmatch(text):
+        _invalid(kind, text)
+    if not -(1 << _BITS[kind.name]) <= int(text) < 1 << _BITS[kind.name]:
+        raise PgError("22003", f'value "{text:.200}" is out of range for type {kind}')
+    return str(int(text))
+
+
+def _decimal(text: str) -> Decimal:
+    if _SPECIAL.fullmatch(text):
+        raise unsupported(f"the numeric value {text.strip()}")
+    if not _NUMBER.fullmatch(text):
+        _invalid(NUMERIC, text)
+    if len(text.lower().partition("e")[2]) > 5:
+        raise PgError("22003", "value overflows numeric format")
+    return Decimal(text)
+
+
+def rounded(kind: Type, text: str) -> str:
+    """Convert a number literal to an integer type."""
+    value = _decimal(text).to_integral_value(ROUND_HALF_UP)
+    if not -(1 << _BITS[kind.name]) <= value < 1 << _BITS[kind.name]:
+        raise PgError("22003", f"{kind} out of range")
+    return str(int(value))
+
+
+def _numeric(kind: Type, text: str) -> str:
+    value = _decimal(text)
+    if kind.length:
+        limit = 10 ** (min(kind.length, DIGITS_MAX) - kind.scale)
+        if value.copy_abs() < limit:
+            value = _WIDE.quantize(value, Decimal(1).scaleb(-kind.scale))
+        if value.copy_abs() >= limit:
+            raise PgError("22003", "numeric field overflow", detail=f"The value must be less than {limit}.")
+    return f"{value:f}"
+
+
+def exact(text: str) -> str:
+    """Return a number as a decimal of its own scale; the store reads a bare ``0.1`` as a float."""
+    text = _numeric(NUMERIC, text)
+    whole, _, fraction = text.lstrip("-0").partition(".")
+    if len(whole) + len(fraction) > DIGITS_MAX:
+        hint = "Shorten it, or cast it to double precision."
+        raise unsupported(f"the numeric value {text:.60}, which has more than {DIGITS_MAX} digits,", hint)
+    return f"CAST({text} AS decimal({len(whole) + len(fraction) or 1},{len(fraction)}))"
+
+
+def _float(kind: Type, text: str) -> str:
+    if _SPECIAL.fullmatch(text):
+        name = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}[repr(float(text))]
+        return f"CAST('{name}' AS float64)"
+    if not _NUMBER.fullmatch(text):
+        _invalid(kind, text)
+    if math.isinf(value := float(text)) or (not value and _decimal(text)):
+        raise PgError("22003", f'"{text:.200}" is out of range for type {kind}')
+    return repr(value)
+
+
+def _boolean(kind: Type, text: str) -> str:
+    return _BOOLEANS.get(text.strip().lower()) or _invalid(kind, text)
+
+
+def fitted(kind: Type, text: str) -> str:
+    """Return a string as a column of this type stores it."""
+    if kind.length and len(text) > kind.length:
+        if text[kind.length :].strip(" "):
+            raise PgError("22001", f"value too long for type {kind}({kind.length})")
+        text = text[: kind.length]
+    return text.rstrip(" ") if kind.name == "bpchar" else text
+
+
+def _moment(kind: Type, text: str) -> str:
+    if not (found := _MOMENT.fullmatch(text)):
+        message = f'invalid input syntax for type {kind}: "{text:.200}"'
+        raise PgError("22007", message, hint="Only ISO 8601 is supported, as in 2024-01-31 10:00:00+01.")
+    year, month, day, hour, minute, second = (int(each or 0) for each in found.groups()[:6])
+    try:
+        moment = datetime(year, month, day, hour, minute, second, tzinfo=UTC)
+        if kind.name == "date":
+            return f"'{moment.date()}'"
+        moment += timedelta(microseconds=round(float(f"0{found[7] or ''}") * 1e6))
+        if kind.name == "timestamp":
+            return f"'{moment.replace(tzinfo=None)}'"
+        hours, minutes, seconds = (int(f"{found[8]}{x}") if x else 0 for x in found.groups()[8:])
+        return f"'{moment - timedelta(hours=hours, minutes=minutes, seconds=seconds)}'"
+    except (ValueError, OverflowError):
+        raise PgError("22008", f'date/time field value out of range: "{text:.200}"') from None
+
+
+def _bytea(kind: Type, text: str) -> str:
+    def byte(found: re.Match[bytes]) -> bytes:
+        return found[1] if found[1] == b"\\" else bytes([int(found[1] or _invalid(kind, text), 8)])
+
+    try:
+        data = bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE.sub(byte, text.encode())
+    except ValueError:
+        _invalid(kind, text)
+    return f"x'{data.hex()}'"
+
+
+def checked(kind: Type, text: str) -> str:
+    """Return a uuid in its canonical form, or a JSON document unchanged."""
+    if kind.name == "uuid":
+        inner = (text[1:-1] if text[:1] + text[-1:] == "{}" else text).lower()
+        digits = inner.replace("-", "") if _UUID.fullmatch(inner) else _invalid(kind, text)
+        return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
+    try:
+        json.loads(text, parse_int=str, parse_float=str, parse_constant=lambda _: _invalid(kind, text))
+    except (ValueError, RecursionError):
+        _invalid(kind, text)
+    return text
+
+
+_READERS: dict[str, Callable[[Type, str], str]] = {
+    **dict.fromkeys(_BITS, _integer),
+    **dict.fromkeys(("float4", "float8"), _float),
+    **dict.fromkeys(("date", "timestamp", "timestamptz"), _moment),
+    **dict.fromkeys(("text", "varchar", "bpchar"), lambda kind, text: quoted(fitted(kind, text))),
+    **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: quoted(checked(kind, text))),
+    "numeric": _numeric, "bool": _boolean, "bytea": _bytea,
+}
+
+
+def reader(kind: Type) -> Callable[[Type, str], str]:
+    """Return the function that turns the input of a scalar type into a literal of the store."""
+    return _READERS[kind.name]
+
+
+def plain_pattern(kind: Type) -> str:
+    """Return a pattern for the literals that a column of this type takes without translation."""
+    if kind.category == "number":
+        return "-?[0-9]{1,18}+" + ("" if kind.is_integer else r"(?:\.[0-9]{1,18}+)?+")
+    if kind.category == "string":
+        body = f"'(?:[^']|''){{0,{kind.length}}}+'" if kind.length else STRING
+        # A national string is a char(n), and loses its trailing spaces.
+        return f"[nN]?{body}(?<! ')" if kind.name == "bpchar" else f"{body}|[nN]{body}(?<! ')"
+    clock = r"(?: [01][0-9]:[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,6})?| 2[0-3]:[0-5][0-9]:[0-5][0-9])?"
+    if kind.category == "time":
+        return "'[0-9]{4}-[0-9]{2}-[0-9]{2}" + clock * (kind.name != "date") + "'"
+    return "(?i:true|false)|'[tf]'" if kind.name == "bool" else "NULL"
+
+
+def interval(text: str, unit: str = "") -> tuple[int, int]:
+    """Return the months and microseconds of an interval; `unit` applies to a lone number."""
+    rest = text.lower().strip().removeprefix("@")
+    sign, rest = (-1, rest[:-4]) if rest.endswith(" ago") else (1, rest)
+    months = micros = Decimal(0)
+    at = 0
+    while at < len(rest) or not at:
+        found = _PART.match(rest, at) or _invalid(INTERVAL, text, "22007")
+        at, name = found.end(), found[6] or unit
+        if (unit and not _INTEGER.fullmatch(rest)) or (found[5] and not name and at < len(rest)):
+            raise unsupported(f'the interval "{text:.200}"', "Write it as '1 day 2 hours'.")
+        if found[2]:
+            seconds = int(found[2]) * 3600 + int(found[3]) * 60 + Decimal(found[4] or 0)
+            micros += seconds * (-1_000_000 if found[1] == "-" else 1_000_000)
+        else:
+            sizes = _UNITS.get(name) or _UNITS.get(name[:-1]) or _invalid(INTERVAL, text, "22007")
+            months, micros = months + Decimal(found[5]) * sizes[0], micros + Decimal(found[5]) * sizes[1]
+    if months != int(months):
+        raise unsupported("an interval with a fraction of a month")
+    return sign * int(months), sign * round(micros)
+
+
+def elements(text: str) -> list[str | None]:
+    """Return the elements of a one-dimensional array literal."""
+    inner, at = text.strip()[1:-1].strip(), 0
+    found: list[str | None] = []
+    while at < len(inner) and (element := _ELEMENT.match(inner, at)):
+        at, plain = element.end(), (element[2] or "").strip()
+        value = plain or re.sub(r"(?s)\\(.)", r"\1", element[1] or "")
+        found.append(None if plain.lower() == "null" else value)
+    if at < len(inner) or not re.fullmatch(r"(?s)\s*\{.*\}\s*", text):
+        raise PgError("22P02", f'malformed array literal: "{text:.200}"')
+    return found

@@ -1,0 +1,237 @@
+"""PostgreSQL's operators."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from crescando_postgres.dialect.literals import DAY_US, unsupported
+from crescando_postgres.dialect.types import (
+    APPROXIMATE,
+    BOOL,
+    BYTEA,
+    DATE,
+    FLOAT4,
+    FLOAT8,
+    INT4,
+    INT8,
+    INTERVAL,
+    NUMERIC,
+    RECORD,
+    TEXT,
+    TIMESTAMP,
+    UNKNOWN,
+    Type,
+)
+from crescando_postgres.dialect.values import (
+    Level,
+    Value,
+    cast,
+    common_type,
+    converted,
+    interval,
+    number,
+    scalar,
+)
+from crescando_postgres.errors import PgError
+
+
+def _missing(a: Value, symbol: str, b: Value) -> PgError:
+    return PgError("42883", f"operator does not exist: {a.type} {symbol} {b.type}", hint="Add a cast.")
+
+
+def predicate(sql: str, level: Level = Level.COMPARISON) -> Value:
+    """Return a boolean expression."""
+    return Value(sql, BOOL, level)
+
+
+def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
+    """Convert the first value and those that it is compared with."""
+    first = next((each for each in values if each.type != UNKNOWN), None)
+    for each in values:
+        if first and each.type != UNKNOWN and each.type.category != first.type.category:
+            raise _missing(first, symbol, each)
+    kind = common_type(values, symbol).base
+    if kind == RECORD:
+        if len({len(each.items) for each in values}) > 1:
+            raise PgError("42601", "unequal number of entries in row expressions")
+        columns = [operands(column, symbol) for column in zip(*(x.items for x in values), strict=True)]
+        return [Value(f"({', '.join(row)})", RECORD) for row in zip(*columns, strict=True)]
+    if kind == INTERVAL:
+        return [Value(microseconds(converted(each, kind)), INT8) for each in values]
+    if kind.category in ("json", "array"):
+        raise unsupported(f"comparison of {kind} values")
+    if kind.name == "varchar":
+        kind = TEXT
+    kind = NUMERIC if kind == APPROXIMATE else kind
+    is_time = kind.category == "time"
+    return [converted(each, kind) if each.type == UNKNOWN or is_time else each for each in values]
+
+
+def operands(values: Sequence[Value], symbol: str) -> list[str]:
+    """Return the SQL of the operands of a comparison, with bare literals where a column gives their type."""
+    values = comparable(values, symbol)
+    has_column = any(not each.bare and not each.parameter and "\0" not in each.sql[:1] for each in values[:2])
+    return [(has_column and each.bare) or each.at(Level.SUM) for each in values]
+
+
+def compared(a: Value, symbol: str, b: Value) -> Value:
+    """Translate a comparison."""
+    return predicate(f" {symbol} ".join(operands((a, b), symbol)))
+
+
+def among(value: Value, items: Sequence[Value], *, is_negated: bool) -> Value:
+    """Translate IN with a list."""
+    first, *rest = operands((value, *items), "=")
+    return predicate(f"{first} {'NOT ' * is_negated}IN ({', '.join(rest)})")
+
+
+def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Value:
+    """Translate a comparison with ANY or ALL of an array."""
+    if array.type == UNKNOWN:
+        value = scalar(value)
+        array = converted(
+            array, Type("text" if value.type.name == "varchar" else value.type.name, is_array=True)
+        )
+    if not array.type.is_array:
+        raise PgError("42809", "op ANY/ALL (array) requires array on right side")
+    is_membership = symbol == ("<>" if is_all else "=")
+    if array.parameter:
+        if not is_membership:
+            raise unsupported(f"{symbol} {'ALL' if is_all else 'ANY'} with an array parameter")
+        tested = operands((value, Value("NULL", Type(array.type.name), bare="NULL")), symbol)[0]
+        return predicate(f"{tested} {'NOT ' * is_all}IN {array.sql}")
+    if not array.items:
+        return Value("TRUE" if is_all else "FALSE", BOOL)
+    if is_membership:
+        return among(value, array.items, is_negated=is_all)
+    tests = (compared(value, symbol, each).sql for each in array.items)
+    return predicate((" AND " if is_all else " OR ").join(tests), Level.OR)
+
+
+def padded(value: Value) -> Value:
+    """Restore the trailing spaces of a char(n), which the store omits."""
+    if value.type.name == "bpchar" and value.type.length:
+        return Value(f"rpad({value.sql}, {value.type.length})", TEXT)
+    return value
+
+
+def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Value:
+    """Translate LIKE or ILIKE, where `keyword` may start with NOT."""
+    if not {value.type.category, pattern.type.category} <= {"string", "unknown"}:
+        raise _missing(value, keyword, pattern)
+    if escape and not escape.literal:
+        raise unsupported("an ESCAPE that is not a literal")
+    if escape and escape.literal:
+        suffix = f" ESCAPE {escape.sql}" if escape.literal.pinned() else ""
+    else:
+        # Only a pattern without ESCAPE becomes a range scan.
+        suffix = "" if pattern.literal and "\\" not in pattern.literal.text else " ESCAPE '\\'"
+    return predicate(
+        f"{padded(scalar(value)).at(Level.SUM)} {keyword} {scalar(pattern).at(Level.SUM)}{suffix}"
+    )
+
+
+def concatenated(a: Value, b: Value) -> Value:
+    """Translate ``||``."""
+    kinds = {a.type.category, b.type.category}
+    kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
+    if "json" in kinds and "string" not in kinds:
+        raise unsupported("concatenation of JSON values")
+    if not kinds & {"string", "unknown"} and kinds != {"bytea"}:
+        raise _missing(a, "||", b)
+    left, right = converted(a, kind), converted(b, kind)
+    first = left.sql if left.level == Level.OTHER else left.at(Level.ATOM)
+    return Value(f"{first} || {right.at(Level.ATOM)}", kind, Level.OTHER)
+
+
+def negated(value: Value) -> Value:
+    """Translate a prefix minus."""
+    if value.type == INTERVAL:
+        return _scaled(value, "-1")
+    if value.type.category != "number":
+        raise PgError("42883", f"operator does not exist: - {value.type}")
+    if value.literal:
+        return number(replace(value.literal, sign="" if value.literal.sign else "-"))
+    return Value(f"-({value.sql})", value.type.base, Level.SIGN, is_wide=value.is_wide)
+
+
+def arithmetic(a: Value, symbol: str, b: Value) -> Value:
+    """Translate ``+``, ``-``, ``*``, ``/``, ``%`` and ``^``."""
+    kinds = {a.type.category, b.type.category}
+    if kinds == {"unknown"}:
+        raise PgError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
+    if kinds & {"time", "interval"}:
+        return _temporal(a, symbol, b)
+    if not kinds <= {"number", "unknown"}:
+        raise _missing(a, symbol, b)
+    kind = common_type((a, b), symbol).base
+    if symbol == "^":
+        kind = APPROXIMATE if kind.name == "numeric" else FLOAT8
+        return Value(f"power({converted(a, FLOAT8).sql}, {converted(b, FLOAT8).sql})", kind)
+    a, b = (
+        converted(x, NUMERIC if kind == APPROXIMATE else kind) if x.type == UNKNOWN else x for x in (a, b)
+    )
+    if kind.is_float:
+        if symbol == "%":
+            raise _missing(a, symbol, b)
+        kind = FLOAT4 if a.type == b.type == FLOAT4 else FLOAT8
+        a, b = (converted(x, FLOAT8) if x.literal or x.parameter else x for x in (a, b))
+    elif symbol == "/" and not kind.is_integer:
+        kind = APPROXIMATE
+    level = Level.SUM if symbol in "+-" else Level.PRODUCT
+    sql = f"{a.at(level)} {symbol} {b.at(level + 1)}"
+    if kind == FLOAT4:
+        return cast(sql, kind)
+    is_wide = kind.is_integer and kind != INT8 and (symbol in "+-*" or a.is_wide or b.is_wide)
+    return Value(sql, kind, level, is_wide=is_wide)
+
+
+def microseconds(value: Value) -> str:
+    """Return the length of an interval, in which a month has 30 days."""
+    months, micros = (each.sql for each in value.items)
+    return micros if months == "0" else f"({months} * {30 * DAY_US} + {micros})"
+
+
+def _scaled(value: Value, factor: str) -> Value:
+    return interval(*("0" if each.sql == "0" else f"({each.sql} * {factor})" for each in value.items))
+
+
+def _temporal(a: Value, symbol: str, b: Value) -> Value:
+    order = ("time", "interval")
+    if symbol in "+*" and b.type.category in order and order[0] != a.type.category != b.type.category:
+        a, b = b, a
+    if UNKNOWN in (a.type, b.type):
+        known = (b if a.type == UNKNOWN else a).type
+        if known == DATE and symbol == "+":
+            raise PgError("42725", "operator is not unique: date + unknown", hint="Add a cast.")
+        other = FLOAT8 if symbol in "*/" else INTERVAL if symbol == "+" else known
+        a, b = (converted(x, other) if x.type == UNKNOWN else x for x in (a, b))
+    pair = a.type.category, b.type.category
+    if pair == ("interval", "number") and symbol in "*/":
+        if b.type.is_integer and symbol == "*":
+            return _scaled(a, b.at(Level.ATOM))
+        if a.items[0].sql != "0":
+            raise unsupported("a fraction of an interval with months")
+        factor = converted(b, FLOAT8).at(Level.ATOM)
+        return interval(
+            "0", converted(Value(f"{a.items[1].sql} {symbol} {factor}", FLOAT8, Level.PRODUCT), INT8).sql
+        )
+    if symbol not in "+-":
+        raise _missing(a, symbol, b)
+    if pair == ("interval", "interval"):
+        parts = zip(a.items, b.items, strict=True)
+        return interval(*(x.sql if y.sql == "0" else f"({x.sql} {symbol} {y.sql})" for x, y in parts))
+    if pair == ("time", "interval"):
+        a = converted(a, TIMESTAMP) if a.type == DATE else a
+        steps = zip(b.items, ("MONTH", "MICROSECOND"), strict=True)
+        moves = "".join(f" {symbol} INTERVAL ({n.sql}) {unit}" for n, unit in steps if n.sql != "0")
+        return Value(a.at(Level.SUM) + moves, a.type, Level.SUM)
+    if a.type == DATE and b.type.is_integer:
+        return Value(f"date_add({a.sql}, {'-' * (symbol == '-')}({b.sql}))", DATE)
+    if pair != ("time", "time") or symbol != "-":
+        raise _missing(a, symbol, b)
+    a, b = comparable((a, b), symbol)
+    if a.type == DATE:
+        return Value(f"date_diff({a.sql}, {b.sql})", INT4)
+    return interval("0", f"micros_between({a.sql}, {b.sql})")

@@ -1,0 +1,132 @@
+"""PostgreSQL's types as the translator tracks them, and how the store represents each."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando_postgres.types import Field
+
+
+class _Facts(NamedTuple):
+    oid: int
+    array_oid: int
+    size: int
+    category: str
+    stored: str
+    title: str
+
+
+# Within a category, a later type holds the values of an earlier one.
+_FACTS = {
+    "bool": _Facts(16, 1000, 1, "bool", "bool", "boolean"),
+    "int2": _Facts(21, 1005, 2, "number", "int16", "smallint"),
+    "int4": _Facts(23, 1007, 4, "number", "int32", "integer"),
+    "int8": _Facts(20, 1016, 8, "number", "int64", "bigint"),
+    "numeric": _Facts(1700, 1231, -1, "number", f"decimal({DIGITS_MAX},0)", "numeric"),
+    "float4": _Facts(700, 1021, 4, "number", "float32", "real"),
+    "float8": _Facts(701, 1022, 8, "number", "float64", "double precision"),
+    "bpchar": _Facts(1042, 1014, -1, "string", "text", "character"),
+    "varchar": _Facts(1043, 1015, -1, "string", "text", "character varying"),
+    "text": _Facts(25, 1009, -1, "string", "text", "text"),
+    "bytea": _Facts(17, 1001, -1, "bytea", "bytes", "bytea"),
+    "date": _Facts(1082, 1182, 4, "time", "date", "date"),
+    "timestamp": _Facts(1114, 1115, 8, "time", "timestamp_ntz", "timestamp without time zone"),
+    "timestamptz": _Facts(1184, 1185, 8, "time", "timestamptz", "timestamp with time zone"),
+    "uuid": _Facts(2950, 2951, 16, "uuid", "text", "uuid"),
+    "json": _Facts(114, 199, -1, "json", "text", "json"),
+    "jsonb": _Facts(3802, 3807, -1, "json", "text", "jsonb"),
+    "interval": _Facts(1186, 1187, 16, "interval", "", "interval"),
+    "record": _Facts(2249, 2287, -1, "record", "", "record"),
+    "unknown": _Facts(0, 0, -1, "unknown", "text", "unknown"),
+}
+RANKS = {name: rank for rank, name in enumerate(_FACTS)}
+
+
+class Type(NamedTuple):
+    """A type. `length` is the maximum length of a string or the precision of a numeric, or else 0.
+
+    An approximate numeric, such as a mean, is a float in the store.
+    """
+
+    name: str
+    length: int = 0
+    scale: int = 0
+    is_approximate: bool = False
+    is_array: bool = False
+
+    def __str__(self) -> str:
+        return _FACTS[self.name].title + "[]" * self.is_array
+
+    @property
+    def category(self) -> str:
+        """The group of types that compare with each other."""
+        return "array" if self.is_array else _FACTS[self.name].category
+
+    @property
+    def oid(self) -> int:
+        """The type's OID, or 0 if it is unknown."""
+        return _FACTS[self.name].array_oid if self.is_array else _FACTS[self.name].oid
+
+    @property
+    def base(self) -> Type:
+        """The type without its length, precision and scale."""
+        return self._replace(length=0, scale=0) if self.length else self
+
+    @property
+    def is_integer(self) -> bool:
+        """Whether this is smallint, integer or bigint."""
+        return self in (INT2, INT4, INT8)
+
+    @property
+    def is_float(self) -> bool:
+        """Whether this is real or double precision."""
+        return self in (FLOAT4, FLOAT8)
+
+    @property
+    def stored(self) -> str:
+        """The name of the store's type for these values."""
+        if self.name == "numeric" and self.length:
+            return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
+        return "float64" if self.is_approximate else _FACTS[self.name].stored
+
+    def field(self, name: str) -> Field:
+        """Describe a result column of this type."""
+        modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
+        return Field(name, self.oid, modifier if self.length else -1, _FACTS[self.name].size)
+
+
+BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
+NUMERIC, APPROXIMATE = Type("numeric"), Type("numeric", is_approximate=True)
+FLOAT4, FLOAT8, TEXT, BYTEA = Type("float4"), Type("float8"), Type("text"), Type("bytea")
+DATE, TIMESTAMP, TIMESTAMPTZ = Type("date"), Type("timestamp"), Type("timestamptz")
+INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
+
+BY_OID = {
+    **{facts.array_oid: Type(name, is_array=True) for name, facts in _FACTS.items()},
+    **{facts.oid: Type(name) for name, facts in _FACTS.items()},
+    705: UNKNOWN, 19: TEXT, 26: INT8,  # unknown, name and oid
+}
+SPELLINGS = {
+    **{name: name for name in _FACTS if name not in ("record", "unknown")},
+    "boolean": "bool", "smallint": "int2", "int": "int4", "integer": "int4", "bigint": "int8",
+    "decimal": "numeric", "dec": "numeric", "real": "float4", "float": "float8", "double": "float8",
+    "char": "bpchar", "character": "bpchar", "nchar": "bpchar",
+}
+_OF_STORED = {
+    DataType.BOOL: BOOL, DataType.INT8: INT2, DataType.INT16: INT2, DataType.INT32: INT4,
+    DataType.INT64: INT8, DataType.FLOAT32: FLOAT4, DataType.FLOAT64: FLOAT8, DataType.BYTES: BYTEA,
+    DataType.DATE: DATE, DataType.TIMESTAMP: TIMESTAMPTZ, DataType.TIMESTAMP_NTZ: TIMESTAMP,
+}
+_DECLARED = re.compile(r"n?(varchar|char|uuid|jsonb?)(?:\((\d+)\))?")
+
+
+def type_of(column: ColumnDef) -> Type:
+    """Return the PostgreSQL type of a stored column."""
+    if column.type.is_decimal:
+        return Type("numeric", column.type.precision, column.type.scale)
+    if column.type is not DataType.STRING:
+        return _OF_STORED[column.type]
+    found = _DECLARED.fullmatch(column.declared)
+    return Type(SPELLINGS[found[1]], int(found[2] or 0)) if found else TEXT

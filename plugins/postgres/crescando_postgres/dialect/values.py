@@ -1,0 +1,332 @@
+"""Translated expressions with their PostgreSQL types, and the conversions between types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from enum import IntEnum
+from functools import partial
+from typing import Any
+
+from crescando_postgres.dialect import literals
+from crescando_postgres.dialect.literals import unsupported
+from crescando_postgres.dialect.types import (
+    APPROXIMATE,
+    BOOL,
+    FLOAT4,
+    INT4,
+    INTERVAL,
+    NUMERIC,
+    RANKS,
+    TEXT,
+    UNKNOWN,
+    Type,
+)
+from crescando_postgres.errors import PgError
+
+SQL_LENGTH_MAX = 1 << 24
+
+Render = Callable[[str], str]
+
+
+class Level(IntEnum):
+    """How tightly an operator binds."""
+
+    ANY = 0
+    OR = 1
+    AND = 2
+    NOT = 3
+    IS = 4
+    COMPARISON = 5
+    LIKE = 6
+    OTHER = 7
+    SUM = 8
+    PRODUCT = 9
+    POWER = 10
+    ZONE = 11
+    SIGN = 12
+    ATOM = 13
+
+
+@dataclass
+class Inputs:
+    """The literals and parameters of the statement that is being translated.
+
+    A literal appears in the translation as a marker, so that the translation also serves other values.
+    """
+
+    parameters: dict[int, Type]
+    slots: list[tuple[Literal, Render]] = field(default_factory=list)
+    pinned: set[int] = field(default_factory=set)
+    """The offsets of the literals on whose values the translation depends."""
+    checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
+    """Functions that validate or convert the parameter values in place."""
+
+    def resolved(self, sql: str) -> str:
+        """Replace the markers in `sql`, which pins their literals."""
+        parts = sql.split("\0")
+        for index in range(1, len(parts), 2):
+            literal, render = self.slots[int(parts[index])]
+            parts[index] = render(literal.pinned())
+        return "".join(parts)
+
+
+@dataclass(frozen=True, slots=True)
+class Literal:
+    """A number or string at an offset of the statement; -1 if the translator made it."""
+
+    inputs: Inputs
+    text: str
+    start: int = -1
+    sign: str = ""
+
+    def marker(self, render: Render) -> str:
+        """Return a stand-in for ``render(text)``."""
+        self.inputs.slots.append((self, (lambda text: render(self.sign + text)) if self.sign else render))
+        return f"\0{len(self.inputs.slots) - 1}\0"
+
+    def pinned(self) -> str:
+        """Return the text without `sign`, and make the translation specific to it."""
+        self.inputs.pinned.add(self.start)
+        return self.text
+
+
+@dataclass(slots=True)
+class Value:
+    """An expression in the store's SQL, with its PostgreSQL type."""
+
+    sql: str
+    type: Type
+    level: Level = Level.ATOM
+    name: str = ""
+    """The name of an output column with this expression."""
+    is_name_weak: bool = False
+    bare: str = ""
+    """A literal without its cast, for places where the store infers the type and shares the plan."""
+    literal: Literal | None = None
+    parameter: tuple[Inputs, int] | None = None
+    items: Sequence[Value] = ()
+    """The elements of a row or array, or the months and microseconds of an interval."""
+    is_wide: bool = False
+    """Whether the store computes it in 64 bits although its type has fewer."""
+    is_required: bool = False
+    """Whether it is a NOT NULL column."""
+
+    def at(self, level: int) -> str:
+        """Return the SQL, in parentheses unless it binds at least as tightly as `level`."""
+        return self.sql if self.level >= level else f"({self.sql})"
+
+    @property
+    def is_null(self) -> bool:
+        """Whether this is the constant NULL."""
+        return (self.bare or self.sql) == "NULL"
+
+    def constant(self) -> int | None:
+        """Return the value if this is an integer literal."""
+        if self.literal and self.type.is_integer:
+            return int(self.literal.sign + self.literal.pinned())
+        return None
+
+
+NULL = Value("NULL", UNKNOWN)
+
+
+def number(literal: Literal) -> Value:
+    """Return the value of a number literal."""
+    kind = Type(literals.number_type(literal.text))
+    if kind.is_integer:
+        return Value(literal.marker(str), kind, literal=literal)
+    bare = literal.marker(partial(literals.reader(kind), kind))
+    return Value(literal.marker(literals.exact), kind, bare=bare, literal=literal)
+
+
+def string(literal: Literal) -> Value:
+    """Return the value of a string literal, whose type depends on its use."""
+    return Value(literal.marker(literals.quoted), UNKNOWN, literal=literal)
+
+
+def interval(months: str, micros: str) -> Value:
+    """Return an interval from the SQL of its parts."""
+    return Value("", INTERVAL, items=(Value(months, INT4), Value(micros, INT4)))
+
+
+def cast(sql: str, kind: Type) -> Value:
+    """Apply the store's own cast."""
+    return Value(f"CAST({sql} AS {kind.stored})", kind)
+
+
+def scalar(value: Value) -> Value:
+    """Return a value that can be selected or passed on: of a known type, and no row, array or interval."""
+    if value.type.category in ("interval", "record", "array"):
+        hint = "Use extract(epoch FROM ...)." if value.type == INTERVAL else ""
+        raise unsupported(f"a value of type {value.type} in this place", hint)
+    return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
+
+
+def narrowed(value: Value) -> Value:
+    """Make a computed integer report an overflow of its PostgreSQL type."""
+    return replace(cast(value.sql, value.type), name=value.name) if value.is_wide else value
+
+
+def round_even(value: Value) -> str:
+    """Round a float to a whole number with ties to even; the store rounds them away from zero."""
+    x = value.at(Level.ATOM)
+    if len(x) * 4 > SQL_LENGTH_MAX:
+        raise PgError("54001", "the statement is too complex")
+    return f"CASE WHEN abs({x} - trunc({x})) = 0.5 THEN 2 * round({x} / 2) ELSE round({x}) END"
+
+
+def _typed(value: Value, kind: Type) -> Value:
+    """Give a type to NULL, a literal or a parameter."""
+    if value.parameter:
+        inputs, index = value.parameter
+        if kind == INTERVAL:
+            raise unsupported("a parameter of type interval", "Write $1 * interval '1 second'.")
+        known = inputs.parameters.get(index, UNKNOWN)
+        known = inputs.parameters[index] = (
+            Type(kind.name, is_array=kind.is_array) if known == UNKNOWN else known
+        )
+        return converted(replace(value, type=known), kind)
+    if (literal := value.literal) is None:
+        if kind.category in ("interval", "record", "array"):
+            raise unsupported(f"NULL of type {kind}")
+        return Value(f"CAST(NULL AS {kind.stored})", kind, bare="NULL")
+    if kind == INTERVAL:
+        return interval(*map(str, literals.interval(literal.pinned())))
+    if kind.is_array:
+        items = [
+            NULL if x is None else string(Literal(literal.inputs, x))
+            for x in literals.elements(literal.pinned())
+        ]
+        return converted(Value("", UNKNOWN._replace(is_array=True), items=items), kind)
+    if kind.category == "record":
+        raise unsupported("input of a row")
+    read = literals.rounded if kind.is_integer and value.type != UNKNOWN else literals.reader(kind)
+    bare = literal.marker(partial(read, kind))
+    if kind.name == "numeric" and not kind.length:
+        return Value(literal.marker(literals.exact), NUMERIC, bare=bare)
+    if kind.category in ("number", "time") and not kind.is_integer:
+        return replace(cast(bare, kind), bare="" if kind == FLOAT4 else bare)
+    return Value(bare, kind)
+
+
+def converted(value: Value, kind: Type) -> Value:
+    """Convert a value as an assignment or a cast does. A string that is too long is left as it is."""
+    source = value.type
+    if source == UNKNOWN or (value.literal and kind.category == "number" and kind != source):
+        return _typed(value, kind)
+    if source == kind:
+        return value
+    if source.is_array and kind.is_array:
+        if value.parameter and source._replace(is_array=False).category != Type(kind.name).category:
+            raise unsupported(f"a cast from {source} to {kind}")
+        items = [converted(each, kind._replace(is_array=False)) for each in value.items]
+        return replace(value, type=kind, items=items)
+    pair = source.category, kind.category
+    if pair == ("number", "number"):
+        return _number(value, kind)
+    if kind.category == "string" and source.category not in ("interval", "record", "array"):
+        if source.is_float or source.is_approximate or source.name == "bytea":
+            hint = "" if source.name == "bytea" else "Cast it to numeric(p,s) first."
+            raise unsupported(
+                f"conversion of {'a quotient or mean' if source.is_approximate else source} to a string", hint
+            )
+        if source == BOOL:
+            return Value(f"('' || {value.at(Level.ATOM)})", kind)
+        if source.stored != "text":
+            return cast(value.sql, kind)
+        if kind.name == "bpchar" and source.name != "bpchar":
+            return Value(f"rtrim({value.sql})", kind)
+        return replace(value, type=kind)
+    if pair == ("json", "json"):
+        return replace(value, type=kind)
+    if source.category == "string" and kind.category in ("uuid", "json") and value.parameter:
+        value.parameter[0].checks.append(partial(_check_document, kind, value.parameter[1]))
+        return replace(value, type=kind)
+    if (source, kind) == (INT4, BOOL):
+        return Value(f"{value.at(Level.SUM)} <> 0", BOOL, Level.COMPARISON)
+    if source.category == "string" and kind.category in ("number", "bool", "time") and kind != NUMERIC:
+        return cast(f"trim({value.sql})", kind)
+    if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
+        return cast(value.sql, kind)
+    if "string" in pair:
+        raise unsupported(
+            f"a cast from {source} to {kind}", "Give a precision and scale." * (kind == NUMERIC)
+        )
+    raise PgError("42846", f"cannot cast type {source} to {kind}")
+
+
+def _check_document(kind: Type, index: int, parameters: list[Any]) -> None:
+    if isinstance(parameters[index], str):
+        parameters[index] = literals.checked(kind, parameters[index])
+
+
+def _number(value: Value, kind: Type) -> Value:
+    source = value.type
+    if kind.is_integer:
+        if not source.is_integer:
+            return cast(round_even(value) if source.is_float else f"round({value.sql})", kind)
+        if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
+            return replace(value, type=kind, is_wide=False)
+    elif kind == NUMERIC and source.name == "numeric":
+        return replace(value, type=source.base)
+    elif kind == NUMERIC and source.is_float:
+        if source == FLOAT4:
+            raise unsupported("a cast from real to numeric", "Give a precision and scale.")
+        return replace(value, type=APPROXIMATE)
+    return cast(value.sql, kind)
+
+
+def explicitly(value: Value, kind: Type) -> Value:
+    """Convert a value as CAST does, which truncates strings."""
+    if kind.category != "string" or not kind.length:
+        return converted(value, kind)
+    cut = f"left({converted(value, kind.base).sql}, {kind.length})"
+    return Value(f"rtrim({cut})" if kind.name == "bpchar" else cut, kind)
+
+
+def assigned(value: Value, kind: Type, column: str) -> Value:
+    """Convert a value for storage in a column."""
+    source = value.type
+    if source != UNKNOWN and kind.category not in (source.category, "string"):
+        message = f'column "{column}" is of type {kind} but expression is of type {source}'
+        raise PgError("42804", message, hint="Rewrite or cast the expression.")
+    if value.parameter and source == UNKNOWN:
+        value = converted(value, kind.base)
+    # The store checks the range of integers and rounds constants itself.
+    if (value.type.is_integer and kind.is_integer) or (value.parameter and value.type == kind.base):
+        return value
+    return converted(value, kind)
+
+
+def required(value: Value, kind: Type, place: str) -> Value:
+    """Convert a value that must be of the category of `kind`, such as a condition."""
+    if value.type != UNKNOWN and value.type.category != kind.category:
+        raise PgError("42804", f"argument of {place} must be type {kind}, not type {value.type}")
+    return converted(value, kind)
+
+
+def common_type(values: Sequence[Value], place: str) -> Type:
+    """Choose the type of CASE, UNION and the like."""
+    kinds = [each.type for each in values if each.type != UNKNOWN] or [TEXT]
+    for kind in kinds:
+        if kind.category != kinds[0].category:
+            raise PgError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
+    if len(kinds) == len(values) and len(set(kinds)) == 1:
+        return kinds[0]
+    if kinds[0].category == "string":
+        return kinds[0].base
+    widest = max(kinds, key=lambda kind: RANKS[kind.name]).base
+    return APPROXIMATE if widest == NUMERIC and APPROXIMATE in kinds else widest
+
+
+def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
+    """Convert values to their common type, except for numbers that the store widens itself."""
+    kind = common_type(values, place)
+
+    def one(value: Value) -> Value:
+        if value.type.category == "number" and kind != FLOAT4:
+            return value
+        return scalar(converted(value, NUMERIC if kind == APPROXIMATE else kind))
+
+    return list(map(one, values)), kind

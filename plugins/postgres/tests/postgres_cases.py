@@ -1,0 +1,153 @@
+"""Statements whose outcome is compared with PostgreSQL's, one per line or separated by " | "."""
+
+SETUP = r"""
+CREATE TABLE Item (ID serial PRIMARY KEY, h int2, i int4, n int8, m numeric(9,2), r float(24), f float(25),
+    s text COLLATE "C", v varchar(5), c char(4), b bool, d date, ts timestamp, tz timestamptz, y bytea,
+    u uuid, j json, "Mixed" int DEFAULT 1.5, CHECK (i <> '99'));
+INSERT INTO item VALUES
+    (DEFAULT, 2, 7, 5000000000, 2.50, 0.1, 2.5, 'a_b', 'ab', 'ab', 't', '2024-01-31', '2024-01-31 10:20:30.25+05',
+     '2024-01-31 10:20:30.25+05', '\x00ff', 'A0EEBC999C0B4EF8BB6D6BB9BD380A11', '{"a": 1}'),
+    (DEFAULT, -3, -7, -1, -3.55, 1.5, 3.5, 'A%', 'ab ', 'c  ', false, '2024-02-29', '2023-12-31 23:59:59',
+     '2023-12-31T23:59:59Z', 'a\\b', NULL, NULL);
+INSERT INTO item DEFAULT VALUES;
+CREATE TABLE part (id int PRIMARY KEY, i int REFERENCES item, w numeric(19,4), at timestamp DEFAULT now(),
+    since date DEFAULT CURRENT_TIMESTAMP);
+INSERT INTO part (id, i, w) VALUES (1, 1, 1.00005), (2, 1, NULL), (3, NULL, 3);
+CREATE VIEW totals AS SELECT i, count(*), max(id) + 1 AS Next FROM part GROUP BY 1
+"""
+
+EQUAL_CONSTANTS = r"""
+1 | -1 | +1 | 2147483648 | 1.50 | -0.5 | .5 | 1e3 | 1.5e-3 | 'a' | NULL | true | NOT false | 1 AS A | 1 "A"
+1 + 1 | 7 / 2 | -7 / 2 | -7 % 3 | 7 / 2.0 | 0.1 + 0.2 | 1.10 * 3 | 2 ^ 3 | -2 ^ 2 | 2 - -1 | 2*-1 | 1 / 0
+2147483647 + 1 | 2147483647::int8 + 1 | 32767::int2 + 1::int2 | 9223372036854775807 + 1 | 5 % 0 | 5.5 % 2
+300::int8 | 40000::int2 | 2.5::int | 3.5::int | (-2.5)::int | 2.5::float8::int | 3.5::float8::int
+'5'::int | ' 5 '::int | '5.5'::int | 'x'::int | '1.555'::numeric(5,2) | 1000::numeric(3) | '1.5'::numeric
+1::float(24) | 1::float(25) | 1::float | 0.1::real | 0.1::real::float8 | '-inf'::float8 | '1e999'::float8
+0.1::float8 + 0.2::float8 | 1::bool | true::int | true::text | 't'::bool | 'of'::bool | 'o'::bool
+1::text | 1.50::text | 'abc'::varchar(2) | 'abc'::char | 'a'::char(3) | 'a '::char(3) = 'a' | NULL::int
+CAST('a' AS character varying) | CAST(1 AS double precision) | 1::pg_catalog.int8 | pg_catalog.upper('a')
+int8 '5' | text 'a' | 'a' || 1 | 1 || 'a' | 1 || 2 | 'a' || NULL | 'a' || true | 'a' || 'b' = 'ab'
+E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b */ c */ 1 | '?' | 'pg_class'
+'5' = 5 | 5 + '1' | '1' + '1' | 'a' = 1 | 'a'::text = 1 | 1 = true | 1.0 = '1' | 't' AND true | 1 AND true
+1 < 2 < 3 | 1 == 1 AND | NULL = NULL | NULL IS NULL | 1 ISNULL | 1 NOTNULL | 1 IS DISTINCT FROM NULL
+1 IN (1, NULL) | 2 NOT IN (1, NULL) | 1 IN ('1', 2.5) | 2 BETWEEN '1' AND 3 | (1, 2) < (1, 3) | 1 IN ()
+1 = ANY(ARRAY[1, 2]) | 3 <> ALL(ARRAY[1, 2]) | 1 < ANY(ARRAY[0, 2]) | 1 = ANY('{}') | 1 = ANY('{2,NULL}')
+'a,b' = ANY('{x,"a,b"}') | 1 = ANY('{1}'::int8[]) | 1 = ANY(ARRAY[]::int[]) | ROW(1, 'a') = ROW(1, 'a')
+'a_' LIKE 'a\_' | 'ab' LIKE 'a\_' | 'a\' LIKE 'a\' ESCAPE '' | 'a%' LIKE 'a!%' ESCAPE '!' | 'A' ILIKE 'a'
+'a' NOT ILIKE 'A' | 'a' ~~ 'a%' | 'a' !~~* 'A' | 1 LIKE '1'
+round(2.5) | round(-2.5) | round(2.5::float8) | round(3.5::float8) | round(-0.5::float8) | round(5)
+round(2.675, 2) | round(2.675::float8::numeric, 2) | round(1.5, 3) | round(1250, -2) | round(1.5::float8, 1)
+trunc(1.99, 1) | trunc(-1.9) | floor(-1.5) | ceil(1.5) | ceiling(1) | sign(-2.5) | sign(-2) | abs(-1) | abs(-1.50)
+sqrt(4) | sqrt(2.0) | sqrt(-1) | power(2, 10) | mod(7, 2) | 10 / 4::numeric | round(10 / 3.0, 2)
+concat('a', NULL, 1, true, 1.50) | concat(NULL) | concat_ws(',', 'a', NULL, 2) | concat_ws(NULL, 'a')
+concat_ws(',', NULL) | length('é') | char_length('ab') | substring('hello' FROM 2 FOR 2) | substr('hello', 0, 3)
+substring('hello' FOR 2) | position('l' IN 'hello') | strpos('a', '') | trim(' a ') | trim(LEADING 'x' FROM 'xax')
+trim(TRAILING FROM ' a ') | btrim('xax', 'x') | left('abc', -1) | right('abc', 2) | lpad('a', 3, 'xy') | repeat('a', 2)
+split_part('a,b', ',', 2) | replace('aa', 'a', 'b') | starts_with('ab', 'a') | lower(1) | ifnull(1, 2) | len('a')
+coalesce(NULL, 1) | coalesce(NULL, NULL) | coalesce(1, 'a') | coalesce(1, true) | nullif(1, 1) | nullif('a', 'b')
+greatest(1, 2.5) | least(1, NULL, 2::int8) | CASE WHEN true THEN 1 END | CASE 1 WHEN 2 THEN 'a' ELSE 'b' END
+CASE WHEN true THEN 1.5 ELSE 2 END | (SELECT 1) | (SELECT 1 AS a) | EXISTS (SELECT 1) | ((SELECT 1) + 1)
+date '2024-01-31' | '2024/1/31'::date | '20240131'::date | '2024-02-30'::date | 'x'::date | '2024-01-31 10:00'::date
+timestamp '2024-01-31 10:00+05' | timestamptz '2024-01-31 10:00+05:30' | timestamp with time zone '2024-01-31'
+'2024-01-31 10:00:00.1234567'::timestamp | '2024-01-31'::timestamp without time zone | date('2024-01-31')
+date '2024-01-31' + 1 | 1 + date '2024-01-31' | date '2024-03-01' - date '2024-01-31' | date '2024-03-01' - '2024-01-31'
+date '2024-01-31' + interval '1 month' | date '2024-01-31' - interval '1 day 02:00' | date '2024-01-31' + interval '2' day
+timestamp '2024-01-31' + '1.5 hours' | timestamp '2024-01-31' - 2 * interval '1 mon -1 week' | timestamp '2024-01-31' + 1
+interval '1 day' > interval '23 hours' | timestamp '2024-01-31' + interval '1 day' / 3 | extract(epoch FROM interval '1 min')
+now() > '2020-01-01' | now() - interval '1 day' < LOCALTIMESTAMP | CURRENT_TIMESTAMP::date = CURRENT_DATE
+'\x00ff'::bytea | 'a\000'::bytea | '\x0'::bytea | length('\x00ff'::bytea) | '\x00'::bytea || '\x01'::bytea
+'{A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11}'::uuid | 'x'::uuid | '[1, 2]'::json | '[1'::json
+? | :a | `a` | [a] | 1a | "" | 'a | nothing | 1 2 | a.b | *
+"""
+
+EQUAL_OUTPUTS = r"""
+* | item.* | ID | "Mixed" | mixed | "ID" | public.item.id | h + h | h + i | i + n | i * 1.5 | i / 2 | i % 4 | -h | -i | abs(i)
+m * m | m / 2 | m % 1 | m + f | r + r | r + 1 | r * f | i * 1000000000 | n * 2 | i::numeric / 2 | m::int | f::int | r::int2
+round(f) | round(m) | round(m, 1) | round(f::numeric, 1) | floor(m) | floor(i) | sign(m) | trunc(f) | i::text | m::text | b::text
+d::text | ts::text | tz::text | u::text | n::int | i::int8 | i::bool | i::text::int | v::text | c::text | s::char(2) | v::varchar(1)
+c = 'ab' | c = 'ab  ' | c LIKE 'ab' | c LIKE 'ab%' | length(c) | c || 'x' | concat(c, 'x') | v = 'ab' | upper(c) | c = s
+i = '7' | n > '1' | m = '2.5' | f = '2.5' | r = '0.1' | r = 0.1 | b = 't' | b = 'no' | d = '2024-01-31' | d < '2024-01-31 10:00'
+i = 'x' | i = '1.5' | s = 1 | b = 1 | d = 1 | d = s | ts > '2024-01-31 10:20+09' | tz > '2024-01-31 10:20+09' | ts < tz | d < ts
+d < timestamp '2024-01-31 10:00' | ts >= date '2024-01-31' | y = '\x00ff' | u = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11' | j IS NULL
+s LIKE 'a\_b' | s LIKE '%\%' | s ILIKE 'a%' | s LIKE v | i IN ('7', 8) | i = ANY(ARRAY[7]) | s = ANY('{a_b}') | i = 7.0 | i < 7.5
+d + 1 | d - i | d - d | d + interval '1 day' | ts + i * interval '1 minute' | tz - interval '1 year' | ts - tz > interval '1 hour'
+extract(second FROM ts) | extract(milliseconds FROM ts) | extract(microseconds FROM tz) | extract(year FROM d) | extract(epoch FROM d)
+extract(epoch FROM ts) | extract(dow FROM tz) | extract(month FROM ts) / 2 | date_part('second', ts) | date_part('hour', d)
+extract(epoch FROM ts - tz) | extract(hour FROM d) | date_trunc('month', d) | date_trunc('hour', ts) | date_trunc('WEEK', tz)
+ts::date | d::timestamp | tz::timestamp | ts AT TIME ZONE 'UTC' | tz AT TIME ZONE 'utc' | coalesce(d, ts) | coalesce(v, 'x')
+coalesce(i, n) | coalesce(h, 0) | coalesce(m, f) | coalesce(r, 1) | nullif(i, 7) | nullif(i, 7.0) | nullif(v, 'ab') | greatest(h, i)
+CASE WHEN b THEN i ELSE h END | CASE WHEN b THEN d ELSE '2020-01-01' END | CASE i WHEN '7' THEN s END | concat(i, s, b, d)
+rank() OVER (ORDER BY i) | row_number() OVER (ORDER BY i DESC) | ntile(2) OVER (ORDER BY m) | lag(i) OVER (ORDER BY i)
+sum(i) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) | first_value(s) OVER (ORDER BY f DESC) | count(*) OVER ()
+(SELECT max(p.id) FROM part p WHERE p.i = item.id) | (SELECT count(*) AS h FROM part WHERE id < h) | id IN (SELECT i FROM part)
+"""
+
+EQUAL_STATEMENTS = r"""
+SELECT count(*), count(i), count(DISTINCT b), sum(h), sum(i), sum(n), sum(m), sum(r), sum(f), sum(n) / 2 FROM item
+SELECT avg(i), avg(m), avg(r), round(avg(m), 2), min(h), max(m), min(v), max(c), max(d), stddev(i), variance(f) FROM item
+SELECT bool_and(b), every(b), string_agg(id::text, ',' ORDER BY i), count(*) FILTER (WHERE b) FROM item
+SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), percentile_disc(0.5) WITHIN GROUP (ORDER BY i) FROM item
+SELECT i FROM item ORDER BY i | SELECT i FROM item ORDER BY 1 DESC | SELECT id FROM item ORDER BY i LIMIT 1
+SELECT id FROM item ORDER BY i DESC NULLS LAST OFFSET 1 | SELECT id FROM item ORDER BY id FETCH FIRST ROW ONLY
+SELECT id FROM item ORDER BY id LIMIT '1' | SELECT id FROM item ORDER BY id LIMIT ALL | SELECT id FROM item LIMIT 1, 2
+SELECT -i AS i FROM item ORDER BY i | SELECT -i AS i FROM item ORDER BY i::int8 | SELECT id FROM item ORDER BY 2
+SELECT -i AS i FROM item ORDER BY i + 0 | SELECT i AS x FROM item WHERE x > 0 | SELECT id FROM item WHERE i
+SELECT DISTINCT i + 1 FROM item ORDER BY i + 1 | SELECT DISTINCT ON (b) b, id FROM item ORDER BY b, id
+SELECT i + 1, count(*) FROM item GROUP BY i + 1 ORDER BY i + 1 | SELECT i + 1 AS x FROM item GROUP BY x ORDER BY x
+SELECT i, count(*) FROM item | SELECT count(*) AS x FROM item HAVING x > 1 | SELECT sum(s) FROM item
+SELECT id, count(*), grouping(id) FROM item GROUP BY ROLLUP (id) ORDER BY id | SELECT id FROM item ORDER BY 'a'
+SELECT sum(i) OVER w FROM item WINDOW w AS (ORDER BY i) ORDER BY id | SELECT * FROM totals ORDER BY i
+SELECT p.id FROM item x LEFT JOIN part p ON p.i = x.id ORDER BY p.id | SELECT id FROM item, part
+SELECT * FROM (SELECT id, i FROM item) a FULL JOIN (SELECT i AS id, w FROM part) b USING (id) ORDER BY id, w
+SELECT * FROM totals NATURAL JOIN (SELECT id, i FROM part) p ORDER BY id | SELECT item.id FROM item x
+SELECT x.id, l.k FROM item x, LATERAL (SELECT x.i + 1 AS k) l ORDER BY 1 | SELECT count(*) FROM (item CROSS JOIN part)
+SELECT count FROM (SELECT count(*) FROM item) q | SELECT * FROM "Item" | SELECT id FROM PUBLIC.ITEM ORDER BY id
+SELECT i FROM item UNION SELECT '5' ORDER BY i | SELECT 1 UNION ALL SELECT 2.5 UNION ALL SELECT NULL ORDER BY 1 DESC
+SELECT 1 UNION SELECT 2 INTERSECT SELECT 3 | SELECT 1 UNION SELECT true | (SELECT d FROM item) UNION (SELECT ts FROM item) ORDER BY 1
+SELECT d FROM item UNION SELECT d FROM item UNION SELECT ts FROM item ORDER BY 1 | SELECT 1, 2 UNION SELECT 1
+VALUES (1, 'a'), (NULL, 'b') ORDER BY 1 | SELECT * FROM (VALUES (1, '2024-01-01'::date), ('2', '2024-01-02')) v (a) ORDER BY a
+SELECT g, g / 2 FROM generate_series(1, 3) g ORDER BY 1 | SELECT * FROM generate_series(1, 2) ORDER BY 1 | TABLE totals ORDER BY 1
+WITH RECURSIVE c (k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM c WHERE k < 3) SELECT k FROM c ORDER BY k
+WITH item AS (SELECT 1 AS a) SELECT a, (SELECT count(*) FROM public.item) FROM item
+WITH a AS (SELECT id FROM item) SELECT b.id FROM a LEFT JOIN a b ON b.id = a.id + 1 ORDER BY b.id
+INSERT INTO item (id, i, m, s, b, d) VALUES (10, 1.5, 1.005, 1.50, 'yes', timestamp '2024-01-01 10:00') RETURNING i, m, s, b, d, "Mixed"
+INSERT INTO item (id, ts, tz) VALUES (10, now(), LOCALTIMESTAMP) RETURNING ts = tz, ts::date = CURRENT_DATE
+INSERT INTO item (id, v, c) VALUES (10, 'abcde   ', 'a') RETURNING v, c | INSERT INTO item (id, v) VALUES (10, 'abcdef')
+INSERT INTO item (id, v) VALUES (10, N'a ') RETURNING v | INSERT INTO item (id, c) VALUES (10, repeat('a', 5))
+INSERT INTO item (id) VALUES (NULL) | INSERT INTO item (id, b) VALUES (10, 1) | INSERT INTO item (id, i) VALUES (10, '1'::text)
+INSERT INTO item (id, h) VALUES (10, 40000) | INSERT INTO item (id, m) VALUES (10, 1e7) | INSERT INTO item (id, i) VALUES (10, 99)
+INSERT INTO item (id, u) VALUES (10, 'x') | INSERT INTO item (id, j) VALUES (10, '{') | INSERT INTO item (id, x) VALUES (10, 1)
+INSERT INTO item (id, i) VALUES (10) | INSERT INTO item (id) VALUES (10, 1) | INSERT INTO item VALUES (10, 1) RETURNING h, i
+INSERT INTO item (id, i, d) SELECT id + 10, m, '2024-01-01' FROM item RETURNING i, d | INSERT INTO part VALUES (9, 9)
+INSERT INTO part VALUES (1), (4) ON CONFLICT (id) DO UPDATE SET w = part.w + excluded.id RETURNING id, w
+INSERT INTO part VALUES (4), (4) ON CONFLICT (id) DO UPDATE SET w = 1 | INSERT INTO part VALUES (4), (4) ON CONFLICT DO NOTHING
+INSERT INTO part VALUES (1) ON CONFLICT (id) DO UPDATE SET w = w + 1 | INSERT INTO part VALUES (1) ON CONFLICT DO UPDATE SET w = 1
+INSERT OR REPLACE INTO part VALUES (1) | REPLACE INTO part VALUES (1) | PRAGMA foreign_keys = ON
+UPDATE item SET i = m, h = f, m = m / 3, s = i, f = m, r = f, n = 2.5 RETURNING i, h, m, s, f, r, n
+UPDATE item SET ts = tz, tz = ts, d = ts, c = v, v = c RETURNING ts, tz, d, c, v | UPDATE item SET v = s || s
+UPDATE item SET (i, b) = ('1', 'f'), "Mixed" = DEFAULT WHERE id = '1' RETURNING i + 1, b, "Mixed" | UPDATE item SET i = s
+UPDATE item SET ts = CURRENT_TIMESTAMP RETURNING ts > '2020-01-01' | UPDATE item SET id = NULL | UPDATE item SET r = 0.3 RETURNING r
+UPDATE part p SET w = x.m / 3 FROM item x WHERE x.id = p.i RETURNING p.id, w | DELETE FROM part USING item WHERE item.id = part.i
+WITH old AS (SELECT 1 AS id) DELETE FROM part WHERE id IN (SELECT id FROM old) RETURNING id, i, w
+CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT) | CREATE TABLE x (a int) WITHOUT ROWID
+"""
+
+REFUSED = r"""
+SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[1] | SELECT (1, 2) | SELECT f::text FROM item
+SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT 'NaN'::numeric | SELECT 1 & 1 | SELECT s ~ 'a' FROM item
+SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
+SELECT * FROM item FOR UPDATE | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
+CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
+WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1
+"""
+
+
+def cases(block):
+    return [case for line in block.strip().splitlines() for case in line.split(" | ")]
+
+
+EQUAL = [
+    *(f"SELECT {each}" for each in cases(EQUAL_CONSTANTS)),
+    *(f"SELECT {each} FROM item ORDER BY item.id" for each in cases(EQUAL_OUTPUTS)),
+    *cases(EQUAL_STATEMENTS),
+]
