@@ -62,7 +62,7 @@ class Writes(Queries):
     def _rows(
         self, schema: TableSchema, columns: Sequence[ColumnDef], rows: list[list[Value]]
     ) -> tuple[str, int]:
-        """Read the rows of VALUES, and return them with their width. The translated ones are added to `rows`."""
+        """Return the rows of VALUES and their width; add those that were translated to `rows`."""
         parts: list[str] = []
         plain: re.Pattern[str] | None = None
         while not parts or self.accept(","):
