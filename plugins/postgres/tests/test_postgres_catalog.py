@@ -369,6 +369,9 @@ def test_sqlalchemy_reflects_what_it_reflects_from_postgresql(loaded, referee):
         "SELECT * FROM pg_tables WHERE schemaname = 'public'",
         "SELECT * FROM pg_indexes WHERE schemaname = 'public'",
         "SELECT * FROM pg_sequences",
+        "SELECT t.oid, typname, typlen, typcategory, typelem, typarray, typinput, typsend::text, proname "
+        "FROM pg_type t JOIN pg_proc p ON p.oid = typreceive WHERE typname ~ "
+        "'^_?(bool|bytea|text|int[248]|float[48]|oid|(var|bp)?char|date|timestamp(tz)?|numeric|uuid|jsonb?)$'",
         "SELECT conname, contype, conkey, confkey, conindid::regclass, pg_get_constraintdef(oid) "
         "FROM pg_constraint WHERE connamespace = 'public'::regnamespace",
     ],

@@ -38,7 +38,7 @@ _SCALARS = (
     Type("int2", 21, 1005, 2, "N", "SMALLINT", "smallint"),
     Type("int2vector", 22, 1006, -1, "A", "USMALLINT[]", element=21),
     Type("int4", 23, 1007, 4, "N", "INTEGER", "integer"),
-    Type("regproc", 24, 1008, 4, "N", "VARCHAR"),
+    Type("regproc", 24, 1008, 4, "N", "DECIMAL(35,0)"),
     Type("oid", 26, 1028, 4, "N", "UINTEGER"),
     Type("xid", 28, 1011, 4, "U", "UINTEGER"),
     Type("oidvector", 30, 1013, -1, "A", "UBIGINT[]", element=26),
@@ -69,8 +69,35 @@ _ARRAYS = tuple(
 )
 TYPES = {each.name: each for each in (*_SCALARS, *_ARRAYS)}
 TYPES_BY_OID = {each.oid: each for each in TYPES.values()}
-OID_ALIASES = ("regclass", "regtype", "regnamespace", "regrole")
+OID_ALIASES = ("regclass", "regtype", "regnamespace", "regrole", "regproc")
 """The types whose values compare as OIDs and print as names."""
+
+_UNDERSCORED = {
+    "date",
+    "interval",
+    "json",
+    "jsonb",
+    "numeric",
+    "time",
+    "timestamp",
+    "timestamptz",
+    "uuid",
+    "void",
+}
+
+
+def io_functions(kind: Type) -> dict[str, str]:
+    """Return the names of a type's I/O functions, by which some drivers recognize it, by ``pg_type`` column."""
+    prefix = "array_" if kind.name[0] == "_" else kind.name + "_" * (kind.name in _UNDERSCORED)
+    suffixes = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
+    return {column: prefix + suffix for column, suffix in suffixes.items()}
+
+
+PROCEDURES = {
+    name: oid
+    for oid, name in enumerate(sorted({x for y in TYPES.values() for x in io_functions(y).values()}), 7000)
+}
+"""The OIDs of the functions in ``pg_proc``."""
 
 _SYNONYMS = {each.spelling: each.name for each in _SCALARS if each.spelling} | {
     "int": "int4",

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from crescando.schema import TableSchema
-from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID
+from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, PROCEDURES
 from crescando_postgres.catalog.relations import RELATIONS, Row
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.catalog.standard import standard_rows
@@ -61,5 +61,5 @@ class Scope:
         return (_standard_rows(self.snapshot) if is_standard else self.snapshot.rows).get(relation, [])
 
     def names(self, kind: str) -> Mapping[str, int]:
-        """Return the OIDs by name for ``regrole`` or ``regnamespace``."""
-        return self.roles if kind == "regrole" else NAMESPACES
+        """Return the OIDs by name for ``regrole``, ``regnamespace`` or ``regproc``."""
+        return {"regrole": self.roles, "regnamespace": NAMESPACES, "regproc": PROCEDURES}[kind]

@@ -19,6 +19,12 @@ from crescando_postgres.errors import PgError
 SERIES_MAX = 100_000
 """The maximum number of values of ``generate_series`` outside ``FROM``."""
 
+_MISSING = {
+    "regclass": ("42P01", "relation"),
+    "regnamespace": ("3F000", "schema"),
+    "regproc": ("42883", "function"),
+}
+
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 
@@ -97,8 +103,7 @@ def find_oid(scope: Scope, name: str, kind: str) -> int | None:
 def oid_of(scope: Scope, name: str, kind: str) -> int:
     """Convert a name or a number to a value of an OID alias type."""
     if (oid := int(name) if name.isdecimal() else find_oid(scope, name, kind)) is None:
-        errors = {"regclass": ("42P01", "relation"), "regnamespace": ("3F000", "schema")}
-        code, noun = errors.get(kind, ("42704", kind.removeprefix("reg")))
+        code, noun = _MISSING.get(kind, ("42704", kind.removeprefix("reg")))
         raise PgError(code, f'{noun} "{name[:200]}" does not exist')
     return oid
 
@@ -110,7 +115,7 @@ def name_of(scope: Scope, oid: int, kind: str) -> str:
     if kind == "regclass" and (row := scope.snapshot.relations.get(oid)):
         is_hidden = row["relnamespace"] == NAMESPACES["information_schema"]
         return "information_schema." * is_hidden + quote_ident(row["relname"])
-    names = scope.names(kind) if kind in ("regrole", "regnamespace") else {}
+    names = {} if kind in ("regclass", "regtype") else scope.names(kind)
     return next((quote_ident(x) for x, y in names.items() if y == oid), str(oid or "-"))
 
 
@@ -159,6 +164,9 @@ _function("current_user, session_user, current_role, user", "-> name")(lambda sc
 _function("pg_backend_pid", "-> int4")(lambda scope: scope.context.pid)
 _function("current_schemas", "bool -> _name")(lambda _, implicit: ["pg_catalog"] * implicit + ["public"])
 _function("pg_encoding_to_char", "int4 -> name")(lambda _, code: "UTF8" if code == 6 else "")
+_function("pg_char_to_encoding", "text -> int4")(
+    lambda _, name: 6 if name.upper() in ("UTF8", "UTF-8") else -1
+)
 _function("quote_ident", "text -> text")(lambda _, name: quote_ident(name))
 _function("now, current_timestamp, statement_timestamp, clock_timestamp", "-> timestamptz")(
     lambda _: datetime.now(UTC).replace(tzinfo=None)

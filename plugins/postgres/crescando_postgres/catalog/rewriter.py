@@ -183,6 +183,8 @@ class _Rewriter:
             if before == "as" and clause == "select":
                 name = self._name()
                 parts.append(Term(quoted(name), "name", name))
+            elif self._take("similar", "to"):  # DuckDB would take the pattern as a regular expression.
+                raise PgError("0A000", "SIMILAR TO is not supported in catalog queries; use LIKE or ~")
             elif self._take("collate"):
                 self._path()  # Every collation here is "C".
             elif self._take("operator", "("):
@@ -311,11 +313,11 @@ class _Rewriter:
         return parts
 
     def _like(self, term: Term, kind: str) -> Term:
-        """Give a parameter or an array literal the type of the other operand."""
+        """Give a parameter, or a string that DuckDB cannot convert, the type of the other operand."""
         if term.parameter and not self._parameters[term.parameter]:
             self._parameters[term.parameter] = "text" if kind.startswith("reg") else kind
-        is_array = kind.startswith("_") and term.string is not None
-        return terms.cast(term, kind) if is_array else term
+        is_structured = kind.startswith("_") or kind == "regproc"
+        return terms.cast(term, kind) if is_structured and term.string is not None else term
 
     def _quantified(self, parts: list[Term], n: int) -> None:
         """Adapt ``x = ANY (array)`` and the like, where `n` is the index of the quantifier."""

@@ -157,8 +157,9 @@ class Snapshot:
             row.update(collowner=OWNER_OID, collprovider=provider, collisdeterministic=True)
         for word in sorted(builtin.KEYWORDS):
             self._add("pg_get_keywords", word=word, catcode="R" if word in builtin.RESERVED else "C")
+        for name, oid in builtin.PROCEDURES.items():
+            self._add("pg_proc", oid=oid, proname=name, pronamespace=system, proowner=OWNER_OID, prokind="f")
         for kind in builtin.TYPES.values():
-            prefix = "array_" if kind.name[0] == "_" else kind.name
             self._add(
                 "pg_type",
                 oid=kind.oid,
@@ -173,14 +174,11 @@ class Snapshot:
                 typdelim=",",
                 typelem=kind.element,
                 typarray=kind.array,
-                typinput=f"{prefix}in",
-                typoutput=f"{prefix}out",
-                typreceive=f"{prefix}recv",
-                typsend=f"{prefix}send",
                 typalign=_alignment(kind),
                 typstorage=_storage(kind),
                 typtypmod=-1,
                 typcollation=_collation(kind),
+                **{column: builtin.PROCEDURES[name] for column, name in builtin.io_functions(kind).items()},
             )
         for each in RELATIONS.values():
             letter = "r" if each.oid < 10000 else "v"

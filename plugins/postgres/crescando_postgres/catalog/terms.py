@@ -139,8 +139,6 @@ def cast(term: Term, target: str, modifiers: str = "") -> Term:
         raise PgError("0A000", f"type {target} is not supported in catalog queries")
     if target in OID_ALIASES and term.type not in ("oid", *OID_ALIASES):
         sql = system_call(f"{target} in", [term]).sql
-    elif target == "regproc":
-        sql = f"replace(CAST({sql} AS VARCHAR), 'pg_catalog.', '')"
     elif target == "char":
         sql = f"left(CAST({sql} AS VARCHAR), 1)"
     elif target[0] == "_" and term.string is not None:
