@@ -83,6 +83,14 @@ needs_psql = pytest.mark.skipif(not shutil.which("psql"), reason="psql is not in
 
 # The expected values are PostgreSQL's; `test_postgresql_returns_the_expected_values` checks that.
 VALUES = {
+    "SELECT k.* FROM pg_index, unnest(indkey, indoption) WITH ORDINALITY k(a, b, n) "
+    "WHERE indexrelid = 'book_title'::regclass AND n = 2": (5, 3, 2),
+    "SELECT s[2], concat(true, 1), 'abc'::char, 1::numeric::text FROM string_to_array('a,b', ',') s": (
+        "b",
+        "t1",
+        "a",
+        "1",
+    ),
     "SELECT 'book'::regclass, 'public.\"book\"'::regclass::text || '!', to_regclass('none')": (
         "book",
         "book!",

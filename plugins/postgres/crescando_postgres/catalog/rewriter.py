@@ -241,14 +241,19 @@ class _Rewriter:
         return f"memory.main.{quoted(name)}"
 
     def _table_function(self, name: str) -> str:
-        arguments = self._arguments(self._sequence(")", "call"))
+        parts = self._sequence(")", "call")
+        arguments = self._arguments(parts)
         ordinality = " WITH ORDINALITY" * self._take("with", "ordinality")
+        if name == "unnest" and len(arguments) > 1:  # In a select list, DuckDB unnests lists in parallel.
+            lists = [each.sql for each in arguments]
+            lists += [f"range(1, 1 + greatest({', '.join(f'len({x})' for x in lists)}))"] * bool(ordinality)
+            return f"(SELECT {', '.join(f'unnest({x})' for x in lists)})"
         if name == "generate_series":
             return f"generate_series({', '.join(self._cast(x, 'int8').sql for x in arguments)}){ordinality}"
         if template := terms.SETS.get((name, len(arguments))):
             values = template.format(*(each.sql for each in arguments))
         else:
-            values = f"[{self._function(name, arguments).sql}]"
+            values = f"[{self._call(name, parts).sql}]"
         if name in ("_pg_expandarray", "pg_options_to_table"):
             return f"(SELECT unnest({values}, recursive := true))"
         return f"unnest({values}){ordinality}"
@@ -365,6 +370,7 @@ class _Rewriter:
                 self._expect(")")
             else:
                 name += f" {self._name()}"
+        modifiers = modifiers or ["1"] * (name in ("char", "character"))
         name += "[]" * self._take("[", "]")
         if path[0] == "information_schema":
             name = "int4" if path[-1] == "cardinal_number" else "text"
@@ -405,7 +411,7 @@ class _Rewriter:
         path = self._path()
         path = path[1:] if len(path) > 1 and path[0] in _NAMESPACES else path
         if self._take("("):
-            return self._call(".".join(path))
+            return self._call(".".join(path), self._sequence(")", "call"))
         if word in _NILADIC and len(path) == 1:
             return self._function(word, [])
         sql = ".".join(map(quoted, path))
@@ -429,15 +435,14 @@ class _Rewriter:
     def _arguments(self, parts: Sequence[Term]) -> list[Term]:
         return list(map(self._enclosed, _split(parts)))
 
-    def _call(self, name: str) -> Term:
-        parts = self._sequence(")", "call")
+    def _call(self, name: str, parts: Sequence[Term]) -> Term:
         if name == "substring" and len(parts) == 3 and (pattern := parts[2].string) is not None:
             match = f"regexp_extract({parts[0].sql}, {parts[2].sql}, {int('(' in pattern)})"
             return Term(f"CASE WHEN {parts[0].sql} ~ {parts[2].sql} THEN {match} END", name=name)
         if name not in terms.NATIVE and name not in terms.RENAMED:
             return self._function(name, self._arguments(parts))
-        if name in ("concat", "concat_ws", "string_agg"):
-            parts = list(map(terms.printable, parts))
+        if name in ("concat", "concat_ws"):
+            parts = [terms.cast(x, "char") if x.type == "bool" else terms.printable(x) for x in parts]
         sql = f"{terms.RENAMED.get(name, name)}({self._joined(parts).sql})"
         for suffix in ("filter", "over"):
             if self._take(suffix, "("):

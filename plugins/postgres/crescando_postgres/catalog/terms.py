@@ -152,7 +152,9 @@ def cast(term: Term, target: str, modifiers: str = "") -> Term:
             sql = system_call("array out", [Term(f"to_json({sql})")]).sql
         if modifiers:
             sql = f"left(CAST({sql} AS VARCHAR), {modifiers})"
-    engine = f"DECIMAL{modifiers}" if target == "numeric" and modifiers else kind.engine
+    engine = kind.engine
+    if target == "numeric" and (modifiers or term.type in ("int2", "int4", "int8", "oid")):
+        engine = f"DECIMAL{modifiers or '(20,0)'}"
     return Term(
         f"CAST({sql} AS {engine})", name=target if term.name == "?column?" else term.name, type=target
     )
