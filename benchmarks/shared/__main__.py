@@ -1,4 +1,4 @@
-"""Measure statements of many kinds against DuckDB, with one client and with many."""
+"""Measure statements of many kinds, embedded and through the server, against DuckDB and PostgreSQL."""
 
 import argparse
 import asyncio
@@ -17,10 +17,11 @@ import numpy as np
 import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import machine, out_path, progress
+from benchmarks.shared.pgbench import pgbench_unavailable
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, check, dataset
 
 PEERS = ("duckdb", "postgresql")
-SECTIONS = ("kinds", "mixed", "latency")
+SECTIONS = ("kinds", "mixed", "latency", "server")
 
 _CHECKED = 16
 """The answers of a batch that DuckDB computes too."""
@@ -66,15 +67,42 @@ def duckdb_rate(link: Any, streams: list[Iterator[Call]], seconds: float) -> flo
         return sum(pool.map(client, streams)) / (time.perf_counter() - began)
 
 
-def verify(store: Any, link: Any, data: Dataset, kind: str, clients: int) -> tuple[Call, Any]:
-    """Compare answers from a whole batch, and a lone one, with DuckDB's; return the lone one."""
+def verify(store: Any, link: Any, data: Dataset, kind: str, clients: int) -> list[tuple[Call, Any]]:
+    """Compare answers from a whole batch, and a lone one, with DuckDB's; return all, the lone one last."""
     calls = list(islice(data.calls(kind, 9), clients))
     handles = [store.sql_nowait(*call) for call in calls]
     answers = [(call, handle.result().rows()) for call, handle in zip(calls, handles, strict=True)]
     lone = calls[-1], store.sql(*calls[-1]).rows()
     for call, rows in (*answers[:: -(-clients // _CHECKED)], lone):
         check(kind, call, rows, link.execute(*call).fetchall(), "DuckDB")
-    return lone
+    return [*answers, lone]
+
+
+def measure_server(
+    store: Any, link: Any, data: Dataset, clients: dict[str, int], seconds: float, answers: dict[str, Any]
+) -> dict[str, Any]:
+    """Return the embedded and the served rate of each kind, and add an answer of each to `answers`."""
+    from crescando_postgres.server import ServerThread
+
+    from benchmarks.shared.server import served_rate, verify_served
+
+    found = {}
+    with ServerThread(store) as server:
+        for kind, n_clients in clients.items():
+            progress(f"{data.name}: {kind}, server")
+            batch = verify(store, link, data, kind, n_clients)
+            verify_served(server.conninfo, kind, batch)
+            answers[kind] = batch[-1]
+            embedded = store_rate(store, data.calls(kind), n_clients, seconds)
+            served = served_rate(server.conninfo, data, kind, n_clients, embedded * seconds)
+            found[kind] = {"embedded": embedded, "server": served, "ratio_embedded": served / embedded}
+    return found
+
+
+def means(kinds: dict[str, dict[str, Any]]) -> dict[str, float]:
+    """Return the geometric mean of each figure over the kinds."""
+    keys = [key for key, x in next(iter(kinds.values())).items() if not isinstance(x, str)]
+    return {key: geometric_mean(rates[key] for rates in kinds.values()) for key in keys}
 
 
 def measure(
@@ -82,15 +110,15 @@ def measure(
 ) -> dict[str, Any]:
     """Load a dataset into both systems and run the selected sections."""
     found: dict[str, Any] = {"rows": len(data.large), "kinds": {}, "answers": {}}
+    clients_of = {kind: min(clients, 64) if kind in JOINS else clients for kind in kinds}
     with crescando.open() as store, duckdb.connect(config={"threads": 2}) as link:
         data.load(store)
         link.from_arrow(data.large).create(data.name)
         link.from_arrow(data.small).create("small")
         link.execute("CHECKPOINT")
-        for kind in kinds if "kinds" in sections else ():
+        for kind, n_clients in clients_of.items() if "kinds" in sections else ():
             progress(f"{data.name}: {kind}")
-            n_clients = min(clients, 64) if kind in JOINS else clients
-            found["answers"][kind] = verify(store, link, data, kind, n_clients)
+            found["answers"][kind] = verify(store, link, data, kind, n_clients)[-1]
             one, two = (duckdb_rate(link, [data.calls(kind, i) for i in range(n)], seconds) for n in (1, 2))
             alone, many = (store_rate(store, data.calls(kind), n, seconds) for n in (1, n_clients))
             best = max(one, two)
@@ -102,6 +130,9 @@ def measure(
                 "ratio_one": alone / one,
                 "ratio_many": many / best,
             }
+        # Before the sections that update rows, since PostgreSQL must reproduce the answers.
+        if "server" in sections:
+            found["server"] = measure_server(store, link, data, clients_of, seconds, found["answers"])
         if "mixed" in sections:
             found["mixed"] = {
                 kind: store_rate(store, data.calls(kind), clients, 3 * seconds)
@@ -120,9 +151,21 @@ def measure(
                     "p99_ms": float(np.percentile(took, 99)) * 1e3,
                     "samples": len(took),
                 }
-    if rates := found["kinds"].values():
-        found["geometric mean"] = {key: geometric_mean(x[key] for x in rates) for key in next(iter(rates))}
     return found
+
+
+def add_postgres(data: Dataset, found: dict[str, Any], seconds: float) -> None:
+    """Add PostgreSQL's rates to the measurements of a dataset."""
+    from benchmarks.shared.postgres import best_pgbench_rate, loaded, psycopg_rate
+
+    progress(f"{data.name}: PostgreSQL")
+    with loaded(data, found["answers"]) as peer:
+        for kind, rates in found["kinds"].items():
+            theirs = psycopg_rate(peer, data, kind, seconds)
+            rates.update(postgresql=theirs, ratio_postgresql=rates["many"] / theirs)
+        for kind, rates in found.get("server", {}).items():
+            theirs, best = best_pgbench_rate(peer, data, kind, seconds)
+            rates.update(postgresql=theirs, postgresql_best=best, ratio_postgresql=rates["server"] / theirs)
 
 
 def plot(results: dict[str, Any], path: Path) -> None:
@@ -157,35 +200,44 @@ def main() -> None:
     parser.add_argument("--peers", nargs="+", choices=PEERS, default=PEERS, help="DuckDB always runs")
     args = parser.parse_args()
     copies, seconds = (1, args.seconds / 5) if args.quick else (args.copies, args.seconds)
+    sections = list(args.sections)
+    if "server" in sections and (reason := pgbench_unavailable()):
+        progress(f"skipping the server: {reason}")
+        sections.remove("server")
     wait_for_kernels()
-    setting, out = machine(), out_path(args.out, "shared.json")
-    results = {
-        name: measure(dataset(name, copies), args.kinds, args.sections, seconds, args.clients)
-        for name in args.tables
-    }
-    answers = {name: found.pop("answers") for name, found in results.items()}
-    if "postgresql" in args.peers and "kinds" in args.sections:
-        from benchmarks.shared.postgres import postgres_rates
+    extra: dict[str, Any] = {"setting": machine()}
+    out, results = out_path(args.out, "shared.json"), {}
+    for name in args.tables:
+        data = dataset(name, copies)
+        found = results[name] = measure(data, args.kinds, sections, seconds, args.clients)
+        if "postgresql" in args.peers and found["answers"]:
+            add_postgres(data, found, seconds)
+        del found["answers"]
+        if "kinds" in sections:
+            found["geometric mean"] = means(found["kinds"])
+        if "server" in sections:
+            found["server"]["geometric mean"] = means(found["server"])
+    if "server" in sections:
+        from benchmarks.shared.server import IDLE_CONNECTIONS, idle_megabytes, report
 
+        progress("idle connections")
+        extra["idle_connections_mb"] = idle_megabytes(IDLE_CONNECTIONS)
+    out.write_text(json.dumps({**results, **extra}, indent=2) + "\n", encoding="utf-8")
+    if "kinds" in sections:
+        print(
+            "| Table | Kind | DuckDB | Best | One | Many | Ratio, one | Ratio, many | PostgreSQL | Ratio |\n"
+            + "|---" * 10
+            + "|"
+        )
         for name, found in results.items():
-            progress(f"{name}: PostgreSQL")
-            theirs = postgres_rates(dataset(name, copies), answers[name], seconds)
-            theirs["geometric mean"] = geometric_mean(theirs.values())
-            for kind, rates in {**found["kinds"], "geometric mean": found["geometric mean"]}.items():
-                rates.update(postgresql=theirs[kind], ratio_postgresql=rates["many"] / theirs[kind])
-    out.write_text(json.dumps({**results, "setting": setting}, indent=2) + "\n", encoding="utf-8")
-    print(
-        "| Table | Kind | DuckDB | Best | One | Many | Ratio, one | Ratio, many | PostgreSQL | Ratio |\n"
-        + "|---" * 10
-        + "|"
-    )
-    for name, found in results.items():
-        for kind, rates in [*found["kinds"].items(), ("geometric mean", found.get("geometric mean", {}))]:
-            print("|", " | ".join([name, kind, *(f"{x:,.2f}" for x in rates.values())]), "|")
-    for name, found in results.items():
-        print(f"\n{name}:", {key: x for key, x in found.items() if key not in ("kinds", "geometric mean")})
-    if "kinds" in args.sections:
+            for kind, rates in [*found["kinds"].items(), ("geometric mean", found["geometric mean"])]:
+                print("|", " | ".join([name, kind, *(f"{x:,.2f}" for x in rates.values())]), "|")
         plot(results, out.with_suffix(".png"))
+    for name, found in results.items():
+        tabulated = ("kinds", "geometric mean", "server")
+        print(f"\n{name}:", {key: x for key, x in found.items() if key not in tabulated})
+    if "server" in sections:
+        print("\n" + report(results, extra["idle_connections_mb"]))
 
 
 if __name__ == "__main__":

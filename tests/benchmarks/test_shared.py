@@ -1,15 +1,46 @@
 import pytest
 
 import crescando
-from benchmarks.shared.__main__ import SECTIONS, measure
+from benchmarks.peers.databases.postgres_server import unavailable
+from benchmarks.shared.__main__ import add_postgres, measure
+from benchmarks.shared.pgbench import inline, pgbench_unavailable, script
 from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, dataset
+from tests.scale import full_only
 
 
 @pytest.mark.parametrize("name", COLUMNS)
 def test_every_kind_is_compared_with_duckdb(name, monkeypatch):
     data = dataset(name, 1, 300)
-    assert len(measure(data, SINGLE + JOINS, SECTIONS, 0.001, 2)["kinds"]) == 12
+    assert len(measure(data, SINGLE + JOINS, ["kinds", "mixed", "latency"], 0.001, 2)["kinds"]) == 12
 
     monkeypatch.setattr(crescando.Answer, "rows", lambda _: [(-1,)])
     with pytest.raises(AssertionError, match="different answers"):
         measure(data, ["or"], ["kinds"], 0.001, 2)
+
+
+def test_a_script_chooses_among_statements_with_literals():
+    statements = [inline(("SELECT ?, ?", ("it's?", -1))), inline(("SELECT '?'", ()))]
+
+    assert script(statements).splitlines() == [
+        r"\set n random(0, 1)",
+        r"\if :n = 0",
+        "SELECT 'it''s?', -1;",
+        r"\elif :n = 1",
+        "SELECT '?';",
+        r"\endif",
+    ]
+
+
+@full_only
+@pytest.mark.skipif(bool(pgbench_unavailable() or unavailable()), reason="PostgreSQL is not installed")
+def test_pgbench_drives_every_kind_on_both_servers(monkeypatch):
+    from benchmarks.shared import server
+
+    data = dataset("tickets", 1, 300)
+    found = measure(data, SINGLE + JOINS, ["server"], 0.001, 2)
+    add_postgres(data, found, 0.001)
+    assert [kind for kind, x in found["server"].items() if x["ratio_postgresql"] > 0] == [*SINGLE, *JOINS]
+
+    monkeypatch.setattr(server, "inline", lambda _: "SELECT -1")
+    with pytest.raises(AssertionError, match="its server give different answers"):
+        measure(data, ["or"], ["server"], 0.001, 2)

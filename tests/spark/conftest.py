@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
 HERE = Path(__file__).parent
 
+JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
+"""From Debian's package ``libpostgresql-jdbc-java``."""
+
 PATIENCE_S = 120.0
 """For machines that are slow and busy."""
 
@@ -94,6 +97,8 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         # Plans are small; compiling them costs more than it saves.
         "spark.sql.codegen.wholeStage": "false",
     }
+    if JDBC_DRIVER.exists():
+        settings["spark.driver.extraClassPath"] = str(JDBC_DRIVER)
     plugins = distribution(folder / "plugins", "stripes")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(VARIABLE, "numpy")
