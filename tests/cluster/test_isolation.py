@@ -217,7 +217,8 @@ def test_read_committed_sees_new_commits_and_validates_only_its_writes(store):
 @pytest.mark.parametrize(
     "write",
     [
-        "UPDATE t SET n = n + 1 WHERE id = 1",
+        "UPDATE t SET n = n + 1 WHERE id = 1 RETURNING n",
+        "UPDATE t SET n = n + 1 WHERE id <= 1",
         "INSERT INTO log SELECT sum(n) FROM t",
         "UPDATE t SET n = (SELECT n FROM t WHERE id = 1) WHERE id = 2",
         "SELECT n FROM t WHERE id = 1 FOR UPDATE",

@@ -62,9 +62,11 @@ class ResultBuilder:
             subset = written if len(indices) == len(written) else written.keep(indices)
             self._parts[sender][2].append(subset)
 
-    def add(self, sender: ProcessId, result: Rows | Written) -> None:
+    def add(self, sender: ProcessId, result: Rows | Partials | Written) -> None:
         """Report the result of an operation that was executed outside a cycle."""
-        self._parts[sender][0 if isinstance(result, Rows) else 2].append(result)
+        self._parts[sender][
+            0 if isinstance(result, Rows) else 2 if isinstance(result, Written) else 1
+        ].append(result)
 
     def add_load_step(self, sender: ProcessId, outcome: Written | Failed) -> None:
         """Report the outcome of a load step."""

@@ -130,17 +130,20 @@ class Validation:
         """
         ready: list[Entry] = []
         found: dict[PendingCommit, Digests] = {}
-        written_since = _WrittenRanges()
+        written_since, scanned_at, n_ahead = _WrittenRanges(), -AHEAD_MAX, AHEAD_MAX
         for index, entry in enumerate(entries):
             if not isinstance(entry, PendingCommit):
                 ready.append(entry)
                 continue
             if entry.refusal is None and not entry.has_voted:
-                if entry not in found or written_since.overlap(entry.read):
+                if (is_outdated := written_since.overlap(entry.read)) or entry not in found:
                     if not all(map(_is_read, ready)):
                         yield ready
                         ready = []
-                    upcoming = _upcoming(entries[index : index + AHEAD_MAX])
+                    # On a hot row each commit outdates the checks of all later ones. Looking ahead only as
+                    # far as the last scan has served keeps the wasted work linear.
+                    n_ahead = min(index - scanned_at if is_outdated else 4 * n_ahead, AHEAD_MAX)
+                    upcoming, scanned_at = _upcoming(entries[index : index + n_ahead]), index
                     found = _evaluate([x for x in upcoming if x.refusal is None and not x.is_waiting], engine)
                     written_since = _WrittenRanges()
                 digests = found[entry]

@@ -1,9 +1,10 @@
 """Execute a few primary-key operations one at a time, without the fixed cost of a cycle.
 
-`ScanEngine` tries this first. Every operation must read, update or delete by a full primary key, or insert or
-upsert one row; otherwise the whole batch goes to a cycle. Only operations that succeed are executed here. At
-the first one that is invalid or has a row error, the rest of the batch is left to the cycle, which alone
-reports failures.
+`ScanEngine` tries this first. Every operation must read, update or delete by a full primary key, or be an
+insert or upsert; otherwise the whole batch goes to a cycle. Only operations that succeed are executed here.
+At the first one that is invalid, has a row error or inserts more than a plain row, the rest of the batch is
+left to the cycle, which alone reports failures. An invalid write refuses its whole write batch, so the writes
+of those are validated before any is executed.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.base import Rows
+from crescando.engine.base import Partials, Rows
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import conjunction, evaluate, matches
@@ -31,7 +33,8 @@ from crescando.engine.statement.shape import Column, ColumnRef, Kind, Operation,
 from crescando.engine.storage.locator import hash_key
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, ScanTable
-from crescando.engine.validate import StaleShape, fits, parameters_in
+from crescando.engine.validate import StaleShape, fits, parameters_in, validate_parameters
+from crescando.engine.write_batches import STEP_ROWS
 from crescando.engine.write_results import Written
 from crescando.errors import StatementError
 from crescando.schema import DataType, TableSchema
@@ -43,7 +46,7 @@ OPERATIONS_MAX = 8
 _STATEMENTS_MAX = 4_096
 
 _Location = tuple[Segment, int]
-_Outcome = tuple[Rows | Written, bool] | None
+_Outcome = tuple[Rows | Partials | Written, bool] | None
 """The result and whether a stored row changed; or None, having changed no row, if a cycle is needed."""
 
 
@@ -58,7 +61,7 @@ class KeyExecutor:
         self,
         operations: Sequence[DataEntry],
         tables: Mapping[int, ScanTable],
-        report: Callable[[ProcessId, Rows | Written], None],
+        report: Callable[[ProcessId, Rows | Partials | Written], None],
         captured: Container[int] = (),
     ) -> tuple[Sequence[DataEntry], int, int]:
         """Execute a prefix of a batch; return the rest, the prefix's length and the stored rows changed.
@@ -67,12 +70,14 @@ class KeyExecutor:
         """
         work = []
         for each in operations if len(operations) <= OPERATIONS_MAX else ():
-            if not isinstance(each, Operation) or each.step >= 0:
+            if not isinstance(each, Operation):
                 return operations, 0, 0
             if each.shape.table in captured and each.shape.kind is not Kind.READ:
                 return operations, 0, 0
             table = tables.get(each.shape.table)
             if table is None or not table.ranges or (statement := self._prepared(each.shape, table)) is None:
+                return operations, 0, 0
+            if each.step >= 0 and not _is_valid(each, table):
                 return operations, 0, 0
             work.append((statement, table, each))
         n_done = n_dirty = 0
@@ -99,10 +104,10 @@ class KeyExecutor:
         schema = table.schema
         if (
             shape.returning
-            or shape.is_grouped
+            or (shape.is_grouped and not _is_integer_sum(shape))
             or shape.limit is not None
             or not all(isinstance(each.term, ColumnRef) for each in shape.projections)
-            or carries_positions(schema)
+            or (carries_positions(schema) and not shape.columns)
             or any(schema.column(name).type.is_float for name in schema.key_columns)
         ):
             return None
@@ -121,6 +126,20 @@ class KeyExecutor:
         return _KeyStatement(table, plan, *split, self._evaluator)
 
 
+def _is_valid(operation: Operation, table: ScanTable) -> bool:
+    try:
+        validate_parameters(operation.shape, table.schema, operation.parameters)
+    except (StaleShape, StatementError):
+        return False
+    return True
+
+
+def _is_integer_sum(shape: Shape) -> bool:
+    """Return whether a read has the form of a commit's check."""
+    kinds = [(each.function, each.term and each.term.type) for each in shape.aggregates]
+    return kinds == [("sum", DataType.INT64)] and not shape.group_by
+
+
 class _KeyStatement:
     """A read, update or delete whose predicate fixes the primary key."""
 
@@ -136,7 +155,8 @@ class _KeyStatement:
         self._key = list(zip(table.key_ids, key, strict=True))
         self._partition = key[schema.primary_key.index(schema.partition_key)].index
         self._n_parameters = 1 + max(each.index for each in plan.parameters)
-        self._others = parameters_in((*rest, *(each.term for each in shape.assignments)))
+        self._summed = [each.term for each in shape.aggregates if each.term is not None]
+        self._others = parameters_in((*rest, *self._summed, *(each.term for each in shape.assignments)))
         self._rest, self._evaluator = rest, evaluator
         self._names = tuple(each.name for each in shape.projections)
         self._outputs = [each.term.column for each in shape.projections if isinstance(each.term, ColumnRef)]
@@ -161,6 +181,8 @@ class _KeyStatement:
             if is_match is None:
                 return None
             location = location if is_match else None
+        if self._summed:
+            return self._sum(table, operation, constants, location)
         if kind is Kind.READ:
             return self._read(table, operation, location)
         if location is not None and kind is Kind.DELETE:
@@ -200,6 +222,22 @@ class _KeyStatement:
         segment.put(row, values)
         return True
 
+    def _sum(
+        self, table: ScanTable, operation: Operation, constants: Constants, location: _Location | None
+    ) -> _Outcome:
+        accumulator = Accumulator("sum", DataType.INT64)
+        if location is not None:
+            segment, row = location
+            block = Block(segment, row, row + 1, table.types, table.dictionaries)
+            with np.errstate(all="ignore"):
+                value = evaluate(self._summed[0], Frame(block, constants, None, 0, self._evaluator))
+            if value.error is not None and value.error[0]:
+                return None
+            accumulator.add(np.zeros(1, np.int64), 1, value)
+        head = np.array((operation.number, operation.position, 0, 0, 1), np.int64)
+        states = (accumulator.states(),)
+        return Partials(head[:1], head[1:2], head[2:3], (operation.scope,), head[3:], (), states), False
+
     def _read(self, table: ScanTable, operation: Operation, location: _Location | None) -> _Outcome:
         if sum([table.dictionaries[column].longest for column in self._strings]) > paging.PAGE_BYTES:
             return None
@@ -216,7 +254,7 @@ class _RowInsert:
     def __init__(self, table: ScanTable, shape: Shape) -> None:
         schema = table.schema
         self._types = tuple(table.types[column] for column in shape.columns)
-        self._partition = schema.column(schema.partition_key).id
+        self._partition = None if carries_positions(schema) else schema.column(schema.partition_key).id
         self._required = [each.id for each in schema.columns if not each.nullable]
         self._bounded = [
             (column, kind)
@@ -226,7 +264,7 @@ class _RowInsert:
 
     def execute(self, table: ScanTable, operation: Operation) -> _Outcome:
         row: Any = operation.parameters
-        if type(row) is not Row or row.types != self._types:
+        if self._partition is None or type(row) is not Row or row.types != self._types:
             return None
         values: dict[int, Any] = dict(zip(operation.shape.columns, row.values, strict=True))
         if None in map(values.get, self._required) or any(each.is_sealed for each in table.staged.values()):
@@ -243,7 +281,10 @@ class _RowInsert:
         if table.schema.primary_key:
             location = _find(table, range_index, [values[column] for column in table.key_ids])
         else:
-            values |= {HIDDEN_POSITION: operation.position, HIDDEN_ORDINAL: 0}
+            values |= {
+                HIDDEN_POSITION: operation.position,
+                HIDDEN_ORDINAL: max(operation.step, 0) * STEP_ROWS,
+            }
         if location is None:
             table.writable_segment(range_index, 1).append(dict.fromkeys(table.types) | values, position)
         elif operation.shape.kind is Kind.UPSERT:
@@ -286,7 +327,7 @@ def _output(table: ScanTable, column: int, location: _Location | None) -> Column
 def _written(table: ScanTable, operation: Operation, range_index: int) -> Written:
     """Report one affected row in a key range, or none if `range_index` is -1."""
     cells = np.zeros(3 + len(table.ranges), np.int64)
-    cells[0], cells[1] = operation.number, operation.position
+    cells[0], cells[1], cells[2] = operation.number, operation.position, max(operation.step, 0)
     if range_index >= 0:
         cells[3 + range_index] = 1
     return Written(cells[:1], cells[1:2], cells[2:3], table.ranges, cells[3:])

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.engine.scan.fast_paths import by_key
 from crescando.engine.scan.match import keys
-from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Row, Shape
+from crescando.engine.statement.shape import Aggregate, ColumnRef, Kind, Projection, Row, Shape
 from crescando.engine.storage import locator
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Block
@@ -56,6 +56,9 @@ class KeyWorld(World):
         if self.random.random() < 0.3:
             return super()._read()
         self._begin()
+        if self.random.random() < 0.4:
+            summed = (Aggregate("sum", self.term(INT64, 1), "digest"),)
+            return self._finish(Shape(Kind.READ, 7, 1, self._narrow(), aggregates=summed))
         outputs = tuple(Projection(each.name, ColumnRef(each.id, each.type)) for each in self.columns)
         return self._finish(Shape(Kind.READ, 7, 1, self._narrow(), outputs))
 
@@ -77,22 +80,23 @@ def small_locators(monkeypatch, chunk):
 
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators, monkeypatch):
-    done, execute = Counter(), by_key.KeyExecutor.execute
+    done, wanted, execute = Counter(), {*Kind, "sum", "step"}, by_key.KeyExecutor.execute
 
     def counting(self, operations, *arguments):
         outcome = execute(self, operations, *arguments)
-        done.update(each.shape.kind for each in operations[: outcome[1]])
+        for each in operations[: outcome[1]]:
+            done.update([each.shape.kind, *["sum"] * len(each.shape.aggregates), *["step"] * (each.step > 0)])
         return outcome
 
     monkeypatch.setattr(by_key.KeyExecutor, "execute", counting)
     monkeypatch.setattr(differential, "World", KeyWorld)
     for seed in range(8 * chunk, 8 * chunk + 32):
-        if seed >= 8 * chunk + 8 and set(done) == set(Kind):
+        if seed >= 8 * chunk + 8 and set(done) == wanted:
             break
         game = differential.Play(830_000 + seed, plain=False, others=(1, 2))
         for size in (1, 30, 2, 1, 3, 20, 2):
             game.next_batch(differential.Shares(), size)
-    assert set(done) == set(Kind)
+    assert set(done) == wanted
 
 
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
