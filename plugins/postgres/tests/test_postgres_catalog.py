@@ -17,7 +17,7 @@ from psycopg.types import TypeInfo
 import crescando
 from benchmarks.peers.databases import postgres_server
 from crescando.constraints import quoted
-from crescando_postgres.catalog import Catalog, Context, engine
+from crescando_postgres.catalog import Catalog, Context, engine, spelling
 from crescando_postgres.catalog.builtin import parse_array
 from crescando_postgres.catalog.context import Scope
 from crescando_postgres.catalog.snapshot import Snapshot
@@ -26,14 +26,15 @@ from tests.scale import full_only
 
 SCHEMA = (
     """CREATE TABLE author (id serial PRIMARY KEY, name varchar(40) NOT NULL UNIQUE, bio text DEFAULT 'none',
-    born date, price numeric(9,2), score integer DEFAULT 0 CHECK (score >= 0), code char(3), extra jsonb,
-    seen timestamp DEFAULT CURRENT_TIMESTAMP, "At" timestamptz, ok boolean DEFAULT true)""",
+    born date DEFAULT current_date, price numeric(9,2), score integer DEFAULT 0 CHECK (score >= 0), code char(3), extra jsonb,
+    seen timestamp DEFAULT now(), "At" timestamptz, ok boolean DEFAULT true)""",
     """CREATE TABLE book (id bigint GENERATED ALWAYS AS IDENTITY, part smallint, title text NOT NULL,
-    author integer REFERENCES author ON DELETE CASCADE, w real, d double precision, b bytea,
+    author integer REFERENCES author ON DELETE CASCADE, w real DEFAULT 1.5, d double precision, b bytea DEFAULT '\\x01',
     PRIMARY KEY (id, part))""",
     "CREATE INDEX book_title ON book (title, w DESC)",
     "CREATE UNIQUE INDEX book_author ON book (author, title)",
-    "CREATE VIEW titles AS SELECT id, title FROM book",
+    "CREATE INDEX author_lower ON author (lower(bio)) WHERE score > 0",
+    "CREATE VIEW titles AS SELECT id, title FROM book LIMIT 9",
 )
 ODD_NAMES = ("it's", 'say "x"', "a; DROP TABLE b; --", "back\\slash", "Größe 表😀", "{0} $1 %s", "select")
 CONTEXT = Context("crescando", {"server_version": "16.0", "TimeZone": "UTC"}, pid=7)
@@ -253,6 +254,14 @@ def test_names_stay_data_and_oids_survive_ddl():
         db.runner.close()
 
 
+def test_definitions_use_postgresqls_type_names():
+    stored = """CAST("a b" AS timestamp_ntz) < CAST("c" AS timestamp) AND 'AS int32) "c"' <> x'0a' IS TRUE"""
+    assert spelling.expression(stored) == (
+        'CAST("a b" AS timestamp without time zone) < CAST(c AS timestamp with time zone) '
+        """AND 'AS int32) "c"' <> '\\x0a'::bytea IS true"""
+    )
+
+
 def test_array_literals():
     assert parse_array(r'{a, b c ,"d,\"", NULL,"NULL",""}') == ["a", "b c", 'd,"', None, "NULL", ""]
     assert parse_array("{}") == []
@@ -290,6 +299,16 @@ def test_drivers_look_up_types(loaded):
 
 
 @full_only
+@needs_psql
+def test_a_reflected_schema_can_be_created_again(loaded, fresh_server):
+    metadata = sa.MetaData()
+    metadata.reflect(alchemy(loaded.conninfo))
+    metadata.create_all(alchemy(fresh_server.conninfo))
+    commands = r"\d author", r"\d book"
+    assert psql(fresh_server.conninfo, *commands) == psql(loaded.conninfo, *commands)
+
+
+@full_only
 def test_alembic_finds_no_difference(fresh_server):
     metadata = sa.MetaData()
     sa.Table(
@@ -299,6 +318,7 @@ def test_alembic_finds_no_difference(fresh_server):
         sa.Column("name", sa.String(20), nullable=False, unique=True, server_default="new"),
         sa.Column("opened", sa.DateTime(timezone=True), server_default=sa.func.now(), index=True),
         sa.Column("key", sa.Uuid),
+        sa.Column("changed", sa.DateTime, server_default=sa.func.now()),
     )
     sale = sa.Table(
         "sale",
@@ -308,6 +328,7 @@ def test_alembic_finds_no_difference(fresh_server):
         sa.Column("amount", sa.Numeric(9, 2), sa.CheckConstraint("amount > 0"), server_default="1"),
         sa.Column("is_paid", sa.Boolean, server_default=sa.false()),
     )
+    sa.Index("shop_name", sa.func.lower(metadata.tables["Shop"].c.name))
     sa.Index("sale_recent", sale.c.shop, sale.c.id.desc())
     with alchemy(fresh_server.conninfo).connect() as connection:
         metadata.create_all(connection)

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from crescando.constraints import Check, ForeignKey, Identity, Unique, quoted
 from crescando.schema import ColumnDef, TableSchema
-from crescando_postgres.catalog import builtin
+from crescando_postgres.catalog import builtin, spelling
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, Type, name_list, quote_ident
 from crescando_postgres.catalog.relations import RELATIONS, Row
 from crescando_postgres.types import field_of
@@ -22,14 +22,8 @@ _PUBLIC = NAMESPACES["public"]
 _LENGTH_CHECK = "pg_length$"
 """The prefix of the CHECK constraints that enforce ``varchar(n)``."""
 
-_QUOTED = re.compile(r"""'(?:[^']|'')*+'|"((?:[^"]|"")*+)\"""")
 _ORDERED = re.compile(r"(?is)(.*?)(?: (ASC|DESC))?(?: NULLS (FIRST|LAST))?")
 _ACTIONS = {"no action": "a", "restrict": "r", "cascade": "c", "set null": "n"}
-
-
-def _readable(expression: str) -> str:
-    """Remove the quotes that names do not need."""
-    return _QUOTED.sub(lambda x: quote_ident(x[1].replace('""', '"')) if x[1] else x[0], expression)
 
 
 def _storage(kind: Type) -> str:
@@ -197,7 +191,7 @@ class Snapshot:
     def _add_summary(self, table: TableSchema) -> None:
         row = self.relations[_FIRST_OID + table.id]
         if table.view:
-            sql = f" {_readable(table.view)};"
+            sql = f" {spelling.expression(table.view)};"
             self.definitions[row["oid"]] = sql, sql
             self._add("pg_views", schemaname="public", viewname=table.name, viewowner=OWNER, definition=sql)
         else:
@@ -209,9 +203,7 @@ class Snapshot:
         for number, column in enumerate(table.columns, 1):
             field = field_of(column)
             row = self._add_attribute(oid, number, column.name, field.oid, field.typmod)
-            default = column.default
-            if default.startswith("'") and _QUOTED.fullmatch(default):
-                default += f"::{builtin.format_type(field.oid, -1)}"
+            default = spelling.default(column.default, column.type.value, field.oid)
             if column.identity:
                 is_serial = "serial" in column.declared.lower()
                 sequence = self._add_sequence(table, column, column.identity, number, is_serial)
@@ -257,7 +249,7 @@ class Snapshot:
                 sql = f"{'PRIMARY KEY' if letter == 'p' else 'UNIQUE'} {name_list(key.columns)}"
                 self._add_constraint(table, key, letter, sql, sql)["conindid"] = row["indexrelid"]
         for index in table.indexes:
-            self._add_index(table, index.name, index.elements, _readable(index.where))
+            self._add_index(table, index.name, index.elements, spelling.expression(index.where))
 
     def _add_index(
         self, table: TableSchema, name: str, elements: Sequence[str], where: str = "", is_unique: bool = False
@@ -268,9 +260,9 @@ class Snapshot:
         numbers = {quote_ident(each): n for n, each in enumerate(table.column_names, 1)}
         keys, ordered, options, collations = [], [], [], []
         for position, element in enumerate(elements, 1):
-            found = _ORDERED.fullmatch(_readable(element))
+            found = _ORDERED.fullmatch(spelling.expression(element))
             assert found
-            key, is_descending = found[1], (found[2] or "").upper() == "DESC"
+            key, is_descending = spelling.index_key(found[1]), (found[2] or "").upper() == "DESC"
             nulls_first = found[3].upper() == "FIRST" if found[3] else is_descending
             nulls = "" if nulls_first == is_descending else " NULLS FIRST" if nulls_first else " NULLS LAST"
             keys.append(key)
@@ -332,7 +324,7 @@ class Snapshot:
         )
 
     def _add_check(self, table: TableSchema, check: Check) -> None:
-        sql = _readable(check.expression)
+        sql = spelling.expression(check.expression)
         self._add_constraint(table, check, "c", f"CHECK (({sql}))", f"CHECK ({sql})")["conbin"] = f"({sql})"
 
     def _add_foreign_key(self, table: TableSchema, key: ForeignKey) -> None:

@@ -1,0 +1,57 @@
+"""Respells the SQL that a store records for views, constraints, indexes and defaults for PostgreSQL clients."""
+
+from __future__ import annotations
+
+import re
+
+from crescando_postgres.catalog.builtin import format_type, quote_ident
+
+_TYPES = {
+    "int16": "smallint",
+    "int32": "integer",
+    "int64": "bigint",
+    "float32": "real",
+    "float64": "double precision",
+    "string": "text",
+    "bytes": "bytea",
+    "timestamp": "timestamp with time zone",
+    "timestamp_ntz": "timestamp without time zone",
+}
+_WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
+
+_STRING = r"'(?:[^']|'')*+'"
+_PART = re.compile(
+    rf"""(?i)\bx'(?P<bytes>[0-9a-f]*)' | {_STRING} | "(?P<name>(?:[^"]|"")*+)"
+    | \bAS\ (?P<type>{"|".join(_TYPES)})(?=\)) | \b(?P<word>{"|".join(_WORDS)})\b""",
+    re.VERBOSE,
+)
+_CAST_OF_ATOM = re.compile(rf"CAST\(({_STRING}|[-\w.]+(?:\(\))?) AS (\w+)\)")
+_ENCLOSED_CALL = re.compile(r"\((\w+\([^()]*\))\)")
+
+
+def _respelled(found: re.Match[str]) -> str:
+    if found["name"]:
+        return quote_ident(found["name"].replace('""', '"'))
+    if found["type"]:
+        return f"AS {_TYPES[found['type'].lower()]}"
+    if found["bytes"] is not None:
+        return f"'\\x{found['bytes']}'::bytea"
+    return _WORDS[found["word"].lower()] if found["word"] else found[0]
+
+
+def expression(sql: str) -> str:
+    """Return SQL with PostgreSQL's type names and literals, and without needless quotes."""
+    return _PART.sub(_respelled, sql)
+
+
+def index_key(sql: str) -> str:
+    """Return a key of an index, where a function call needs no parentheses."""
+    found = _ENCLOSED_CALL.fullmatch(sql)
+    return found[1] if found else sql
+
+
+def default(sql: str, stored_type: str, oid: int) -> str:
+    """Return a column's default. PostgreSQL hides the cast to the column's type, except for a string."""
+    if (found := _CAST_OF_ATOM.fullmatch(sql)) and found[2] == stored_type:
+        sql = found[1]
+    return f"{sql}::{format_type(oid, -1)}" if re.fullmatch(_STRING, sql) else expression(sql)
