@@ -12,25 +12,25 @@ import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from psycopg.types import TypeInfo
-
-import crescando
-from benchmarks.peers.databases import postgres_server
-from crescando.constraints import quoted
 from crescando_postgres.catalog import Catalog, Context, engine, spelling
 from crescando_postgres.catalog.builtin import parse_array
 from crescando_postgres.catalog.context import Scope
 from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.errors import PgError
+from psycopg.types import TypeInfo
+
+import crescando
+from benchmarks.peers.databases import postgres_server
+from crescando.constraints import quoted
 from tests.scale import full_only
 
 SCHEMA = (
     """CREATE TABLE author (id serial PRIMARY KEY, name varchar(40) NOT NULL UNIQUE, bio text DEFAULT 'none',
-    born date DEFAULT current_date, price numeric(9,2), score integer DEFAULT 0 CHECK (score >= 0), code char(3), extra jsonb,
-    seen timestamp DEFAULT now(), "At" timestamptz, ok boolean DEFAULT true)""",
+    born date DEFAULT current_date, price numeric(9,2), score integer DEFAULT 0 CHECK (score >= 0),
+    code char(3), extra jsonb, seen timestamp DEFAULT now(), "At" timestamptz, ok boolean DEFAULT true)""",
     """CREATE TABLE book (id bigint GENERATED ALWAYS AS IDENTITY, part smallint, title text NOT NULL,
-    author integer REFERENCES author ON DELETE CASCADE, w real DEFAULT 1.5, d double precision, b bytea DEFAULT '\\x01',
-    PRIMARY KEY (id, part))""",
+    author integer REFERENCES author ON DELETE CASCADE, w real DEFAULT 1.5, d double precision,
+    b bytea DEFAULT '\\x01', PRIMARY KEY (id, part))""",
     "CREATE INDEX book_title ON book (title, w DESC)",
     "CREATE UNIQUE INDEX book_author ON book (author, title)",
     "CREATE INDEX author_lower ON author (lower(bio)) WHERE score > 0",
@@ -106,7 +106,8 @@ VALUES = {
     "WHERE indexrelid = 'book_title'::regclass": (3, None, 1, "0 3"),
     "SELECT conkey[1], conkey[0], conkey::text, 2 = ANY (conkey), conkey = '{1,2}' FROM pg_constraint "
     "WHERE conname = 'book_pkey'": (1, None, "{1,2}", True, True),
-    r"SELECT 'a_b' LIKE 'a\_b', 'axb' LIKE 'a\_' || 'b', 'abc' OPERATOR(pg_catalog.~) 'b' COLLATE pg_catalog.default": (
+    r"SELECT 'a_b' LIKE 'a\_b', 'axb' LIKE 'a\_' || 'b', "
+    "'abc' OPERATOR(pg_catalog.~) 'b' COLLATE pg_catalog.default": (
         True,
         False,
         True,
@@ -122,14 +123,12 @@ VALUES = {
         '"user"',
         "\"A\"='it''s'",
     ),
-    "SELECT array_agg(conname::text ORDER BY conname) FROM pg_constraint WHERE conrelid = 'author'::regclass": (
-        ["author_name_key", "author_pkey", "author_score_check"],
-    ),
+    "SELECT array_agg(conname::text ORDER BY conname) FROM pg_constraint "
+    "WHERE conrelid = 'author'::regclass": (["author_name_key", "author_pkey", "author_score_check"],),
     "SELECT data_type, character_maximum_length FROM information_schema.columns "
     "WHERE table_name = 'author' AND column_name = 'name'": ("character varying", 40),
-    "WITH pg_am AS (SELECT NULL::int AS x UNION ALL SELECT 1) SELECT pg_am.x FROM pg_am ORDER BY 1 DESC LIMIT 1": (
-        None,
-    ),
+    "WITH pg_am AS (SELECT NULL::int AS x UNION ALL SELECT 1) "
+    "SELECT pg_am.x FROM pg_am ORDER BY 1 DESC LIMIT 1": (None,),
 }
 
 
@@ -276,7 +275,8 @@ def test_psql_describes_tables(loaded):
         "name | character varying(40) | | not null |",
         '"author_name_key" UNIQUE CONSTRAINT, btree (name)',
         '"author_score_check" CHECK (score >= 0)',
-        'TABLE "book" CONSTRAINT "book_author_fkey" FOREIGN KEY (author) REFERENCES author(id) ON DELETE CASCADE',
+        'TABLE "book" CONSTRAINT "book_author_fkey" FOREIGN KEY (author) '
+        "REFERENCES author(id) ON DELETE CASCADE",
     }
     assert not any("pg_length" in line for line in lines)
 

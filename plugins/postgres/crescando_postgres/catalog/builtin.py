@@ -87,7 +87,7 @@ _UNDERSCORED = {
 
 
 def io_functions(kind: Type) -> dict[str, str]:
-    """Return the names of a type's I/O functions, by which some drivers recognize it, by ``pg_type`` column."""
+    """Return a type's I/O functions by ``pg_type`` column. Some drivers recognize a type by their names."""
     prefix = "array_" if kind.name[0] == "_" else kind.name + "_" * (kind.name in _UNDERSCORED)
     suffixes = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
     return {column: prefix + suffix for column, suffix in suffixes.items()}

@@ -124,10 +124,11 @@ class Engine:
 
     def _load(self, name: str, rows: list[Row]) -> None:
         if (known := self._loaded.pop(name, None)) is not rows and known != rows:
-            columns = ", ".join(f"{quoted(x)} {TYPES[y].engine}" for x, y in RELATIONS[name].columns.items())
-            values = f"CAST(CAST({terms.literal(json.dumps(rows))} AS JSON) AS STRUCT({columns})[])"
-            query = f"SELECT unnest(r) FROM (SELECT unnest({values}) AS r)"
-            self._connection.execute(f"CREATE OR REPLACE TABLE {quoted(name)} AS {query}")
+            columns = []
+            for column, kind in RELATIONS[name].columns.items():
+                values = f"CAST({terms.literal(json.dumps([row[column] for row in rows]))} AS JSON)"
+                columns.append(f"unnest(CAST({values} AS {TYPES[kind].engine}[])) AS {quoted(column)}")
+            self._connection.execute(f"CREATE OR REPLACE TABLE {quoted(name)} AS SELECT {', '.join(columns)}")
         self._loaded[name] = rows
 
 

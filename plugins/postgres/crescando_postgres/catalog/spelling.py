@@ -1,4 +1,4 @@
-"""Respells the SQL that a store records for views, constraints, indexes and defaults for PostgreSQL clients."""
+"""Respells the stored SQL of views, constraints, indexes and defaults for PostgreSQL clients."""
 
 from __future__ import annotations
 
