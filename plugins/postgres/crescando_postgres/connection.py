@@ -174,6 +174,7 @@ class Connection(asyncio.BufferedProtocol):
             self._farewell = from_exception(error)
         self._is_ending = True
         self._input.clear()
+        self._charge(0)
         if self._farewell is not None:
             self._output.write(messages.error_response(self._farewell, "FATAL"))
         self._output.flush()
@@ -188,7 +189,6 @@ class Connection(asyncio.BufferedProtocol):
 
     def _release(self, task: asyncio.Task[None]) -> None:
         # A callback, because a task that is cancelled before it starts runs none of its code.
-        self._charge(0)
         self._server.remove(self, self._output.process_id)
         self._session = self._farewell = None
         if not self._lost.done():

@@ -16,6 +16,7 @@ from postgres_socket import Client, frame, logged_in, query, sqlstates, startup,
 from crescando.errors import SpecError
 
 KIB = 1024
+BIG_RESPONSE = frame(b"d", b"x" * 64 * KIB)
 
 
 @pytest.fixture
@@ -39,7 +40,7 @@ def probe(monkeypatch):
         elif body == b"WORK\0":
             time.sleep(0.001)
         elif body == b"BIG\0":
-            await handle(self, kind, b"SELECT '" + b"x" * 64 * KIB + b"'\0")
+            self._output.write(BIG_RESPONSE)
         else:
             await handle(self, kind, body)
 
@@ -148,7 +149,7 @@ def test_a_client_that_does_not_read_is_paused_and_can_resume(server, probe):
         wait_until(lambda: any(each._output.is_blocked for each in list(server.server._admitted.values())))
         assert is_served(other)
         assert probe.handled.count(b"BIG\0") < 200
-        assert all((b"C", b"SELECT 1\0") in client.receive(b"Z") for _ in range(300))
+        assert all(client.read(len(BIG_RESPONSE)) == BIG_RESPONSE for _ in range(300))
 
 
 def test_a_client_that_never_reads_is_disconnected(serve, probe):
