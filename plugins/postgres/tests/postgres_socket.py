@@ -1,14 +1,19 @@
 """A client that sends arbitrary bytes, for what drivers refuse to send."""
 
 import base64
+import datetime
 import functools
 import hashlib
 import hmac
 import socket
+import ssl
 import struct
 import time
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 TIMEOUT_S = 60
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
@@ -114,3 +119,32 @@ def logged_in(server, **options):
     client = Client(server.port)
     assert client.log_in(server.password, **options)[-1] == (b"Z", b"I")
     return client
+
+
+def encrypted(server, files):
+    client = Client(server.port)
+    client.send(SSL_REQUEST)
+    assert client.read(1) == b"S"
+    context = ssl.create_default_context(cafile=files["certificate"])
+    client.socket = context.wrap_socket(client.socket, server_hostname="localhost")
+    return client
+
+
+def write_certificate(folder, algorithm, passphrase=None):
+    key = ec.generate_private_key(ec.SECP256R1()) if algorithm else ed25519.Ed25519PrivateKey.generate()
+    name = x509.Name.from_rfc4514_string("CN=localhost")
+    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False).sign(
+        key, algorithm
+    )
+    encryption = (
+        serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
+    )
+    folder.mkdir(exist_ok=True)
+    files = {"certificate": folder / "server.crt", "key": folder / "server.key"}
+    files["certificate"].write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+    files["key"].write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    return files

@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import types
 from pathlib import Path
 
@@ -15,7 +16,8 @@ import psycopg
 import pytest
 from crescando_postgres import Limits
 from crescando_postgres.__main__ import _fit_descriptors, main
-from postgres_socket import TIMEOUT_S, Client, logged_in, sqlstates
+from cryptography.hazmat.primitives import hashes
+from postgres_socket import TIMEOUT_S, Client, encrypted, logged_in, sqlstates, write_certificate
 
 import crescando
 
@@ -102,30 +104,40 @@ def test_two_servers_front_one_cluster(tmp_path):
 
 @pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_1000_idle_connections_take_at_most_100_mb():
-    def resident_bytes():
-        return int(Path(f"/proc/{server.process.pid}/statm").read_text().split()[1]) * os.sysconf(
-            "SC_PAGESIZE"
-        )
+@pytest.mark.parametrize("is_tls", [False, True], ids=["plain", "tls"])
+def test_1000_idle_connections_take_at_most_100_mb(tmp_path, is_tls):
+    def resident_bytes_when_idle():
+        # The first query starts loading the scan kernels, which takes memory once.
+        stat, ticks = Path(f"/proc/{server.process.pid}/stat"), [-10]
+        for _ in range(120):
+            fields = stat.read_text().rpartition(")")[2].split()
+            ticks.append(int(fields[11]) + int(fields[12]))
+            if ticks[-1] - ticks[-2] < 5:
+                break
+            time.sleep(1)
+        return int(fields[21]) * os.sysconf("SC_PAGESIZE")
 
     def connect():
-        client = stack.enter_context(logged_in(server))
+        client = stack.enter_context(encrypted(server, files) if is_tls else Client(server.port))
+        client.log_in(server.password)
         assert (b"C", b"SELECT 1\0") in client.run("SELECT count(*) FROM t")
 
+    files = write_certificate(tmp_path, hashes.SHA256())
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.ExitStack() as stack:
         stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
         resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))  # The server must raise what it inherits.
-        server = stack.enter_context(command("--db", ":memory:"))
+        tls = "--ssl-cert", files["certificate"], "--ssl-key", files["key"]
+        server = stack.enter_context(command("--db", ":memory:", *tls))
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2000), hard))
         with logged_in(server) as client:
             client.run("CREATE TABLE t (k INT PRIMARY KEY)")
         connect()
-        before = resident_bytes()
+        before = resident_bytes_when_idle()
         for _ in range(1000):
             connect()
-        growth = resident_bytes() - before
-    print(f"1,000 idle connections: {growth / 1e6:.1f} MB")
+        growth = resident_bytes_when_idle() - before
+    print(f"1,000 idle connections add {growth / 1e6:.1f} MB to {before / 1e6:.0f} MB")
     assert growth <= 100e6
 
 

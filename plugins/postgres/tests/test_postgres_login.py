@@ -1,51 +1,29 @@
 """Startup, authentication and TLS."""
 
 import asyncio
-import datetime
 import hashlib
-import ssl
 import struct
 
 import asyncpg
 import psycopg
 import pytest
 from crescando_postgres import Endpoint, ServerThread
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+from cryptography.hazmat.primitives import hashes
 from postgres_socket import (
     GSS_REQUEST,
     SSL_REQUEST,
     Client,
+    encrypted,
     error_fields,
     frame,
     logged_in,
     sasl_initial,
     sqlstates,
     startup,
+    write_certificate,
 )
 
 from crescando.errors import SpecError
-
-
-def write_certificate(folder, algorithm, passphrase=None):
-    key = ec.generate_private_key(ec.SECP256R1()) if algorithm else ed25519.Ed25519PrivateKey.generate()
-    name = x509.Name.from_rfc4514_string("CN=localhost")
-    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-    certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), False).sign(
-        key, algorithm
-    )
-    encryption = (
-        serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
-    )
-    folder.mkdir(exist_ok=True)
-    files = {"certificate": folder / "server.crt", "key": folder / "server.key"}
-    files["certificate"].write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    files["key"].write_bytes(
-        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
-    )
-    return files
 
 
 @pytest.fixture(scope="module")
@@ -57,15 +35,6 @@ def files(tmp_path_factory):
 def tls_server(server, files):
     with ServerThread(server.store, Endpoint("127.0.0.1:0", require_tls=True, **files)) as running:
         yield running
-
-
-def encrypted(server, files):
-    client = Client(server.port)
-    client.send(SSL_REQUEST)
-    assert client.read(1) == b"S"
-    context = ssl.create_default_context(cafile=files["certificate"])
-    client.socket = context.wrap_socket(client.socket, server_hostname="localhost")
-    return client
 
 
 def test_an_unknown_user_fails_like_a_wrong_password(server, caplog):
