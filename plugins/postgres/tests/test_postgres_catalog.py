@@ -230,7 +230,8 @@ def test_a_large_result_is_refused(db, monkeypatch):
         db.rows("SELECT * FROM generate_series(1, 1e12)")
 
 
-def test_names_stay_data_and_oids_survive_ddl():
+def test_names_stay_data_and_oids_survive_ddl(monkeypatch):
+    monkeypatch.setattr(engine, "_BATCH_ROWS", 200)  # Loads pg_attribute in several batches.
     with crescando.open() as store:
         db = Database(store)
         for name in ODD_NAMES:

@@ -21,6 +21,9 @@ from crescando_postgres.types import Field
 ROWS_MAX = 500_000
 """The maximum number of rows of a result."""
 
+_BATCH_ROWS = 4096
+"""Bounds the memory that loading a relation needs."""
+
 Result = tuple[tuple[Field, ...], list[tuple[Any, ...]]]
 
 _CONFIG: dict[str, Any] = {
@@ -73,7 +76,10 @@ class Engine:
         self._failure: PgError | None = None
         string, strings = map(self._connection.sqltype, ("VARCHAR", "VARCHAR[]"))
         for name in (terms.CALL, terms.CALL_VOLATILE):
-            options = {"null_handling": "special", "side_effects": name == terms.CALL_VOLATILE}
+            options: dict[str, Any] = {
+                "null_handling": "special",
+                "side_effects": name == terms.CALL_VOLATILE,
+            }
             self._connection.create_function(name, self._call, [string, strings], string, **options)
         letters = ", ".join(map(terms.literal, ("", *map(chr, range(32, 127)))))
         self._connection.execute(
@@ -124,12 +130,19 @@ class Engine:
 
     def _load(self, name: str, rows: list[Row]) -> None:
         if (known := self._loaded.pop(name, None)) is not rows and known != rows:
-            columns = []
-            for column, kind in RELATIONS[name].columns.items():
-                values = f"CAST({terms.literal(json.dumps([row[column] for row in rows]))} AS JSON)"
-                columns.append(f"unnest(CAST({values} AS {TYPES[kind].engine}[])) AS {quoted(column)}")
-            self._connection.execute(f"CREATE OR REPLACE TABLE {quoted(name)} AS SELECT {', '.join(columns)}")
+            for start in range(0, max(len(rows), 1), _BATCH_ROWS):
+                head = "INSERT INTO {}" if start else "CREATE OR REPLACE TABLE {} AS"
+                query = _constant_query(name, rows[start : start + _BATCH_ROWS])
+                self._connection.execute(f"{head.format(quoted(name))} {query}")
         self._loaded[name] = rows
+
+
+def _constant_query(relation: str, rows: list[Row]) -> str:
+    columns = []
+    for column, kind in RELATIONS[relation].columns.items():
+        values = f"CAST({terms.literal(json.dumps([row[column] for row in rows]))} AS JSON)"
+        columns.append(f"unnest(CAST({values} AS {TYPES[kind].engine}[])) AS {quoted(column)}")
+    return f"SELECT {', '.join(columns)}"
 
 
 def _converted(conversion: Callable[[Any], Any] | None, value: Any) -> Any:

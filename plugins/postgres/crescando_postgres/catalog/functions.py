@@ -113,7 +113,7 @@ def name_of(scope: Scope, oid: int, kind: str) -> str:
     if kind == "regtype" and oid in builtin.TYPES_BY_OID:
         return builtin.format_type(oid)
     if kind == "regclass" and (row := scope.snapshot.relations.get(oid)):
-        is_hidden = row["relnamespace"] == NAMESPACES["information_schema"]
+        is_hidden: bool = row["relnamespace"] == NAMESPACES["information_schema"]
         return "information_schema." * is_hidden + quote_ident(row["relname"])
     names = {} if kind in ("regclass", "regtype") else scope.names(kind)
     return next((quote_ident(x) for x, y in names.items() if y == oid), str(oid or "-"))

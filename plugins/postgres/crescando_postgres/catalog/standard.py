@@ -102,6 +102,7 @@ def _columns(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
 def _constraints(snapshot: Snapshot) -> Iterator[tuple[str, Row]]:
     names = {(x["attrelid"], x["attnum"]): x["attname"] for x in snapshot.rows["pg_attribute"]}
     indexes = {x["indexrelid"]: x["indkey"] for x in snapshot.rows["pg_index"]}
+    row: Row
     for each in snapshot.rows["pg_constraint"]:
         letter, own = each["contype"], _named("constraint", each["conname"])
         table = _named("table", snapshot.relations[each["conrelid"]]["relname"])
