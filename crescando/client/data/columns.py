@@ -447,7 +447,7 @@ def concatenate(columns: Sequence[Column]) -> Column:
     lengths = [len(column.strings) for column in columns]
     new_codes: NDArray[Any] = np.arange(len(strings), dtype=np.int32)
     if len(strings) * _ROWS_PER_ENTRY < sum(map(len, columns)):
-        dictionary = Dictionary(binary=strings.binary)
+        dictionary = Dictionary(binary=first.type is DataType.BYTES)
         new_codes = dictionary.intern_array(strings)
         strings = dictionary.strings
     translated = []

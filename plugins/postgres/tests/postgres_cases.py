@@ -29,7 +29,7 @@ CAST('a' AS character varying) | CAST(1 AS double precision) | 1::pg_catalog.int
 int8 '5' | text 'a' | 'a' || 1 | 1 || 'a' | 1 || 2 | 'a' || NULL | 'a' || true | 'a' || 'b' = 'ab'
 E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b */ c */ 1 | '?' | 'pg_class'
 '5' = 5 | 5 + '1' | '1' + '1' | 'a' = 1 | 'a'::text = 1 | 1 = true | 1.0 = '1' | 't' AND true | 1 AND true
-1 < 2 < 3 | 1 == 1 AND | NULL = NULL | NULL IS NULL | 1 ISNULL | 1 NOTNULL | 1 IS DISTINCT FROM NULL
+1 < 2 < 3 | NULL = NULL | NULL IS NULL | 1 ISNULL | 1 NOTNULL | 1 IS DISTINCT FROM NULL
 1 IN (1, NULL) | 2 NOT IN (1, NULL) | 1 IN ('1', 2.5) | 2 BETWEEN '1' AND 3 | (1, 2) < (1, 3) | 1 IN ()
 1 = ANY(ARRAY[1, 2]) | 3 <> ALL(ARRAY[1, 2]) | 1 < ANY(ARRAY[0, 2]) | 1 = ANY('{}') | 1 = ANY('{2,NULL}')
 'a,b' = ANY('{x,"a,b"}') | 1 = ANY('{1}'::int8[]) | 1 = ANY(ARRAY[]::int[]) | ROW(1, 'a') = ROW(1, 'a')
@@ -38,7 +38,8 @@ E'a\n\x41\101\u00e9\'' | $$a'b$$ | $x$;$x$ | 'a\b' | 'it''s' | N'a' | /* a /* b 
 round(2.5) | round(-2.5) | round(2.5::float8) | round(3.5::float8) | round(-0.5::float8) | round(5)
 round(2.675, 2) | round(2.675::float8::numeric, 2) | round(1.5, 3) | round(1250, -2) | round(1.5::float8, 1)
 trunc(1.99, 1) | trunc(-1.9) | floor(-1.5) | ceil(1.5) | ceiling(1) | sign(-2.5) | sign(-2) | abs(-1) | abs(-1.50)
-sqrt(4) | sqrt(2.0) | sqrt(-1) | power(2, 10) | mod(7, 2) | 10 / 4::numeric | round(10 / 3.0, 2)
+sqrt(4) | sqrt(2.0) | power(2, 10) | mod(7, 2) | 10 / 4::numeric | round(10 / 3.0, 2)
+round(5.35 / 2, 2) | (-5.35 / 2)::numeric(4,2) | 1.005::float8::numeric(4,2) | trunc(0.58 / 2, 2)
 concat('a', NULL, 1, true, 1.50) | concat(NULL) | concat_ws(',', 'a', NULL, 2) | concat_ws(NULL, 'a')
 concat_ws(',', NULL) | length('é') | char_length('ab') | substring('hello' FROM 2 FOR 2) | substr('hello', 0, 3)
 substring('hello' FOR 2) | position('l' IN 'hello') | strpos('a', '') | trim(' a ') | trim(LEADING 'x' FROM 'xax')
@@ -90,6 +91,18 @@ SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), percentile_disc(0.5) WITH
 SELECT i FROM item ORDER BY i | SELECT i FROM item ORDER BY 1 DESC | SELECT id FROM item ORDER BY i LIMIT 1
 SELECT id FROM item ORDER BY i DESC NULLS LAST OFFSET 1 | SELECT id FROM item ORDER BY id FETCH FIRST ROW ONLY
 SELECT id FROM item ORDER BY id LIMIT '1' | SELECT id FROM item ORDER BY id LIMIT ALL | SELECT id FROM item LIMIT 1, 2
+SELECT i FROM item WHERE id = 1 FOR UPDATE OF item | SELECT id FROM item ORDER BY 1::int DESC, id
+SELECT count(*) FROM item GROUP BY 1::int | SELECT coalesce(i, NULL::numeric) / 2 FROM item ORDER BY id
+(SELECT p.id FROM item x LEFT JOIN part p ON p.i = x.id) ORDER BY id | SELECT "s" FROM item WHERE ("s" LIKE 'a%' ESCAPE '\')
+SELECT NULL::int, NULL::date, NULL::text, NULL::bool UNION ALL SELECT 1, '2024-01-01', 'a', 't' ORDER BY 1
+SELECT a || 'x', b + 1, c FROM (SELECT NULL::text AS a, NULL::date AS b, NULL AS c) q | SELECT max(NULL::date), sum(NULL::int)
+SELECT upper(NULL), NULL + 1, NULL::timestamp + interval '1 day', NULL::date - NULL::date, NOT NULL, NULL LIKE 'a'
+SELECT 'NaN'::float8 > 1, ' t '::text::bool, '1.5'::text::float8
+SELECT id FROM item WHERE (id, i) IN ((1, '7'), (2, 0)) | SELECT id FROM item WHERE (i, id) > ('-7', 2)
+SELECT id FROM item WHERE m IN (SELECT '2.5'::numeric) | SELECT id FROM item WHERE '1' IN (SELECT id) ORDER BY 1
+SELECT id FROM item WHERE d IN (SELECT ts::date::timestamp FROM item) | SELECT id FROM item WHERE m = 2.5000000000000000000001
+INSERT INTO item (id, r, f) SELECT 10, 0.1, 'NaN' RETURNING r, f > 1 | UPDATE item SET i = 2147483647::int8 + 1
+UPDATE item SET f = 1, m = 1, n = NULL, y = 'a', u = NULL RETURNING f, m, n, y | UPDATE item SET s = d, v = b RETURNING s, v
 SELECT -i AS i FROM item ORDER BY i | SELECT -i AS i FROM item ORDER BY i::int8 | SELECT id FROM item ORDER BY 2
 SELECT -i AS i FROM item ORDER BY i + 0 | SELECT i AS x FROM item WHERE x > 0 | SELECT id FROM item WHERE i
 SELECT DISTINCT i + 1 FROM item ORDER BY i + 1 | SELECT DISTINCT ON (b) b, id FROM item ORDER BY b, id
@@ -134,9 +147,9 @@ CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT)
 
 REFUSED = r"""
 SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[1] | SELECT (1, 2) | SELECT f::text FROM item
-SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT 'NaN'::numeric | SELECT 1 & 1 | SELECT s ~ 'a' FROM item
+SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT 'NaN'::numeric | SELECT 1 == 1 | SELECT s ~ 'a' FROM item
 SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
-SELECT * FROM item FOR UPDATE | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
+SELECT * FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
 CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1
 """

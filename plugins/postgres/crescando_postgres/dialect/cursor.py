@@ -103,7 +103,9 @@ class Cursor:
         self.scope = Scope()
         self.used: dict[str, TableSchema] = {}
         self.parameter_oids = parameter_oids
-        self.inputs = Inputs({i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid in BY_OID})
+        self.inputs = Inputs(
+            {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
+        )
 
     def peek(self, ahead: int = 0) -> Token:
         """Return a token; past the last, its kind is "end"."""

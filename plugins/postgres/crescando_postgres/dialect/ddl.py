@@ -80,7 +80,7 @@ class Definitions(Writes):
             is_empty = self.accept("with no data", "with data") == "WITH NO DATA"
             if names or is_empty:
                 sql = f"SELECT * FROM ({sql}) AS q{name_list(names) if names else ''}{' LIMIT 0' * is_empty}"
-            return "CREATE TABLE AS", f"{head} AS {sql}"
+            return "SELECT", f"{head} AS {sql}"
         self.refuse("partition of", "of")
         # A check may name a column that is defined after it.
         start = self.at
@@ -133,8 +133,10 @@ class Definitions(Writes):
 
     def _default(self, kind: Type, column: str) -> str:
         scope, self.scope = self.scope, Scope()
-        value = assigned(self.expression(Level.IS), kind, column)
+        value = self.expression(Level.IS)
         self.scope = scope
+        # The store converts the current time itself, and clients expect to see now().
+        value = value if value.sql == "now()" and kind.category == "time" else assigned(value, kind, column)
         return value.bare or value.at(Level.ATOM)
 
     def _identity(self) -> str:

@@ -33,10 +33,17 @@ WIDE_SCALE_MAX = 9
 """The largest scale of a numeric with more than 18 digits; a larger one would leave too few whole digits."""
 
 _LEVELS = {
-    "or": Level.OR, "and": Level.AND, "is": Level.IS, "isnull": Level.IS, "notnull": Level.IS,
+    "or": Level.OR,
+    "and": Level.AND,
+    "is": Level.IS,
+    "isnull": Level.IS,
+    "notnull": Level.IS,
     **dict.fromkeys(("=", "<>", "<", "<=", ">", ">="), Level.COMPARISON),
     **dict.fromkeys(("between", "in", "like", "ilike", "similar"), Level.LIKE),
-    "||": Level.OTHER, "+": Level.SUM, "-": Level.SUM, "^": Level.POWER,
+    "||": Level.OTHER,
+    "+": Level.SUM,
+    "-": Level.SUM,
+    "^": Level.POWER,
     **dict.fromkeys(("*", "/", "%"), Level.PRODUCT),
 }
 _LIKES = {"~~": "LIKE", "~~*": "ILIKE", "!~~": "NOT LIKE", "!~~*": "NOT ILIKE"}
@@ -172,7 +179,7 @@ class Expressions(Cursor, ABC):
         if test != "NULL":
             left = required(left, BOOL, f"IS {test}")
         # The parameter of "$1 IS NULL OR x = $1" takes its type from the later use.
-        tested = left if left.parameter else scalar(left)
+        tested = left if left.parameter and left.type == UNKNOWN else scalar(left)
         return predicate(f"{tested.at(Level.SUM)} IS {negation}{test}", Level.IS)
 
     def _membership(self, left: Value) -> Value:

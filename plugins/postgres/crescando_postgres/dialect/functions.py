@@ -30,9 +30,16 @@ from crescando_postgres.errors import PgError
 
 _ARGUMENTS = {"s": TEXT, "i": INT4, "f": FLOAT8, "b": BOOL, "y": BYTEA}
 _ALIASES = {
-    "ceiling": "ceil", "pow": "power", "char_length": "length", "character_length": "length",
-    "substring": "substr", "btrim": "trim", "position": "strpos", "every": "bool_and",
-    "transaction_timestamp": "now", "statement_timestamp": "now",
+    "ceiling": "ceil",
+    "pow": "power",
+    "char_length": "length",
+    "character_length": "length",
+    "substring": "substr",
+    "btrim": "trim",
+    "position": "strpos",
+    "every": "bool_and",
+    "transaction_timestamp": "now",
+    "statement_timestamp": "now",
 }
 # Functions that mean the same in the store: the result type of each signature, a letter per argument.
 _PLAIN: dict[str, dict[str, Type]] = {
@@ -125,8 +132,8 @@ def _rounded(name: str, x: Value, places: Value) -> Value | None:
     sql, n = f"{name}({x.sql}, {places.sql})", places.constant()
     if n is None or n > DIGITS_MAX:
         return Value(sql, x.type.base)
-    # A cast rounds a float as it prints, whereas round uses its binary value.
-    scaled = cast(x.sql if name == "round" and n >= 0 else sql, Type("numeric", DIGITS_MAX, max(n, 0)))
+    kind = Type("numeric", DIGITS_MAX, max(n, 0))
+    scaled = converted(x, kind) if name == "round" and n >= 0 else cast(sql, kind)
     return replace(scaled, type=NUMERIC)
 
 
@@ -257,8 +264,12 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     **dict.fromkeys(("min", "max"), _extreme),
     **dict.fromkeys(("lag", "lead", "first_value", "last_value", "nth_value"), _neighbor),
     **dict.fromkeys(("extract", "date_part"), _extract),
-    "nullif": _nullif, "count": _count, "grouping": _grouping,
-    "date_trunc": _date_trunc, "date": _date, "timezone": _timezone,
+    "nullif": _nullif,
+    "count": _count,
+    "grouping": _grouping,
+    "date_trunc": _date_trunc,
+    "date": _date,
+    "timezone": _timezone,
 }
 NAMES = frozenset({*_ALIASES, *_PLAIN, *_SPECIAL, "percentile_cont", "percentile_disc", "mode"})
 """The functions that are translated."""

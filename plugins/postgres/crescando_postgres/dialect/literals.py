@@ -24,7 +24,9 @@ _SPECIAL = re.compile(r"\s*(?:nan|[-+]?inf(?:inity)?)\s*", re.ASCII | re.IGNOREC
 _BOOLEANS = {
     **{word[:n]: "TRUE" for word in ("true", "yes", "1") for n in range(1, 5)},
     **{word[:n]: "FALSE" for word in ("false", "no", "0") for n in range(1, 6)},
-    "on": "TRUE", "of": "FALSE", "off": "FALSE",
+    "on": "TRUE",
+    "of": "FALSE",
+    "off": "FALSE",
 }
 _MOMENT = re.compile(
     r"\s*(\d{4})(?:[-/.]|(?=\d{4}))(\d\d?)[-/.]?(\d\d?)(?:(?:\s+|T)(\d\d?):(\d\d?)(?::(\d\d?)(\.\d*)?)?)?"
@@ -37,8 +39,13 @@ _ELEMENT = re.compile(r'\s*(?:"((?:[^"\\]|\\.)*+)"\s*|([^",{}\\]++))(?:,(?!\s*\Z
 _PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")
 _MONTHS = {"year y yr": 12, "month mon": 1, "decade": 120}
 _MICROS = {
-    "week w": 7 * DAY_US, "day d": DAY_US, "hour h hr": 3_600_000_000, "minute min m": 60_000_000,
-    "second sec s ": 1_000_000, "millisecond ms msec": 1000, "microsecond us usec": 1,
+    "week w": 7 * DAY_US,
+    "day d": DAY_US,
+    "hour h hr": 3_600_000_000,
+    "minute min m": 60_000_000,
+    "second sec s ": 1_000_000,
+    "millisecond ms msec": 1000,
+    "microsecond us usec": 1,
 }
 _UNITS = {
     **{name: (n, 0) for names, n in _MONTHS.items() for name in names.split(" ")},
@@ -169,7 +176,7 @@ def _bytea(kind: Type, text: str) -> str:
     try:
         data = bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE.sub(byte, text.encode())
     except ValueError:
-        _invalid(kind, text)
+        _invalid(kind, text, "22023")
     return f"x'{data.hex()}'"
 
 
@@ -192,7 +199,9 @@ _READERS: dict[str, Callable[[Type, str], str]] = {
     **dict.fromkeys(("date", "timestamp", "timestamptz"), _moment),
     **dict.fromkeys(("text", "varchar", "bpchar"), lambda kind, text: quoted(fitted(kind, text))),
     **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: quoted(checked(kind, text))),
-    "numeric": _numeric, "bool": _boolean, "bytea": _bytea,
+    "numeric": _numeric,
+    "bool": _boolean,
+    "bytea": _bytea,
 }
 
 
@@ -209,9 +218,12 @@ def plain_pattern(kind: Type) -> str:
         body = f"'(?:[^']|''){{0,{kind.length}}}+'" if kind.length else STRING
         # A national string is a char(n), and loses its trailing spaces.
         return f"[nN]?{body}(?<! ')" if kind.name == "bpchar" else f"{body}|[nN]{body}(?<! ')"
-    clock = r"(?: [01][0-9]:[0-5][0-9]:[0-5][0-9](?:\.[0-9]{1,6})?| 2[0-3]:[0-5][0-9]:[0-5][0-9])?"
     if kind.category == "time":
+        zone = "(?:[-+](?:0[0-9]|1[0-4])(?::[0-5][0-9])?)?" * (kind.name == "timestamptz")
+        clock = rf"(?:[ T](?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]{{1,6}})?{zone})?"
         return "'[0-9]{4}-[0-9]{2}-[0-9]{2}" + clock * (kind.name != "date") + "'"
+    if kind.name == "uuid":
+        return "'[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}'"
     return "(?i:true|false)|'[tf]'" if kind.name == "bool" else "NULL"
 
 

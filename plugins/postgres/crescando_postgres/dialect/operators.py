@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
-from crescando_postgres.dialect.literals import DAY_US, unsupported
+from crescando_postgres.dialect.literals import DAY_US, quoted, unsupported
 from crescando_postgres.dialect.types import (
     APPROXIMATE,
     BOOL,
@@ -99,6 +101,7 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
     if array.parameter:
         if not is_membership:
             raise unsupported(f"{symbol} {'ALL' if is_all else 'ANY'} with an array parameter")
+        array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
         tested = operands((value, Value("NULL", Type(array.type.name), bare="NULL")), symbol)[0]
         return predicate(f"{tested} {'NOT ' * is_all}IN {array.sql}")
     if not array.items:
@@ -107,6 +110,11 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
         return among(value, array.items, is_negated=is_all)
     tests = (compared(value, symbol, each).sql for each in array.items)
     return predicate((" AND " if is_all else " OR ").join(tests), Level.OR)
+
+
+def _check_array(index: int, parameters: list[Any]) -> None:
+    if parameters[index] is None:
+        parameters[index] = [None]
 
 
 def padded(value: Value) -> Value:
@@ -122,11 +130,10 @@ def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Va
         raise _missing(value, keyword, pattern)
     if escape and not escape.literal:
         raise unsupported("an ESCAPE that is not a literal")
-    if escape and escape.literal:
-        suffix = f" ESCAPE {escape.sql}" if escape.literal.pinned() else ""
-    else:
-        # Only a pattern without ESCAPE becomes a range scan.
-        suffix = "" if pattern.literal and "\\" not in pattern.literal.text else " ESCAPE '\\'"
+    character = escape.literal.pinned() if escape and escape.literal else "\\"
+    # Only a pattern without ESCAPE becomes a range scan.
+    is_plain = character == "\\" and pattern.literal and character not in pattern.literal.text
+    suffix = f" ESCAPE {quoted(character)}" if character and not is_plain else ""
     return predicate(
         f"{padded(scalar(value)).at(Level.SUM)} {keyword} {scalar(pattern).at(Level.SUM)}{suffix}"
     )

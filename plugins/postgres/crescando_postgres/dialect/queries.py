@@ -9,7 +9,7 @@ from crescando_postgres.dialect.cursor import Scope, columns_of, name_list, spac
 from crescando_postgres.dialect.expressions import Expressions, Query
 from crescando_postgres.dialect.literals import quoted_name, unsupported
 from crescando_postgres.dialect.types import INT4, INT8, UNKNOWN
-from crescando_postgres.dialect.values import Value, common_type, narrowed, required, scalar, unified
+from crescando_postgres.dialect.values import Value, cast, common_type, narrowed, required, scalar, unified
 from crescando_postgres.errors import PgError
 
 UNNAMED = "?column?"
@@ -40,9 +40,10 @@ class Queries(Expressions):
         if recursive:
             recursive[0].queries[recursive[1]] = _renamed(list(map(scalar, body.outputs)), recursive[2])
         body = self._set_operations(body, level, ("union", "except", "intersect"))
-        suffix = spaced(self._sort_clause(body.outputs), self._limits())
+        suffix = spaced(self._sort_clause(body.outputs), self._limits(), self._lock())
         self.scope = outer
-        return Query(body.outputs, lambda outputs: spaced(prefix, body.write(outputs), suffix))
+        columns = [replace(each, is_required=False) for each in body.outputs]
+        return Query(columns, lambda outputs: spaced(prefix, body.write(outputs), suffix))
 
     def with_clause(self) -> str:
         """Read a WITH clause into the current scope, if there is one."""
@@ -175,7 +176,7 @@ class Queries(Expressions):
             return (
                 f"({', '.join(x.sql for x in value.items)})"
                 if value.type.name == "record"
-                else scalar(value).sql
+                else _key(scalar(value)).sql
             )
 
         keys = f"GROUP BY {', '.join(self.listed(item))}" if self.accept("group by") else ""
@@ -216,7 +217,7 @@ class Queries(Expressions):
                 self.at, self.scope.is_qualifying = start, True
                 value = self.expression()
             if not index:
-                return value
+                return _key(value)
         return replace(outputs[index - 1], sql=str(index))
 
     def _sort_clause(self, outputs: Sequence[Value]) -> str:
@@ -243,10 +244,16 @@ class Queries(Expressions):
                 self.expect("rows", "row")
                 self.refuse("with ties")
                 self.expect("only")
-        self.refuse(
-            *_LOCKS, hint="There are no row locks. Use the level REPEATABLE READ or SERIALIZABLE, and retry."
-        )
         return spaced(limit, offset)
+
+    def _lock(self) -> str:
+        """Read a locking clause, for which the store validates the whole query at the commit."""
+        if not self.accept(*_LOCKS):
+            return ""
+        if self.accept("of"):
+            self.listed(self.name)
+        self.refuse("nowait", "skip locked", hint="There are no row locks; a conflict fails the commit.")
+        return "FOR UPDATE"
 
     def sources(self) -> str:
         """Read the items of FROM into the current scope."""
@@ -291,7 +298,7 @@ class Queries(Expressions):
             self.scope = scope if lateral else Scope(scope.parent, queries=scope.queries)
             sql, columns = self.enclosed(self.query).finished()
             self.scope, name = scope, f"subquery {len(scope.tables)}"
-            sql, columns = spaced(lateral, f"({sql})"), [replace(x, is_required=False) for x in columns]
+            sql = spaced(lateral, f"({sql})")
         elif self.key() == "(":
             sql = f"({self.enclosed(self._joined)})"
             self.refuse("as", hint="Give the aliases to the joined tables.")
@@ -330,11 +337,16 @@ class Queries(Expressions):
         return scope.queries[name] if scope else None
 
 
+def _key(value: Value) -> Value:
+    """Keep the store from reading a constant key, such as ``1::int``, as an output position."""
+    return cast(value.sql, value.type) if value.type.is_integer and value.sql[0] in "\0$" else value
+
+
 def _renamed(columns: Sequence[Value], names: Sequence[str]) -> list[Value]:
     if len(names) > len(columns):
         raise PgError("42P10", f"{len(columns)} columns are available but {len(names)} are specified")
     if not names:
-        return [replace(x, is_required=False) if x.is_required and "." in x.sql else x for x in columns]
+        return list(columns)
     return [Value("", x.type, name=names[i] if i < len(names) else x.name) for i, x in enumerate(columns)]
 
 

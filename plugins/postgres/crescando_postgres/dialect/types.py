@@ -106,18 +106,38 @@ INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
 BY_OID = {
     **{facts.array_oid: Type(name, is_array=True) for name, facts in _FACTS.items()},
     **{facts.oid: Type(name) for name, facts in _FACTS.items()},
-    705: UNKNOWN, 19: TEXT, 26: INT8,  # unknown, name and oid
+    705: UNKNOWN,
+    19: TEXT,
+    26: INT8,  # unknown, name and oid
 }
 SPELLINGS = {
     **{name: name for name in _FACTS if name not in ("record", "unknown")},
-    "boolean": "bool", "smallint": "int2", "int": "int4", "integer": "int4", "bigint": "int8",
-    "decimal": "numeric", "dec": "numeric", "real": "float4", "float": "float8", "double": "float8",
-    "char": "bpchar", "character": "bpchar", "nchar": "bpchar",
+    "boolean": "bool",
+    "smallint": "int2",
+    "int": "int4",
+    "integer": "int4",
+    "bigint": "int8",
+    "decimal": "numeric",
+    "dec": "numeric",
+    "real": "float4",
+    "float": "float8",
+    "double": "float8",
+    "char": "bpchar",
+    "character": "bpchar",
+    "nchar": "bpchar",
 }
 _OF_STORED = {
-    DataType.BOOL: BOOL, DataType.INT8: INT2, DataType.INT16: INT2, DataType.INT32: INT4,
-    DataType.INT64: INT8, DataType.FLOAT32: FLOAT4, DataType.FLOAT64: FLOAT8, DataType.BYTES: BYTEA,
-    DataType.DATE: DATE, DataType.TIMESTAMP: TIMESTAMPTZ, DataType.TIMESTAMP_NTZ: TIMESTAMP,
+    DataType.BOOL: BOOL,
+    DataType.INT8: INT2,
+    DataType.INT16: INT2,
+    DataType.INT32: INT4,
+    DataType.INT64: INT8,
+    DataType.FLOAT32: FLOAT4,
+    DataType.FLOAT64: FLOAT8,
+    DataType.BYTES: BYTEA,
+    DataType.DATE: DATE,
+    DataType.TIMESTAMP: TIMESTAMPTZ,
+    DataType.TIMESTAMP_NTZ: TIMESTAMP,
 }
 _DECLARED = re.compile(r"n?(varchar|char|uuid|jsonb?)(?:\((\d+)\))?")
 

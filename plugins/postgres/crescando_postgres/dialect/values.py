@@ -8,12 +8,14 @@ from enum import IntEnum
 from functools import partial
 from typing import Any
 
+from crescando.schema import DIGITS_MAX
 from crescando_postgres.dialect import literals
 from crescando_postgres.dialect.literals import unsupported
 from crescando_postgres.dialect.types import (
     APPROXIMATE,
     BOOL,
     FLOAT4,
+    FLOAT8,
     INT4,
     INTERVAL,
     NUMERIC,
@@ -274,6 +276,10 @@ def _number(value: Value, kind: Type) -> Value:
         if source == FLOAT4:
             raise unsupported("a cast from real to numeric", "Give a precision and scale.")
         return replace(value, type=APPROXIMATE)
+    elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_approximate):
+        # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
+        finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
+        return cast(cast(f"trunc({value.sql}, {finer.scale})", finer).sql, kind)
     return cast(value.sql, kind)
 
 
@@ -294,6 +300,8 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
     if value.parameter and source == UNKNOWN:
         value = converted(value, kind.base)
     # The store checks the range of integers and rounds constants itself.
+    if value.literal and kind == FLOAT4:
+        return converted(value, FLOAT8)
     if (value.type.is_integer and kind.is_integer) or (value.parameter and value.type == kind.base):
         return value
     return converted(value, kind)
@@ -325,7 +333,7 @@ def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
     kind = common_type(values, place)
 
     def one(value: Value) -> Value:
-        if value.type.category == "number" and kind != FLOAT4:
+        if value.type.category == "number" and kind != FLOAT4 and value.type.is_integer == kind.is_integer:
             return value
         return scalar(converted(value, NUMERIC if kind == APPROXIMATE else kind))
 
