@@ -257,3 +257,8 @@ def test_large_inserts_number_their_rows_in_order(store):
     store.sql("INSERT INTO t (n) SELECT n + 40000 FROM t ORDER BY n")
     store.sql("INSERT INTO t (n) SELECT n + 80000 FROM t ORDER BY n")
     assert store.sql("SELECT count(*) FROM t WHERE id = n AND a = 7").rows() == [(160_000,)]
+
+
+def test_default_values_with_a_bytes_column(store):
+    store.sql("CREATE TABLE blobs (id SERIAL PRIMARY KEY, data BYTEA)")
+    assert store.sql("INSERT INTO blobs DEFAULT VALUES RETURNING data").rows() == [(None,)]

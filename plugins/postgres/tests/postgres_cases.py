@@ -92,12 +92,14 @@ SELECT i FROM item ORDER BY i | SELECT i FROM item ORDER BY 1 DESC | SELECT id F
 SELECT id FROM item ORDER BY i DESC NULLS LAST OFFSET 1 | SELECT id FROM item ORDER BY id FETCH FIRST ROW ONLY
 SELECT id FROM item ORDER BY id LIMIT '1' | SELECT id FROM item ORDER BY id LIMIT ALL | SELECT id FROM item LIMIT 1, 2
 SELECT i FROM item WHERE id = 1 FOR UPDATE OF item | SELECT id FROM item ORDER BY 1::int DESC, id
+SELECT DISTINCT sum(n) FROM item GROUP BY id ORDER BY sum(n) | SELECT sum(n)::numeric FROM item HAVING sum(n) > 0.5
+SELECT x / 2 FROM (SELECT sum(n) AS x FROM item GROUP BY id ORDER BY sum(n) LIMIT 1) q
 SELECT count(*) FROM item GROUP BY 1::int | SELECT coalesce(i, NULL::numeric) / 2 FROM item ORDER BY id
 (SELECT p.id FROM item x LEFT JOIN part p ON p.i = x.id) ORDER BY id | SELECT "s" FROM item WHERE ("s" LIKE 'a%' ESCAPE '\')
 SELECT NULL::int, NULL::date, NULL::text, NULL::bool UNION ALL SELECT 1, '2024-01-01', 'a', 't' ORDER BY 1
 SELECT a || 'x', b + 1, c FROM (SELECT NULL::text AS a, NULL::date AS b, NULL AS c) q | SELECT max(NULL::date), sum(NULL::int)
 SELECT upper(NULL), NULL + 1, NULL::timestamp + interval '1 day', NULL::date - NULL::date, NOT NULL, NULL LIKE 'a'
-SELECT 'NaN'::float8 > 1, ' t '::text::bool, '1.5'::text::float8
+SELECT 'NaN'::float8 > 1, '1.5'::text::float8
 SELECT id FROM item WHERE (id, i) IN ((1, '7'), (2, 0)) | SELECT id FROM item WHERE (i, id) > ('-7', 2)
 SELECT id FROM item WHERE m IN (SELECT '2.5'::numeric) | SELECT id FROM item WHERE '1' IN (SELECT id) ORDER BY 1
 SELECT id FROM item WHERE d IN (SELECT ts::date::timestamp FROM item) | SELECT id FROM item WHERE m = 2.5000000000000000000001
@@ -147,7 +149,7 @@ CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT)
 
 REFUSED = r"""
 SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[1] | SELECT (1, 2) | SELECT f::text FROM item
-SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT 'NaN'::numeric | SELECT 1 == 1 | SELECT s ~ 'a' FROM item
+SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT s::bool FROM item | SELECT 'NaN'::numeric | SELECT 1 == 1 | SELECT s ~ 'a' FROM item
 SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
 SELECT * FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
 CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)

@@ -156,6 +156,7 @@ class Definitions(Writes):
             return nullability
         kind = self.expect("primary key", "unique", "check", "references" if is_column else "foreign key")
         parts.append(kind)
+        self.accept("nulls distinct")
         if kind == "CHECK":
             parts.append(f"({self.enclosed(lambda: self.condition('CHECK'))})")
         elif not is_column:
@@ -178,9 +179,8 @@ class Definitions(Writes):
             value = scalar(self.expression())
             if self.is_name() and self.key() != "nulls":
                 self.name()  # An operator class only chooses among index implementations.
-            direction = self.accept("asc", "desc")
-            self.accept("nulls first", "nulls last")
-            return spaced(value.sql if value.sql == quoted_name(value.name) else f"({value.sql})", direction)
+            order = self.accept("asc", "desc"), self.accept("nulls first", "nulls last")
+            return spaced(value.sql if value.sql == quoted_name(value.name) else f"({value.sql})", *order)
 
         options = self.accept("concurrently"), self.accept("if not exists")
         name = "" if self.key() == "on" else quoted_name(self.name())
@@ -193,6 +193,7 @@ class Definitions(Writes):
         if self.accept("include"):
             self.names()
         self.refuse("nulls not distinct")
+        self.accept("nulls distinct")
         self._storage_options()
         return spaced(phrase, *options, name, "ON", quoted_name(schema.name), method, keys, self.where())
 

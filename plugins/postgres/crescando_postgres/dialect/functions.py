@@ -113,9 +113,10 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if name in _MEANS:
         return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE)
     if name == "sum":
-        if kind in (INT8, FLOAT4):
-            return cast(call(name, [x]), NUMERIC if kind == INT8 else kind)
-        return Value(call(name, [x]), INT8 if kind.is_integer else kind)
+        sql = call(name, [x])
+        if kind == INT8:
+            return replace(cast(sql, NUMERIC), bare=sql, is_total=True)
+        return cast(sql, kind) if kind == FLOAT4 else Value(sql, INT8 if kind.is_integer else kind)
     if name == "sqrt":
         return Value(call(name, [x]), APPROXIMATE if kind.name == "numeric" else FLOAT8)
     if kind.name != "numeric":

@@ -27,6 +27,7 @@ from crescando_postgres.dialect.types import (
 )
 from crescando_postgres.dialect.values import (
     Level,
+    Literal,
     Value,
     cast,
     common_type,
@@ -134,6 +135,10 @@ def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Va
     # Only a pattern without ESCAPE becomes a range scan.
     is_plain = character == "\\" and pattern.literal and character not in pattern.literal.text
     suffix = f" ESCAPE {quoted(character)}" if character and not is_plain else ""
+    if character == "\\" and pattern.parameter:
+        inputs, index = pattern.parameter
+        inputs.patterns.append(index)
+        suffix = Literal(inputs, suffix).marker(lambda clause: clause * inputs.has_escapes)
     return predicate(
         f"{padded(scalar(value)).at(Level.SUM)} {keyword} {scalar(pattern).at(Level.SUM)}{suffix}"
     )

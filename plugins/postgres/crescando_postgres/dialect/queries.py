@@ -209,7 +209,7 @@ class Queries(Expressions):
     def _sort_value(self, outputs: Sequence[Value], *, is_distinct: bool = False) -> Value:
         if not (index := self._output_index(outputs, "ORDER BY")):
             start, value = self.at, scalar(self.expression())
-            if is_distinct and value.is_wide:
+            if is_distinct and (value.is_wide or value.is_total):
                 # The output has a cast, so the store would not recognize the expression.
                 written = [self.inputs.resolved(each.sql) for each in (value, *outputs)]
                 index = written.index(written[0], 1) if written[0] in written[1:] else 0
@@ -217,7 +217,7 @@ class Queries(Expressions):
                 self.at, self.scope.is_qualifying = start, True
                 value = self.expression()
             if not index:
-                return _key(value)
+                return replace(value, sql=value.bare) if value.is_total else _key(value)
         return replace(outputs[index - 1], sql=str(index))
 
     def _sort_clause(self, outputs: Sequence[Value]) -> str:

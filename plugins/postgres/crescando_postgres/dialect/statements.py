@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from crescando.schema import ColumnDef
@@ -13,7 +13,7 @@ from crescando_postgres.dialect.ddl import Definitions
 from crescando_postgres.dialect.lexer import tokens
 from crescando_postgres.dialect.literals import unsupported
 from crescando_postgres.dialect.types import TEXT
-from crescando_postgres.dialect.values import Value
+from crescando_postgres.dialect.values import Value, scalar
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import Field
 
@@ -53,6 +53,8 @@ class Translated:
     parameter_oids: tuple[int, ...] = ()
     outputs: tuple[Field, ...] = ()
     checks: Sequence[Callable[[list[Any]], None]] = ()
+    patterns: Sequence[int] = ()
+    unescaped_sql: str = ""
 
     @property
     def n_parameters(self) -> int:
@@ -67,6 +69,12 @@ class Translated:
     def fields(self, _columns: Sequence[ColumnDef] = ()) -> tuple[Field, ...]:
         """Return PostgreSQL's names and types for the columns of the result."""
         return self.outputs
+
+    def sql_for(self, parameters: Sequence[Any]) -> str:
+        """Return `sql`, or an equivalent for these values: LIKE is far faster without an ESCAPE clause."""
+        if self.patterns and not any("\\" in str(parameters[index]) for index in self.patterns):
+            return self.unescaped_sql
+        return self.sql
 
     def bind(self, parameters: Sequence[Any]) -> Sequence[Any]:
         """Return the values to run the statement with; raise `PgError` for those PostgreSQL would reject."""
@@ -105,7 +113,7 @@ class Parser(Definitions):
                 return catalog
             raise
         fields = tuple(each.type.field(each.name) for each in outputs)
-        return Translated(kind, tag, sql, self._oids(), fields, self.inputs.checks)
+        return Translated(kind, tag, sql, self._oids(), fields, self.inputs.checks, self.inputs.patterns)
 
     def _translated(self, verb: str) -> tuple[str, str, str, list[Value]]:
         if verb in _DEFINITIONS:
@@ -125,7 +133,9 @@ class Parser(Definitions):
     def _data_statement(self) -> tuple[str, str, str, list[Value]]:
         is_with = self.key() == "with"
         if (verb := self.key(self.find("select", *_WRITES) if is_with else 0)) not in _WRITES:
-            return "query", "SELECT", *self.query().finished()
+            query = self.query()
+            outputs = [replace(x, sql=x.bare) if x.is_total else scalar(x) for x in query.outputs]
+            return "query", "SELECT", query.write(outputs), outputs
         prefix = self.with_clause()
         self.expect(verb)
         sql, outputs = {"insert": self.insert, "update": self.update, "delete": self.delete}[verb]()

@@ -68,9 +68,12 @@ class Translator:
             raise PgError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         parser = Parser(text, schemas, oids)
         marked = parser.statement()
-        if marked.kind not in ("ddl", "catalog", "other") and shape:
+        if marked.kind not in ("ddl", "catalog", "other") and shape and not marked.patterns:
             self._keep_template(parser, marked, shape, pieces)
         translated = replace(marked, sql=parser.inputs.resolved(marked.sql))
+        if marked.patterns:
+            parser.inputs.has_escapes = False
+            translated.unescaped_sql = parser.inputs.resolved(marked.sql)
         # DDL also depends on which tables do not exist.
         if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             used = tuple(parser.used.items())

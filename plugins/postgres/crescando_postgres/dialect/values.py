@@ -63,6 +63,10 @@ class Inputs:
     """The offsets of the literals on whose values the translation depends."""
     checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
     """Functions that validate or convert the parameter values in place."""
+    patterns: list[int] = field(default_factory=list)
+    """The parameters that are LIKE patterns with the default escape character."""
+    has_escapes: bool = True
+    """Whether `resolved` writes the ESCAPE clauses of those patterns."""
 
     def resolved(self, sql: str) -> str:
         """Replace the markers in `sql`, which pins their literals."""
@@ -111,6 +115,8 @@ class Value:
     """The elements of a row or array, or the months and microseconds of an interval."""
     is_wide: bool = False
     """Whether the store computes it in 64 bits although its type has fewer."""
+    is_total: bool = False
+    """Whether it is a sum of bigints: a numeric, which `bare` computes more cheaply as an integer."""
     is_required: bool = False
     """Whether it is a NOT NULL column."""
 
@@ -247,7 +253,7 @@ def converted(value: Value, kind: Type) -> Value:
         return replace(value, type=kind)
     if (source, kind) == (INT4, BOOL):
         return Value(f"{value.at(Level.SUM)} <> 0", BOOL, Level.COMPARISON)
-    if source.category == "string" and kind.category in ("number", "bool", "time") and kind != NUMERIC:
+    if source.category == "string" and kind.category in ("number", "time") and kind != NUMERIC:
         return cast(f"trim({value.sql})", kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
         return cast(value.sql, kind)

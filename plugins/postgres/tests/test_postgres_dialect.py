@@ -1,0 +1,277 @@
+"""Compares the server with PostgreSQL: equal values, names and types, or a refusal."""
+
+import gzip
+import math
+import os
+import re
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+
+import postgres_cases as cases
+import pytest
+from crescando_postgres.dialect import Translator, split, tokens
+from crescando_postgres.errors import PgError
+
+from benchmarks.peers.databases import postgres_server
+from benchmarks.peers.processes import HOST, free_ports
+from tests.scale import full_only, scaled
+from tests.sql import differential, generator
+
+psycopg = pytest.importorskip("psycopg")
+
+
+def _connect(conninfo):
+    connection = psycopg.connect(conninfo, autocommit=True, prepare_threshold=None)
+    connection.execute("SET TIME ZONE 'UTC'")
+    for statement in split(cases.SETUP):
+        connection.execute(statement)
+    return connection
+
+
+@pytest.fixture(scope="module")
+def ours(server):
+    with _connect(server.conninfo) as connection:
+        yield connection
+
+
+@pytest.fixture(scope="module")
+def referee():
+    if reason := differential.postgres_unavailable():
+        pytest.skip(reason)
+    (port,) = free_ports(1)
+    settings = {**postgres_server.SETTINGS, "shared_buffers": "16MB", "max_wal_size": "64MB"}
+    with (
+        closing(postgres_server.PostgresServer(1 << 27, port=port, settings=settings)),
+        _connect(f"host={HOST} port={port} dbname=postgres user=bench client_encoding=UTF8") as connection,
+    ):
+        yield connection
+
+
+def _outcome(connection, statement, parameters=None):
+    """Return the SQLSTATE of a statement, or its columns and rows. Its effects are rolled back."""
+    try:
+        with connection.transaction(force_rollback=True):
+            cursor = psycopg.RawCursor(connection).execute(statement, parameters)
+            if cursor.description is None:
+                return [], [(cursor.statusmessage,)]
+            rows = cursor.fetchall()
+            columns = [(each.name, each.type_code) for each in cursor.description]
+            return columns, sorted(rows, key=repr) if "RETURNING" in statement else rows
+    except psycopg.Error as error:
+        return error.sqlstate
+
+
+def _is_equal(a, b):
+    """Quotients and means have the digits of a float; all other values must be equal."""
+    if isinstance(a, list | tuple) and isinstance(b, list | tuple):
+        return len(a) == len(b) and all(map(_is_equal, a, b))
+    if isinstance(a, Decimal) and isinstance(b, Decimal) and len(b.as_tuple().digits) > 15:
+        return math.isclose(a, b, rel_tol=1e-15)
+    return type(a) is type(b) and a == b
+
+
+def _differences(ours, referee, statements):
+    outcomes = ((each, _outcome(ours, *each), _outcome(referee, *each)) for each in statements)
+    return [f"{each}: {a} instead of {b}" for each, a, b in outcomes if not _is_equal(a, b)]
+
+
+def test_statements_mean_the_same(ours, referee):
+    chosen = cases.EQUAL[:: scaled(8, 1)]
+    assert not (found := _differences(ours, referee, [(each,) for each in chosen])), "\n".join(found)
+
+
+def test_the_comparison_notices_a_difference(ours, referee):
+    assert len(_differences(ours, referee, [("SELECT 2147483647 + 1 - 1",), ("SELECT version()",)])) == 2
+
+
+def test_parameters_mean_the_same(ours, referee):
+    moment = datetime(2024, 1, 31, 10, tzinfo=UTC)
+    statements = [
+        ("SELECT $1, $2, $3, $4, $5", [1, "a", 1.5, Decimal("1.50"), None]),
+        ("SELECT $1::int8 / 2, $2::int + 1, $3::date + 1, $4::numeric(5,1)", [5, "5", "2024-01-31", 1.25]),
+        ("SELECT $1::int, $2::text, $1 / 2, $2 * 1.5", [2.5, 1]),
+        ("SELECT id FROM item WHERE i = ANY($1) OR s = ANY($2) ORDER BY id", [[7, 8], ["A%"]]),
+        ("SELECT id, i <> ALL($1), i = ANY($2::int8[]) FROM item ORDER BY id", [[7, None], "{}"]),
+        ("SELECT id, i = ANY($1::int[]) FROM item ORDER BY id", [None]),
+        ("SELECT id FROM item WHERE s LIKE $1 AND b = $2 AND m = $3", ["a\\_b", "t", "2.5"]),
+        ("SELECT s LIKE $1, s LIKE $2 FROM item ORDER BY id", ["_\\%", "a%"]),
+        ("SELECT s LIKE $1, s ILIKE $2::text FROM item ORDER BY id", [None, "a_"]),
+        ("SELECT id FROM item WHERE c = $1 AND r = $2", ["ab  ", "0.1"]),
+        ("SELECT id FROM item WHERE ts > $1 AND d = $2 AND tz < $1", [moment, date(2024, 1, 31)]),
+        ("SELECT id FROM item WHERE u = $1", ["A0EEBC999C0B4EF8BB6D6BB9BD380A11"]),
+        ("SELECT id FROM item WHERE $1::int IS NULL OR i = $1 ORDER BY i LIMIT $2 OFFSET $3", [None, 1, 1]),
+        ("SELECT ts + $1 * interval '1 day' FROM item ORDER BY id", [2]),
+        ("SELECT $1 / 2, $2 / 2, $1 + 0.1, $2 + 0.1, $3 + 0.2", [Decimal(5), 5.0, 0.1]),
+        ("SELECT i / $1, i * $2, m * $2, coalesce(i, $1) / 2 FROM item ORDER BY id", [Decimal(2), 0.1]),
+        ("SELECT $1::text, $2::date, $3::int + 1, $1 || 'a', $2::date + 1", [None, None, None]),
+        ("SELECT $1::timestamp, $1::date, $2::timestamptz, $2 + 1", [moment, date(2024, 1, 31)]),
+        ("SELECT id FROM item WHERE d = ANY($1) OR m = ANY($2) ORDER BY 1", [[date(2024, 1, 31)], [-3.55]]),
+        ("SELECT id FROM item WHERE ts = ANY($1) OR u = ANY($2) ORDER BY 1", [[moment], "{}"]),
+        ("SELECT id FROM item ORDER BY id LIMIT $1", [None]),
+        ("SELECT id FROM item WHERE y = $1 AND b = $2", [b"\x00\xff", True]),
+        ("SELECT $2", ["a", "b"]),
+        ("INSERT INTO item (id) VALUES ($1::INTEGER)", [None]),
+        ("INSERT INTO item (id, v) VALUES (9, $1::VARCHAR)", ["abcdef"]),
+        ("INSERT INTO item (id, c, v) VALUES (9, $1, $2) RETURNING c || 'x', v", ["a ", "a "]),
+        ("INSERT INTO item (id, i, m, ts) VALUES (9, $1, $2, $3) RETURNING i, m, ts", [2.5, 1, moment]),
+        ("INSERT INTO item (id, j) VALUES (9, $1)", ["{"]),
+        ("INSERT INTO part VALUES ($1), ($2) ON CONFLICT (id) DO UPDATE SET w = 1", [4, 4]),
+        ("INSERT INTO part VALUES ($1), ($2) ON CONFLICT (id) DO UPDATE SET w = 1", [4, 1]),
+        ("UPDATE item SET m = $1, s = $2, d = $3 RETURNING m, s, d", [Decimal("1.005"), 5, moment]),
+    ]
+    assert not (found := _differences(ours, referee, statements)), "\n".join(found)
+
+
+def test_what_would_differ_is_refused(ours):
+    refused = cases.cases(cases.REFUSED)
+    assert {each: _outcome(ours, each) for each in refused} == dict.fromkeys(refused, "0A000")
+
+
+def test_generated_statements(ours, referee, monkeypatch):
+    """Both servers get the statements of the differential test, half of them with the default place of NULL."""
+
+    def statement(seed):
+        made = generate(seed)
+        return replace(made, sql=re.sub(" NULLS (FIRST|LAST)", "", made.sql)) if seed % 2 else made
+
+    generate = generator.statement
+    monkeypatch.setattr(generator, "statement", statement)
+    targets = differential.Server("postgresql", referee), differential.Server("crescando", ours)
+    n_statements = scaled(25, 1000)
+    report = differential.compare(targets[:1], targets[1:], range(n_statements))
+    assert not report.differences, "\n".join(report.differences)
+    assert report.counts["crescando"] > 0.8 * n_statements
+
+
+def test_length_limits_follow_alter_table(ours):
+    def accepts(n):
+        return _outcome(ours, f"INSERT INTO sized SELECT repeat('a', {n})") != "22001"
+
+    ours.execute("CREATE TABLE sized (a varchar(2))")
+    assert (accepts(2), accepts(3)) == (True, False)
+    ours.execute("ALTER TABLE sized RENAME a TO b")
+    ours.execute("ALTER TABLE sized ALTER b TYPE varchar(3), ADD a varchar(1) CHECK (a <> '')")
+    assert (accepts(3), accepts(4)) == (True, False)
+    ours.execute("INSERT INTO sized VALUES ('123')")
+    with pytest.raises(psycopg.errors.StringDataRightTruncation):
+        ours.execute("ALTER TABLE sized ALTER b TYPE char(2)")
+    ours.execute("ALTER TABLE sized ALTER b TYPE text")
+    assert accepts(100)
+    ours.execute("ALTER TABLE sized ALTER b TYPE int8 USING b::int8 + 1")
+    assert ours.execute("SELECT * FROM sized").fetchall() == [(124, None)]
+
+
+def test_definitions(ours):
+    for statement in split("""
+        CREATE TABLE Copy1 (A, B) AS SELECT id + 1, 1.50 FROM item;
+        CREATE UNIQUE INDEX One ON public.copy1 USING btree (A DESC NULLS LAST) NULLS DISTINCT;
+        CREATE INDEX ON copy1 ((a + 1), abs(b)) WHERE a > '1';
+        ALTER TABLE ONLY copy1 ALTER a SET NOT NULL, ALTER b SET DEFAULT '2.5', ADD CONSTRAINT k PRIMARY KEY (a);
+        ALTER TABLE copy1 ADD UNIQUE NULLS DISTINCT (b);
+        ALTER TABLE IF EXISTS missing ADD x int;
+        COMMENT ON TABLE copy1 IS 'it''s';
+        VACUUM ANALYZE copy1;
+        DROP INDEX ONE;
+        TRUNCATE copy1;
+        INSERT INTO copy1 VALUES (1)
+    """):
+        ours.execute(statement)
+    assert _outcome(ours, "TABLE copy1") == ([("a", 23), ("b", 1700)], [(1, Decimal("2.50"))])
+
+
+def test_a_long_insert_is_copied_where_it_can_be(ours, referee):
+    plain = "({}, -1, 1.005, 'it''s', 'a', NULL, '2024-01-31 10:00:00', true)"
+    special = "({}, 1.5, '2', N'a ', 'a ', '2024-01-31 10:00', '2024-01-31 10:00+01', 'yes')"
+    rows = ", ".join((special if n % 50 == 0 else plain).format(n) for n in range(10, 300))
+    insert = f"INSERT INTO item (id, i, m, v, c, d, ts, b) VALUES {rows}"
+    endings = " RETURNING id, i, m, v, c || 'x', d, ts, b", ", (NULL, 1, 1, 'a', 'a', NULL, NULL, NULL)"
+    assert not _differences(ours, referee, [(insert + each,) for each in endings])
+
+
+def test_a_template_gives_the_translation_of_each_statement(ours, server):
+    def translated(translator, text):
+        try:
+            found = translator.translate(text, schemas)
+        except PgError as error:
+            return error.sqlstate
+        return found.kind, found.sql, found.outputs
+
+    def changed(found):
+        if found[0][0] == "'":
+            return {"'2024-01-31'": "'1999-12-01'", "'hour'": "'day'"}.get(found[0], found[0][:-1] + "1'")
+        return str(int(found[0]) + 1)
+
+    schemas, shared = server.store.schemas(), Translator()
+    for text in cases.EQUAL[:: scaled(3, 1)]:
+        for each in (text, re.sub(r"'[^']*'|\b\d+\b", changed, text)):
+            assert translated(shared, each) == translated(Translator(), each), each
+
+
+@pytest.mark.parametrize(
+    ("statement", "path"),
+    [
+        ("SELECT i + 1 FROM item WHERE d > '2024-01-01' AND s LIKE 'a%' ORDER BY m LIMIT 3", "shared scan"),
+        (
+            "SELECT v, sum(n), avg(m) FROM item WHERE i = '5' GROUP BY v ORDER BY 2 DESC LIMIT 3",
+            "shared scan",
+        ),
+        (
+            "SELECT x.s, w FROM item x JOIN part p ON p.i = x.id WHERE m < 1.5 ORDER BY w LIMIT 3",
+            "shared join",
+        ),
+    ],
+)
+def test_translations_share_scans_and_plans(ours, server, statement, path):
+    from crescando.client.sql.literals import lift
+
+    assert path in str(ours.execute(f"EXPLAIN {statement}").fetchall()).lower()
+    lifted, _ = lift(Translator().translate(statement, server.store.schemas()).sql)
+    assert not re.search(r"'|1\.5|= 5", lifted)
+
+
+def test_a_pattern_without_a_backslash_needs_no_escape(ours, server):
+    translated = Translator().translate("SELECT 1 FROM item WHERE s LIKE $1", server.store.schemas())
+    assert ["ESCAPE" in translated.sql_for([each]) for each in ("a%", "a\\%")] == [False, True]
+
+
+def test_classification(ours, server):
+    kinds = {
+        "SELECT version()": "catalog",
+        "SELECT relname FROM pg_class JOIN item ON true": "catalog",
+        "SELECT 'pg_class', 'version()', 1 AS pg_rating, pg_catalog.abs(1)": "query",
+        "(SELECT current_user)": "catalog",
+        "WITH x AS (SELECT 1) DELETE FROM part": "delete",
+        "/* c */ BEGIN": "other",
+        " ; -- c": "empty",
+    }
+    schemas = server.store.schemas()
+    assert {text: Translator().translate(text, schemas).kind for text in kinds} == kinds
+    with pytest.raises(PgError):
+        Translator().translate("WITH x AS (SELECT version()) DELETE FROM part", schemas)
+    assert _outcome(ours, "SELECT " + "(" * 5000 + "1" + ")" * 5000) == "54001"
+
+
+def test_lexer():
+    parts = ["SELECT ';', \";\", E'\\';', $a$;$$;$a$", "SELECT a$b$ /* ; /* ; */ ; */ -- ;\n+ 1", "SELECT ';"]
+    assert split("; ;".join(parts) + "x") == [*parts[:2], parts[2] + "x"]
+    assert [each.value for each in tokens("Éa.\"B\"\"\"<=-1::X 'a'\n'b'")] == [
+        *("Éa", ".", 'B"', "<=", "-", "1", "::", "x", "ab")
+    ]
+
+
+@full_only
+def test_chinook(fresh_server):
+    path = Path(os.environ.get("CRESCANDO_SCHEMAS", "")) / "Chinook_PostgreSql.sql.gz"
+    if not path.exists():
+        pytest.skip("set CRESCANDO_SCHEMAS")
+    script = gzip.decompress(path.read_bytes()).decode("utf-8-sig").partition("\\c chinook;")[2]
+    with psycopg.connect(fresh_server.conninfo, autocommit=True) as connection:
+        for statement in split(script):
+            connection.execute(statement)
+        assert connection.execute("SELECT count(*), sum(total) FROM invoice").fetchone() == (
+            412,
+            Decimal("2328.60"),
+        )
