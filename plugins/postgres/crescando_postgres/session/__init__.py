@@ -4,7 +4,7 @@ Read `protocol` first. It passes each statement to `planner` and then to `execut
 under the rules of `transactions` and `settings`.
 """
 
-from crescando_postgres.session.protocol import Session
 from crescando_postgres.session.planner import Shared
+from crescando_postgres.session.protocol import Session
 
 __all__ = ["Session", "Shared"]

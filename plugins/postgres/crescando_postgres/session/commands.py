@@ -1,4 +1,4 @@
-"""Parses the statements that the server executes itself: transaction control, settings, cursors and PREPARE."""
+"""Parses the statements that the server executes itself, such as BEGIN, SET, DECLARE and PREPARE."""
 
 from __future__ import annotations
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Any
 
 import crescando
@@ -109,34 +108,36 @@ class Executor:
             query = self._shared.catalog.query(plan.text, parameters, self._context(), plan.parameter_oids)
             fields, rows = await self.interrupts.run(query)
             return Result("SELECT", plan.fields or tuple(fields), rows, True)
-        if (transaction.is_explicit or not is_last) and not transaction.is_open:
-            if self.needs_transaction(plan):
-                await transaction.open()
+        if transaction.is_read_only and plan.is_locking:
+            transaction.check_writable("SELECT FOR UPDATE")
+        if (
+            (transaction.is_explicit or not is_last)
+            and not transaction.is_open
+            and self.needs_transaction(plan)
+        ):
+            await transaction.open()
         if translated.kind == "ddl":
             return await self._change_schema(plan)
 
-        # The store finds out about another server's DDL while it runs the statement.
-        store = self._store
+        # The store may find out about another server's DDL only while it runs the statement.
         try:
-            outcome = await self.interrupts.wait(
-                store.sql_nowait(translated.sql, parameters[: translated.n_parameters])
-            )
-            is_stale = translated.kind == "query" and store.schemas() is not plan.schemas
+            outcome = await self.interrupts.wait(self._submit(plan, parameters))
+            is_stale = translated.kind == "query" and self._store.schemas() is not plan.schemas
         except StatementError:
-            if not (is_stale := store.schemas() is not plan.schemas):
+            if not (is_stale := self._store.schemas() is not plan.schemas):
                 raise
         if is_stale:
             plan = await self.planner.renew(plan)
-            translated = plan.translated
-            outcome = await self.interrupts.wait(
-                store.sql_nowait(translated.sql, parameters[: translated.n_parameters])
-            )
+            outcome = await self.interrupts.wait(self._submit(plan, parameters))
         if translated.kind not in _WRITES:
-            return Result(translated.tag, _fields(plan, outcome), outcome, translated.kind == "query")
+            return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
-        if outcome.returned is None:
-            return Result(tag)
-        return Result(tag, _fields(plan, outcome.returned), outcome.returned)
+        return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
+
+    def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
+        translated = plan.translated
+        values = translated.bind(parameters[: len(translated.parameter_oids)]) if parameters else ()
+        return self._store.sql_nowait(translated.sql, values)
 
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -160,21 +161,21 @@ class Executor:
     async def plan_alone(self, text: str) -> Plan:
         """Plan a statement that is given no parameters."""
         plan = await self.planner.translate(text)
-        if plan.translated.n_parameters and not isinstance(plan.command, commands.Prepare):
+        if plan.parameter_oids:
             raise PgError("42P02", f"there is no parameter ${plan.translated.n_parameters}")
         return plan
 
     def fields(self, plan: Plan) -> Fields:
-        """Return the result columns of a described plan; those of a command depend on the session."""
+        """Return the result columns of a plan; those of a command depend on the session."""
         match plan.command:
             case commands.Show(name):
                 return _SHOW_ALL if name is None else (Field.of(display_name(name), oids.TEXT),)
             case commands.Fetch(name, is_move=False) if name in self.portals.items:
                 portal = self.portals.get(name)
-                return (portal.plan.fields or ()) if portal.result is None else portal.result.fields
+                return portal.plan.fields if portal.result is None else portal.result.fields
             case commands.Execute(name) if name in self.statements.items:
-                return self.statements.get(name).fields or ()
-        return plan.fields or ()
+                return self.statements.get(name).fields
+        return plan.fields
 
     # Commands
 
@@ -277,9 +278,7 @@ class Executor:
         declared: tuple[int, ...] = ()
         if command.types:
             casts = ", ".join(f"CAST(NULL AS {each})" for each in command.types)
-            declared = tuple(
-                each.oid for each in (await self.planner.prepare(f"SELECT {casts}", ())).fields or ()
-            )
+            declared = tuple(each.oid for each in (await self.planner.prepare(f"SELECT {casts}", ())).fields)
         plan = await self.planner.prepare(command.text, declared)
         if plan.translated.kind not in ("query", "catalog", *_WRITES):
             raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
@@ -310,7 +309,7 @@ class Executor:
     async def _declare(
         self, command: commands.Declare, declared: tuple[int, ...], parameters: tuple[Any, ...], is_last: bool
     ) -> None:
-        plan = _only_query(await self.planner.prepare(command.text, declared, is_lazy=True))
+        plan = _only_query(await self.planner.prepare(command.text, declared))
         portal = Portal(plan, (), (int(command.is_binary),), plan.size)
         portal.is_holdable, portal.can_scroll = command.is_holdable, command.can_scroll
         portal.result = await self.run(plan, parameters, is_last)
@@ -331,19 +330,6 @@ class Executor:
         result = Result("FETCH", portal.result.fields, portal.result.rows, True)
         result.indexes, result.is_binary = indexes, portal.formats == (1,)
         return result
-
-
-def _fields(plan: Plan, answer: crescando.Answer) -> Fields:
-    if plan.fields is None:
-        return plan.translated.fields(_columns(answer.names, answer.types))
-    return plan.fields
-
-
-@lru_cache(maxsize=1024)
-def _columns(
-    names: tuple[str, ...], types: tuple[crescando.DataType, ...]
-) -> tuple[crescando.ColumnDef, ...]:
-    return tuple(map(crescando.ColumnDef, names, types))
 
 
 def _only_query(plan: Plan) -> Plan:

@@ -102,7 +102,7 @@ class Session:
                 await self._execute(body)
             else:
                 await self._other_message(kind, body)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001  # Reported, and logged if it is unexpected.
             await self._fail(error, kind)
         finally:
             self._is_handling = False
@@ -237,7 +237,7 @@ class Session:
         text = statements[0] if statements else ""
         if self._transaction.is_failed:
             executor.check_not_failed(text)
-        executor.statements.add(name, await executor.planner.prepare(text, declared, is_lazy=not name))
+        executor.statements.add(name, await executor.planner.prepare(text, declared))
         self._output.write(messages.PARSE_COMPLETE)
 
     async def _bind(self, body: bytes) -> None:
@@ -257,22 +257,13 @@ class Session:
         self._output.write(messages.BIND_COMPLETE)
 
     async def _describe(self, target: int, name: str) -> None:
-        executor, formats = self._executor, ()
+        executor = self._executor
         if target == messages.STATEMENT:
             plan = await executor.statement(name)
-            if plan.fields is None:
-                plan = executor.statements.items[name] = await executor.planner.prepare(plan.text, ())
             self._output.write(messages.parameter_description(plan.parameter_oids))
-            self._write_description(executor.fields(plan), formats)
+            self._write_description(executor.fields(plan), ())
             return
         portal = executor.portals.get(name)
-        if portal.result is None and portal.plan.fields is None:
-            # Only a query can lack a description, and running it is cheaper than describing it.
-            if self._transaction.is_failed:
-                executor.check_not_failed(portal.plan.text)
-            self._start_timer()
-            portal.result = await executor.run(portal.plan, (), False)
-            self._interrupts.stop_timer()
         fields = executor.fields(portal.plan) if portal.result is None else portal.result.fields
         self._write_description(fields, portal.formats)
 
@@ -336,9 +327,9 @@ class Session:
         if copy.is_in:
             transaction.check_writable("COPY FROM")
         transaction.has_queried = True
-        if (transaction.is_explicit or not is_last) and not transaction.is_open:
-            if copy.is_in or transaction.reads_snapshot:
-                await transaction.open()
+        is_alone = is_last and not transaction.is_explicit
+        if not (is_alone or transaction.is_open) and (copy.is_in or transaction.reads_snapshot):
+            await transaction.open()
         if not copy.is_in:
             return await self._copy_out(copy, is_last)
         self._copy = CopyIn(self._store, copy)

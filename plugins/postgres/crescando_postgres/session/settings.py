@@ -243,9 +243,9 @@ class Settings:
         value = self._checked(
             name, self._initial.get(name, _DEFAULTS.get(name, "")) if value is None else value
         )
-        if name not in _SETTINGS and name not in current:
-            if sum(each not in _SETTINGS for each in current) >= CUSTOM_SETTINGS_MAX:
-                raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
+        is_new = name not in _SETTINGS and name not in current
+        if is_new and sum(each not in _SETTINGS for each in current) >= CUSTOM_SETTINGS_MAX:
+            raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
         self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
 
     def reset_all(self) -> None:

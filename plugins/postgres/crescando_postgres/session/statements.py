@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -22,30 +21,19 @@ Schemas = Mapping[str, crescando.TableSchema]
 Fields = tuple[Field, ...]
 Rows = crescando.Answer | Sequence[Sequence[Any]]
 
-# A false match, inside a string, only opens the store's transaction early.
-_LOCKING = re.compile(r"\bfor\s+(update|share|no|key)\b", re.IGNORECASE)
-
 
 class Plan:
-    """A statement translated for one version of the schemas. Sessions share it.
+    """A statement translated for one version of the schemas. Sessions share prepared plans.
 
-    `fields` is None until it is described, and empty if it returns no rows.
+    The client relies on the types of a plan that `is_prepared`. Only then does a catalog query have `fields`.
     """
 
-    __slots__ = ("command", "declared_oids", "fields", "parameter_oids", "schemas", "text", "translated")
+    __slots__ = ("command", "fields", "is_prepared", "parameter_oids", "schemas", "text", "translated")
 
-    def __init__(
-        self,
-        text: str,
-        declared_oids: tuple[int, ...],
-        schemas: Schemas,
-        translated: Translated,
-        command: Command | None,
-    ) -> None:
-        self.text, self.declared_oids, self.schemas = text, declared_oids, schemas
-        self.translated, self.command = translated, command
-        self.parameter_oids: tuple[int, ...] = ()
-        self.fields: Fields | None = None
+    def __init__(self, text: str, schemas: Schemas, translated: Translated, command: Command | None) -> None:
+        self.text, self.schemas, self.translated, self.command = text, schemas, translated, command
+        self.parameter_oids, self.fields = translated.parameter_oids, translated.outputs
+        self.is_prepared = False
 
     @property
     def size(self) -> int:
@@ -53,8 +41,8 @@ class Plan:
 
     @property
     def is_locking(self) -> bool:
-        """Whether it may be a query with FOR UPDATE or FOR SHARE."""
-        return self.translated.kind == "query" and _LOCKING.search(self.translated.sql) is not None
+        """Whether it is a query with FOR UPDATE or FOR SHARE."""
+        return self.translated.kind == "query" and self.translated.sql.endswith((" FOR UPDATE", " FOR SHARE"))
 
 
 class Result:
