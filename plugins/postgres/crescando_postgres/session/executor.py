@@ -94,8 +94,10 @@ class Executor:
 
     # Statements
 
-    async def run(self, plan: Plan, parameters: tuple[Any, ...], is_last: bool) -> Result:
-        """Execute any statement but COPY."""
+    async def run(
+        self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, is_described: bool = True
+    ) -> Result:
+        """Execute any statement but COPY. Unless `is_described`, the client does not know its fields yet."""
         translated, transaction = plan.translated, self.transaction
         if self.interrupts.reason:
             self.interrupts.check()
@@ -127,7 +129,7 @@ class Executor:
             if not (is_stale := self._store.schemas() is not plan.schemas):
                 raise
         if is_stale:
-            plan = await self.planner.renew(plan)
+            plan = await self.planner.renew(plan, is_described)
             outcome = await self.interrupts.wait(self._submit(plan, parameters))
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
@@ -136,8 +138,10 @@ class Executor:
 
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated
-        values = translated.bind(parameters[: len(translated.parameter_oids)]) if parameters else ()
-        return self._store.sql_nowait(translated.sql, values)
+        if not parameters:
+            return self._store.sql_nowait(translated.sql)
+        values = translated.bind(parameters[: len(translated.parameter_oids)])
+        return self._store.sql_nowait(translated.sql_for(parameters), values)
 
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction

@@ -53,11 +53,14 @@ class Planner:
                 return self._translate(text, declared, schemas)
             return await self._interrupts.run(asyncio.to_thread(self._translate, text, declared, schemas))
         except PgError:
-            self._interrupts.check()
-            # The cached schemas may lack another server's DDL.
-            if await self._interrupts.run(self._store.schemas_nowait()) is schemas:
+            if await self.refresh() is schemas:
                 raise
         return await self.translate(text, declared)
+
+    async def refresh(self) -> Schemas:
+        """Fetch the schemas; the cached ones may lack another server's DDL."""
+        self._interrupts.check()
+        return await self._interrupts.run(self._store.schemas_nowait())
 
     def _translate(self, text: str, declared: tuple[int, ...], schemas: Schemas) -> Plan:
         translated = self._shared.translator.translate(text, schemas, declared)
@@ -87,12 +90,12 @@ class Planner:
                 cache.popitem(last=False)
         return plan
 
-    async def renew(self, plan: Plan) -> Plan:
-        """Return the plan for the current schemas."""
+    async def renew(self, plan: Plan, is_described: bool = True) -> Plan:
+        """Return the plan for the current schemas. If it `is_described`, its fields must not change."""
         if not plan.is_prepared:
             return await self.translate(plan.text)
         new = await self.prepare(plan.text, plan.parameter_oids)
-        if new.fields != plan.fields:
+        if is_described and new.fields != plan.fields:
             # Drivers recognize the routine, and prepare the statement again.
             raise PgError("0A000", "cached plan must not change result type", routine="RevalidateCachedQuery")
         return new

@@ -237,6 +237,8 @@ class Session:
         text = statements[0] if statements else ""
         if self._transaction.is_failed:
             executor.check_not_failed(text)
+        if name:
+            await executor.planner.refresh()
         executor.statements.add(name, await executor.planner.prepare(text, declared))
         self._output.write(messages.PARSE_COMPLETE)
 
@@ -264,7 +266,14 @@ class Session:
             self._write_description(executor.fields(plan), ())
             return
         portal = executor.portals.get(name)
-        fields = executor.fields(portal.plan) if portal.result is None else portal.result.fields
+        plan = portal.plan
+        is_unnamed_query = plan.translated.kind == "query" and plan is executor.statements.items.get("")
+        if is_unnamed_query and portal.result is None and not self._transaction.is_failed:
+            # Running it first reveals another server's DDL, without a lookup for every statement.
+            self._start_timer()
+            portal.result = await executor.run(plan, portal.parameters, False, is_described=False)
+            self._interrupts.stop_timer()
+        fields = executor.fields(plan) if portal.result is None else portal.result.fields
         self._write_description(fields, portal.formats)
 
     def _write_description(self, fields: Fields, formats: tuple[int, ...]) -> None:
