@@ -88,11 +88,35 @@ def test_joins_of_subsessions_share_a_round(store, monkeypatch):
     monkeypatch.setattr(scheduler, "TURN_S", 60.0)
 
     async def join_all():
-        handles = [store.subsession().sql_nowait(JOIN, ("a",)) for _ in range(20)]
+        sessions = [store.subsession() for _ in range(20)]
+        for each in sessions[:10]:
+            each.sql(BEGIN)
+        handles = [each.sql_nowait(JOIN, ("a",)) for each in sessions]
         return [(await each).rows() for each in handles]
 
     assert asyncio.run(join_all()) == [[(20,)]] * 20
     assert len(rounds) == 1
+
+
+def test_a_join_in_a_transaction_sees_only_the_writes_before_it(store):
+    statements = [(BEGIN,), (JOIN, ("a",)), (ADD, (1, 1)), (JOIN, ("a",)), (ADD, (1, 1)), ("COMMIT",)]
+    results = [each.result() for each in [store.sql_nowait(*each) for each in statements]]
+    assert (results[1].rows(), results[3].rows(), euros(store)) == ([(20,)], [(21,)], [12, 10])
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_running_query_can_be_cancelled(store, in_transaction):
+    async def cancel():
+        if in_transaction:
+            await store.sql_nowait(BEGIN)
+        slow = store.sql_nowait("SELECT sum(n % euro) FROM accounts, generate_series(1, 100000000000) AS n")
+        await asyncio.sleep(0.1)
+        slow.cancel()
+        with pytest.raises(ReadCancelledError):
+            await slow.wait(10)
+        return (await store.sql_nowait(JOIN, ("a",))).rows()
+
+    assert asyncio.run(cancel()) == [(20,)]
 
 
 def test_a_thousand_idle_subsessions_take_a_few_megabytes(store):

@@ -14,8 +14,9 @@ import sqlalchemy
 import crescando
 from crescando import dbapi
 from crescando.cli.main import main
-from crescando.client.atomic import updates, write
+from crescando.client.atomic import write
 from crescando.client.atomic.order import SessionOrder
+from crescando.client.serializable import update_guards as updates
 from crescando.errors import (
     ConflictError,
     OperationError,

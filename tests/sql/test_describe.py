@@ -7,7 +7,13 @@ import pytest
 
 import crescando
 from crescando import DataType
-from crescando.errors import SqlError, StatementError, UnknownColumnError, UnknownTableError
+from crescando.errors import (
+    SqlError,
+    StatementError,
+    TypeMismatchError,
+    UnknownColumnError,
+    UnknownTableError,
+)
 
 VALUES = {"bool": True, "string": "a", "date": dt.date(2020, 1, 1), "decimal(9,2)": Decimal("1.25")}
 VALUES |= {"timestamp": dt.datetime(2020, 1, 1, tzinfo=dt.UTC), "float64": 2.5}
@@ -95,6 +101,7 @@ def test_nothing_is_executed(store, text):
     [
         ("SELECT nothing FROM t WHERE id = $1", UnknownColumnError),
         ("UPDATE t SET nothing = $1", UnknownColumnError),
+        ("UPDATE t SET n = day WHERE id = $1", TypeMismatchError),
         ("DELETE FROM nowhere", UnknownTableError),
         ("INSERT INTO u VALUES ($1)", SqlError),
     ],

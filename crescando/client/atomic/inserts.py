@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.client.atomic.guarded import Guard
-from crescando.client.atomic.infallible import has_invalid_values
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.serializable.guarded import Guard
+from crescando.client.serializable.infallible import has_invalid_values
 from crescando.client.serializable.layout import FEW, TableLayout, hashable, layout_of
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.statement.ranges import key_ranges

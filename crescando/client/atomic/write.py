@@ -13,10 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from crescando.client.atomic.guarded import Guard, guarded_write
-from crescando.client.atomic.infallible import is_all_or_nothing, may_reject
 from crescando.client.atomic.inserts import insert_guards
-from crescando.client.atomic.updates import UpdateGuard
 from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.batches import writes_of
 from crescando.client.execution.dispatcher import Dispatcher
@@ -25,9 +22,12 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.conflicts import depends_on_rows
 from crescando.client.serializable.dispatcher import TransactionDispatcher
+from crescando.client.serializable.guarded import Guard, guarded_write
+from crescando.client.serializable.infallible import is_all_or_nothing, may_reject
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import Mode
 from crescando.client.serializable.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.client.serializable.update_guards import UpdateGuard, satisfies_checks
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ConflictError,
@@ -117,7 +117,7 @@ class AtomicWrite:
                     return None
             elif layout.changes_keys(write.shape):
                 return None
-            elif needs_commit(write.shape, schema) or may_reject(dispatcher, write):
+            elif may_reject(dispatcher, write) or not satisfies_checks(layout, write):
                 if any(each.shape.columns for each in writes[:index]):
                     return None
                 self._updates.append(UpdateGuard(layout, write))

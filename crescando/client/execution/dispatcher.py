@@ -327,6 +327,10 @@ class Dispatcher:
         """Called before a table is created (None), altered or dropped; a transaction may refuse."""
         self.home.order.drain(self.timeout_s)
 
+    def may_bypass(self) -> bool:
+        """Begin a query, if it can run on `home` with the same result; the caller must `track` its handle."""
+        return False
+
     def fetch_tables(self, fetch: Any) -> Any:
         """Run a query's `sql.analytic.extracts.ExtractFetch`: read its tables in one consistent state."""
         return fetch.at_one_position(self)

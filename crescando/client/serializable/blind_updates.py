@@ -11,14 +11,14 @@ as a lock.
 
 from __future__ import annotations
 
-from crescando.client.atomic.guarded import Guard
-from crescando.client.atomic.infallible import is_total
-from crescando.client.atomic.updates import UpdateGuard
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.conflicts import depends_on_rows
+from crescando.client.serializable.guarded import Guard
+from crescando.client.serializable.infallible import is_total
 from crescando.client.serializable.layout import FEW, Values
 from crescando.client.serializable.overlay import KeyedOverlay, Overlay
 from crescando.client.serializable.reads import RecordedRead
+from crescando.client.serializable.update_guards import UpdateGuard
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import Kind
 from crescando.protocol.requests import Request, WriteOutcome

@@ -249,6 +249,14 @@ class TransactionDispatcher(Dispatcher):
         finally:
             self._n_writing -= 1
 
+    def may_bypass(self) -> bool:
+        """See `Dispatcher.may_bypass`. Until it writes, READ COMMITTED reads as its session does."""
+        self.check_usable()
+        if not self.mode.is_read_committed or self.has_written or self._n_writing:
+            return False
+        self._has_begun = True
+        return True
+
     def fetch_tables(self, fetch: Any) -> Any:
         """Read a query's tables through this transaction."""
         return fetch.by_reads(self)

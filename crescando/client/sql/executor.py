@@ -357,6 +357,8 @@ class Executor:
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:
                     return self._query(dispatcher, text, detached(params), plan)
+                if isinstance(plan, SharedJoin) and dispatcher.may_bypass():
+                    return dispatcher.track(self._query(dispatcher.home, text, detached(params), plan))
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise

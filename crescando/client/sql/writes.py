@@ -12,7 +12,6 @@ from typing import Any, Self
 
 import msgspec
 
-from crescando.client.atomic.infallible import is_total
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
@@ -33,6 +32,7 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.infallible import is_total
 from crescando.client.serializable.retry import retrying
 from crescando.client.sql.correlation import outer_column
 from crescando.client.sql.plans import (

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from crescando.client.atomic import inserts, updates
+from crescando.client.atomic import inserts
 from crescando.client.bulk.validation import Validation
+from crescando.client.serializable import update_guards as updates
 from crescando.client.serializable.enforcement import Enforcement
 from crescando.client.serializable.probes import Probe
 from crescando.testing.runs import WORLDS

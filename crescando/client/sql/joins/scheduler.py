@@ -55,6 +55,7 @@ class JoinHandle(_Handle[Answer]):
     ) -> None:
         self._dispatcher, self._scheduler, self._round = dispatcher, scheduler, weakref.ref(round_)
         self._statement, self._fallback = statement, fallback
+        self._is_read = False
         self.settled = Pending()
         """Yields the result, or what `fallback` has returned. It changes only under the scheduler's lock."""
 
@@ -105,6 +106,7 @@ class JoinHandle(_Handle[Answer]):
 
     def _steps(self) -> Steps[Answer]:
         yield self.settled
+        self._is_read = True
         delegate = self._delegate()
         answer: Answer = self.settled.result() if delegate is None else (yield from delegate._steps())
         return answer

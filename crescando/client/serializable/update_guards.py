@@ -9,21 +9,22 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.client.atomic.guarded import Guard
-from crescando.client.atomic.infallible import conjuncts, is_total
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
+from crescando.client.serializable.guarded import Guard
+from crescando.client.serializable.infallible import conjuncts, is_total
 from crescando.client.serializable.layout import TableLayout, Values
 from crescando.client.serializable.reads import digest_of
 from crescando.client.serializable.results import physical_rows
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEMPORAL, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Apply, Parameter, Projection, Sort, Term
+from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Rejection
-from crescando.errors import RowsRejectedError
+from crescando.errors import ConstraintError, RowsRejectedError
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType
 
@@ -75,6 +76,25 @@ class UpdateGuard:
             index = layout.indices[each.column]
             after[index] = cast_for_column(layout.schema.columns[index], value(each.term), each.term.type)
         return after
+
+
+def satisfies_checks(layout: TableLayout, write: Request) -> bool:
+    """Return whether the constants that an update assigns satisfy every CHECK that it affects."""
+    assigned = {layout.indices[each.column]: each.term for each in write.shape.assignments}
+    row: list[Any] = [None] * len(layout.ids)
+    for check in layout.checks:
+        if assigned.keys().isdisjoint(check.indices):
+            continue
+        for index in check.indices:
+            if (term := assigned.get(index)) is None or columns_of(term):
+                return False
+            value = compile_term(term, {}, write.parameters)(())
+            row[index] = cast_for_column(layout.schema.columns[index], value, term.type)
+        try:
+            check.verify_row(row)
+        except ConstraintError:
+            return False
+    return True
 
 
 def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundCheck]) -> Guard:

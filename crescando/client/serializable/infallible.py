@@ -1,4 +1,4 @@
-"""Decides whether a write can fail half way. Those that cannot need no guard; see `write`.
+"""Decides whether a write can fail half way. Those that cannot need no guard; see `atomic.write`.
 
 The analysis is conservative and cached per shape. Only expressions without columns are evaluated per request.
 """
@@ -121,6 +121,8 @@ def may_reject(dispatcher: Dispatcher, write: Request) -> bool:
 
 def has_invalid_values(insert: Request | BatchStep) -> bool:
     """Return whether an insert has a date or timestamp outside the calendar, which binding lets pass."""
+    if type(insert.parameters) is Row and not any(each in TEMPORAL for each in insert.parameters.types):
+        return False  # Its columns need not be built.
     columns: Sequence[Column] = insert.parameters
     errors = (domain_errors(each.type, each.values) for each in columns if each.type in TEMPORAL)
     return any(each is not None and each.any() for each in errors)
