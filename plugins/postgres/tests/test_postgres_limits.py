@@ -27,8 +27,9 @@ def serve(server):
 
 
 @pytest.fixture
-def probe(monkeypatch):
+def probe(server, monkeypatch):
     """Add three statements: WAIT never ends, WORK blocks the loop for 1 ms, and BIG returns 64 KiB."""
+    wait_until(lambda: server.server.n_connections == 0)  # Those of earlier tests must not count.
     seen = types.SimpleNamespace(waiting=threading.Event(), cancels=0, handled=[])
     handle, cancel = Session.handle, Session.cancel
 
@@ -160,14 +161,14 @@ def test_a_client_that_never_reads_is_disconnected(serve, probe):
     assert len(probe.handled) < 1000
 
 
-def test_input_is_not_read_ahead_without_bound(server, probe):
+def test_input_is_not_read_ahead_without_bound(serve, probe):
+    server = serve()
     with logged_in(server) as client:
         client.send(query("WAIT"))
         client.socket.settimeout(0.1)
         with pytest.raises(TimeoutError):
             client.send(frame(b"S") * 10_000_000)
         assert max(len(each._input) for each in list(server.server._admitted.values())) <= 128 * KIB
-        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def test_a_response_does_not_wait_for_the_next_statement(server, probe):
