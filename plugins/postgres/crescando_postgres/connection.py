@@ -131,6 +131,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def check(self, now: float) -> None:
         """Enforce the timeouts."""
+        if self._is_ending or self._is_at_eof:
+            return
         if self._session is None:
             if now - self._connected_at > self._limits.login_timeout_s:
                 self.end(PgError("57014", "canceling authentication due to timeout"))

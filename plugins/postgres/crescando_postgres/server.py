@@ -63,6 +63,7 @@ class Server:
         self.password = auth.generate_password() if password is None else password
         self.logins = auth.Logins(self.password, read_only_password)
         self.limits = limits or Limits()
+        self.shared = Shared(store)
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
         self.read_buffer = memoryview(bytearray(READ_AHEAD_BYTES))
@@ -90,7 +91,6 @@ class Server:
         """Accept connections; raise `SpecError` if the address cannot be bound."""
         loop = asyncio.get_running_loop()
         sockets = self.endpoint.bind()
-        self.shared = Shared(self.store)
         self._check()
         for each in sockets:
             self._listeners.append(
@@ -112,6 +112,7 @@ class Server:
             _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
             if unfinished:
                 _log.warning("%d sessions did not close within %g s", len(unfinished), _SHUTDOWN_S)
+        await asyncio.to_thread(self.shared.close)
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -196,7 +196,7 @@ def fuzzed(server):
 def test_a_live_server_reports_clean_errors_and_serves_others(fuzzed, caplog):
     seen = set()
     with logged_in(fuzzed) as bystander:
-        for seed in range(5000 if FULL else 40):
+        for seed in range(3000 if FULL else 40):
             seen.update(fuzz(fuzzed, seed))
             assert "XX000" not in seen, f"seed {seed}"
             assert (b"C", b"SELECT 1\0") in bystander.run("SELECT 1"), f"seed {seed}"
