@@ -112,7 +112,7 @@ class Server:
             _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
             if unfinished:
                 _log.warning("%d sessions did not close within %g s", len(unfinished), _SHUTDOWN_S)
-        await asyncio.to_thread(self.shared.close)
+        self.shared.close()
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -108,7 +108,7 @@ def test_a_bad_header_closes_the_connection(server, data, sqlstate):
         assert sqlstates(client.receive()) == [sqlstate]
 
 
-def test_messages_may_arrive_in_any_pieces(server):
+def test_messages_may_arrive_in_fragments(server):
     with logged_in(server) as client:
         for byte in query("SELECT 1"):
             client.send(bytes([byte]))
