@@ -36,12 +36,21 @@ def describe(
         fields = QueryCompiler(parsed, catalog, values, Cancellation()).outputs(parsed.tree)
         return tuple(ColumnDef(each.name, each.type, declared=each.declared) for each in fields)
 
-    if strings := [key for key, value in values.items() if value in ("1", ("1",))]:
+    # A string may have to spell a date or another value. NULL adapts in the same places, but is no string in
+    # an output, so those parameters are replaced last.
+    strings = {key for key, value in values.items() if value in ("1", ("1",))}
+    for replaced in filter(None, (strings - _output_keys(parsed), strings)):
         with suppress(StatementError):
             return outputs()
-        # A string may have to spell a date or another value; NULL adapts in the same places.
-        values.update({key: () if isinstance(values[key], tuple) else None for key in strings})
+        values.update({key: () if isinstance(values[key], tuple) else None for key in replaced})
     return outputs()
+
+
+def _output_keys(parsed: Parsed) -> set[int | str]:
+    """Return the parameters that are a whole item of a SELECT or RETURNING list."""
+    lists = (each.expressions for each in parsed.tree.walk() if each.key in ("select", "returning"))
+    items = (item.unalias() for each in lists for item in each)
+    return {parsed.keys[int(item.this)] for item in items if item.key == "placeholder"}
 
 
 def samples(parsed: Parsed, types: Mapping[int | str, DataType]) -> dict[int | str, Any]:
