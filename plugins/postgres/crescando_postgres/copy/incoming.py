@@ -19,8 +19,8 @@ from crescando_postgres.errors import PgError, from_exception
 BLOCK_BYTES = 1 << 20
 """How much input is parsed at a time."""
 
-INSERT_ROWS_MAX = 2_048
-"""Outside a transaction, a COPY of more rows than this, or of more than one block, is a bulk load."""
+INSERT_ROWS_MAX, INSERT_BYTES_MAX = 2_048, 1 << 20
+"""Outside a transaction, a larger COPY is a bulk load."""
 
 TRANSACTION_BYTES_MAX = 64 << 20
 """The store's limit on the size of a commit. It bounds the rows that wait for the end of a COPY."""
@@ -113,7 +113,7 @@ class CopyIn:
     def _write(self, is_last: bool) -> None:
         if self._is_over or not self._n_rows:
             return
-        is_small = self._n_rows <= INSERT_ROWS_MAX and self._n_bytes <= BLOCK_BYTES
+        is_small = self._n_rows <= INSERT_ROWS_MAX and self._n_bytes <= INSERT_BYTES_MAX
         if self._transaction is None and not is_small:
             self._stage(is_last)
         elif is_last and self._transaction is not None:

@@ -195,7 +195,9 @@ class _Lines(Splitter):
             table = csv.read_csv(
                 pa.py_buffer(block),
                 csv.ReadOptions(use_threads=False, block_size=len(block) + 1, column_names=names),
-                csv.ParseOptions(self._copy.delimiter.decode(), quote_char=quote, newlines_in_values=is_csv),
+                csv.ParseOptions(
+                    delimiter=self._copy.delimiter.decode(), quote_char=quote, newlines_in_values=is_csv
+                ),
                 csv.ConvertOptions(
                     column_types=dict.fromkeys(names, pa.large_binary()),
                     null_values=[self._copy.null.decode()],

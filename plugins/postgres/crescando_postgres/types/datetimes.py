@@ -79,11 +79,11 @@ def _parse(string: str, oid: int) -> dt.date:
         raise bad_syntax(oid, string, "22007", "Write it as in 2024-12-31 or 2024-12-31 23:59:59+00.")
     if (time["era"] or "").lower() == "bc":
         raise OverflowError
+    elapsed, zone = _time_of_day(time), _zone(time, string, oid)
     year = int(date["year"])
     if len(date["year"]) == 2:
         year += 2000 if year < 70 else 1900
     day = dt.datetime(year, _MONTHS.get(date["month"].lower()) or int(date["month"]), int(date["day"]))
-    elapsed, zone = _time_of_day(time), _zone(time, string, oid)
     if oid == oids.DATE:
         return day.date()
     if oid == oids.TIMESTAMP:
