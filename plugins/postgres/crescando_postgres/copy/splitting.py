@@ -93,7 +93,7 @@ class _Lines(Splitter):
                 return
             self._newline = next((each for each in (b"\r\n", b"\r") if data.startswith(each, end)), b"\n")
         newline = self._newline
-        if is_last and data and not data.endswith((b"\r", b"\n")):
+        if is_last and self._complete(data) < len(data):
             data += newline
         start, end = 0, self._complete(data)
         if self._has_header and end:
