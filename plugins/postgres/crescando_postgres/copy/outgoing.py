@@ -35,14 +35,11 @@ class CopyOut:
         self._is_closed = False
         self.n_columns = self.n_rows = 0
 
-    async def start(self, *, reads_latest: bool = False) -> None:
-        """Begin to read the table, from a pinned snapshot unless a transaction is open.
-
-        `reads_latest` states that the transaction sees just the committed rows, so that a pin serves it too.
-        """
+    async def start(self) -> None:
+        """Begin to read the table, from a pinned snapshot unless a transaction is open."""
         table, columns = await find_table(self._session, self._copy)
         names = [column.name for column in columns]
-        if self._session.in_transaction and not reads_latest:
+        if self._session.in_transaction:
             answer = await self._session.sql_nowait(
                 f"SELECT {quoted_names(names)} FROM {quoted_names([table.name])}"
             )
