@@ -9,7 +9,6 @@ from decimal import Decimal
 import asyncpg
 import psycopg
 import pytest
-
 from crescando_postgres.copy import incoming, outgoing, parse_copy, splitting
 from crescando_postgres.errors import PgError
 
@@ -209,11 +208,14 @@ def test_binary_copy_with_asyncpg_and_psycopg(server, db):
         (struct.pack(">hi", 1, 3) + b"a", "22P04"),
         (struct.pack(">hi", 1, 2**31 - 1), "54000"),
         (b"\xff\xffmore", "22P04"),
+        (struct.pack(">hih", 1, 2, 7), "22P03"),
     ],
 )
 def test_malformed_binary_data_is_refused(db, data, sqlstate):
+    db.execute("CREATE TABLE IF NOT EXISTS numbers (n integer)")
+
     with pytest.raises(psycopg.Error) as raised:
-        copy_in(db, "COPY items (name) FROM STDIN BINARY", b"PGCOPY\n\xff\r\n" + bytes(9) + data)
+        copy_in(db, "COPY numbers FROM STDIN BINARY", b"PGCOPY\n\xff\r\n" + bytes(9) + data)
 
     assert raised.value.sqlstate == sqlstate
 

@@ -7,13 +7,13 @@ import struct
 
 import psycopg
 import pytest
-from psycopg import pq
-
-import crescando
 from crescando_postgres.copy import CopyIn, CopyOut, incoming, parse_copy, splitting
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import decode_parameter, oids
 from crescando_postgres.types.encoding import encoder
+from psycopg import pq
+
+import crescando
 from tests.scale import full_only
 from tests.sql import differential
 

@@ -6,11 +6,11 @@ import struct
 from decimal import Decimal
 
 import pytest
-
-import crescando
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import Field, data_rows, data_rows_of, decode_parameter, field_of, oids, rows
 from crescando_postgres.types.encoding import encoder
+
+import crescando
 from tests.scale import scaled
 
 

@@ -12,6 +12,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -40,6 +41,7 @@ _ARROW_TYPES = {
     DataType.TIMESTAMP_NTZ: pa.timestamp("us"),
 }
 
+_CHARACTERS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
 _DATE = r"[1-8]\d{3}-\d\d-\d\d"
 _TIMESTAMP = _DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
 _ZONE = r"(Z|[+-](0\d|1[0-5])(:[0-5]\d)?)"
@@ -100,7 +102,7 @@ class _Column:
                 fields = pa.array(self._forced(fields.to_pylist()), fields.type)
             if self._column.nullable or not fields.null_count:
                 with suppress(pa.ArrowInvalid):
-                    if (array := self._convert_at_once(fields.cast(pa.large_string()))) is not None:
+                    if (array := self._convert_at_once(fields)) is not None:
                         return array
             return self._convert_each(fields.to_pylist())
         return self._convert_each(self._forced(fields))
@@ -142,12 +144,15 @@ class _Column:
             raise PgError("22001", f"value too long for type {oids.type_name(oid, typmod)}")
         return string[: typmod - oids.HEADER]
 
-    def _convert_at_once(self, strings: pa.Array) -> pa.Array | None:
+    def _convert_at_once(self, fields: pa.Array) -> pa.Array | None:
         """Convert with Arrow. Return None or raise `ArrowInvalid` unless every field has the usual form."""
         kind, (_, oid, typmod, _) = self._column.type, self._field
-        if strings.null_count == len(strings):
-            return pa.nulls(len(strings), self._type)
-        if oid in (oids.TEXT, oids.VARCHAR, oids.BPCHAR):
+        if fields.null_count == len(fields):
+            return pa.nulls(len(fields), self._type)
+        if self._copy.is_binary and oid not in _CHARACTERS:
+            return self._unpacked(fields) if oid in oids.STRUCT_FORMATS else None
+        strings = fields.cast(pa.large_string())
+        if oid in _CHARACTERS:
             strings = pc.ascii_rtrim(strings, " ") if oid == oids.BPCHAR else strings
             fits = typmod < 0 or pc.max(pc.utf8_length(strings)).as_py() <= typmod - oids.HEADER
             return strings if fits and b"\0" not in content(strings) else None
@@ -169,6 +174,14 @@ class _Column:
         else:
             pattern = _DATE if oid == oids.DATE else _FLOATS.get(oid, "")
         return strings.cast(self._type) if pattern and _all_match(strings, pattern) else None
+
+    def _unpacked(self, fields: pa.Array) -> pa.Array:
+        form = np.dtype(oids.STRUCT_FORMATS[self._field.oid])
+        present = fields.drop_null()
+        present.cast(pa.binary(form.itemsize))  # Raises if a field has another size.
+        is_valid, values = fields.is_valid().to_numpy(False), np.zeros(len(fields), form.newbyteorder("="))
+        values[is_valid] = np.frombuffer(content(present), form)
+        return pa.array(values, mask=~is_valid).cast(self._type)
 
     def _timestamps(self, strings: pa.Array) -> pa.Array | None:
         if _all_match(strings, _TIMESTAMP + _ZONE):

@@ -281,26 +281,26 @@ class _Binary(Splitter):
         if not (self._has_begun or self._skip_header(is_last)):
             return
         data, first, count = self._rest, self.line, len(self._names)
-        rows: list[Fields] = []
+        starts: list[int] = []
         start, error = 0, None
         try:
             while not self._is_ended:
-                (found,), at = _INT16.unpack_from(data, start), start + 2
+                (found,) = _INT16.unpack_from(data, start)
                 if found == -1:
-                    self._is_ended = True
+                    self._is_ended, start = True, start + 2
                 elif found != count:
                     raise _malformed(f"row field count is {found}, expected {count}")
                 else:
-                    row, at = _binary_row(data, at, count)
-                    rows.append(row)
-                start = at
+                    end = _binary_row_end(data, start + 2, count)
+                    starts.append(start + 2)
+                    start = end
         except struct.error:
             error = _malformed("unexpected EOF in COPY data") if is_last and start < len(data) else None
         except PgError as malformed:
             error = malformed
-        if rows:
-            yield Block(list(zip(*rows, strict=True)), lambda row: first + row)
-        self._rest, self.line = data[start:], first + len(rows)
+        if starts:
+            yield Block(list(_binary_columns(data, starts, count)), lambda row: first + row)
+        self._rest, self.line = data[start:], first + len(starts)
         if error:
             raise error
         if self._is_ended and self._rest:
@@ -321,19 +321,32 @@ class _Binary(Splitter):
         return self._has_begun
 
 
-def _binary_row(data: bytes, at: int, count: int) -> tuple[Fields, int]:
-    """Return a row's fields and its end, or raise `struct.error` if it is incomplete."""
-    row: Fields = []
+def _binary_row_end(data: bytes, at: int, count: int) -> int:
+    """Return the end of `count` fields, or raise `struct.error` if they are incomplete."""
+    unpack = _INT32.unpack_from
     for _ in range(count):
-        (size,) = _INT32.unpack_from(data, at)
-        at += 4
+        (size,) = unpack(data, at)
         if 0 <= size <= ROW_BYTES_MAX:
-            row.append(data[at : at + size])
-            at += size
+            at += size + 4
         elif size == -1:
-            row.append(None)
+            at += 4
         else:
             raise _too_long() if size > 0 else _malformed("invalid field size")
     if at > len(data):
         raise struct.error
-    return row, at
+    return at
+
+
+def _binary_columns(data: bytes, starts: list[int], count: int) -> Iterator[pa.Array]:
+    """Yield the columns of complete rows, given where their first fields start."""
+    size_at = np.ndarray(len(data) - 3, ">i4", data, strides=(1,))
+    at = np.array(starts)
+    for _ in range(count):
+        sizes = size_at[at]
+        ends = at + 4 + np.maximum(sizes, 0)
+        # In this array, the fields alternate with the gaps between them.
+        offsets = np.column_stack([at + 4, ends]).astype(np.int64).ravel()
+        buffers = [None, pa.py_buffer(offsets), pa.py_buffer(data)]
+        pieces = pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
+        yield pieces.take(pa.array(np.arange(0, len(offsets), 2), mask=sizes < 0))
+        at = ends
