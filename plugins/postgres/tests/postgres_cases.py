@@ -1,5 +1,7 @@
 """Statements whose outcome is compared with PostgreSQL's, one per line or separated by " | "."""
 
+# ruff: noqa: E501
+
 SETUP = r"""
 CREATE TABLE Item (ID serial PRIMARY KEY, h int2, i int4, n int8, m numeric(9,2), r float(24), f float(25),
     s text COLLATE "C", v varchar(5), c char(4), b bool, d date, ts timestamp, tz timestamptz, y bytea,

@@ -131,7 +131,7 @@ def test_what_would_differ_is_refused(ours):
 
 
 def test_generated_statements(ours, referee, monkeypatch):
-    """Both servers get the statements of the differential test, half of them with the default place of NULL."""
+    """Both servers get those of the differential test, half of them without NULLS FIRST or LAST."""
 
     def statement(seed):
         made = generate(seed)
@@ -169,8 +169,8 @@ def test_definitions(ours):
         CREATE TABLE Copy1 (A, B) AS SELECT id + 1, 1.50 FROM item;
         CREATE UNIQUE INDEX One ON public.copy1 USING btree (A DESC NULLS LAST) NULLS DISTINCT;
         CREATE INDEX ON copy1 ((a + 1), abs(b)) WHERE a > '1';
-        ALTER TABLE ONLY copy1 ALTER a SET NOT NULL, ALTER b SET DEFAULT '2.5', ADD CONSTRAINT k PRIMARY KEY (a);
-        ALTER TABLE copy1 ADD UNIQUE NULLS DISTINCT (b);
+        ALTER TABLE ONLY copy1 ALTER a SET NOT NULL, ALTER b SET DEFAULT '2.5', ADD PRIMARY KEY (a);
+        ALTER TABLE copy1 ADD UNIQUE NULLS DISTINCT (a, b);
         ALTER TABLE IF EXISTS missing ADD x int;
         COMMENT ON TABLE copy1 IS 'it''s';
         VACUUM ANALYZE copy1;
@@ -251,7 +251,23 @@ def test_classification(ours, server):
     assert {text: Translator().translate(text, schemas).kind for text in kinds} == kinds
     with pytest.raises(PgError):
         Translator().translate("WITH x AS (SELECT version()) DELETE FROM part", schemas)
-    assert _outcome(ours, "SELECT " + "(" * 5000 + "1" + ")" * 5000) == "54001"
+    translator, text = Translator(), "SELECT id AS oid FROM item"
+    assert [translator.translate(text, each).kind for each in ({}, schemas)] == ["catalog", "query"]
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "(" * 5000 + "1" + ")" * 5000,
+        "f" + "::int::float8" * 40,
+        "round(" * 40 + "f" + ")" * 40,
+        "CASE " * 40 + "i" + " WHEN 1 THEN 1 WHEN 2 THEN 2 END" * 40,
+        f"concat_ws('{'x' * 100_000}'" + ", s" * 200 + ")",
+    ],
+    ids=range(5),
+)
+def test_a_translation_cannot_explode(ours, expression):
+    assert _outcome(ours, f"SELECT {expression} FROM item") == "54001"
 
 
 def test_lexer():

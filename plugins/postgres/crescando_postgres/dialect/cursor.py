@@ -101,7 +101,7 @@ class Cursor:
         self._keys: list[str] = []
         self._scanner = scan(text)
         self.scope = Scope()
-        self.used: dict[str, TableSchema] = {}
+        self.used: dict[str, TableSchema | None] = {}
         self.parameter_oids = parameter_oids
         self.inputs = Inputs(
             {i: BY_OID[oid] for i, oid in enumerate(parameter_oids) if oid and oid in BY_OID}
@@ -208,9 +208,9 @@ class Cursor:
 
     def schema_of(self, name: str) -> TableSchema:
         """Return the table or view whose name was just read."""
-        if (schema := self.schemas.get(name)) is None:
+        schema = self.used[name] = self.schemas.get(name)
+        if schema is None:
             raise PgError("42P01", f'relation "{name}" does not exist', position=self.peek(-1).start + 1)
-        self.used[name] = schema
         return schema
 
     def find(self, *keys: str) -> int:

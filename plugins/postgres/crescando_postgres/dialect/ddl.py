@@ -232,8 +232,8 @@ class Definitions(Writes):
         if self.accept("rename column", "rename"):
             old, _, new = self.name(), self.expect("to"), self.name()
             actions = [f"RENAME COLUMN {quoted_name(old)} TO {quoted_name(new)}"]
-            if LENGTH_CHECK + old in schema.constraint_names:
-                actions.append(f"RENAME CONSTRAINT {_check_name(old)} TO {_check_name(new)}")
+            if check := _existing_check(schema, old):
+                actions.append(f"RENAME CONSTRAINT {check} TO {_check_name(new)}")
             return ", ".join(actions)
         if self.accept("alter column", "alter"):
             return self._alter_column(self.scope.column("", self.name(), self.peek(-1).start + 1), schema)
@@ -252,9 +252,8 @@ class Definitions(Writes):
             self.collation()
         value = assigned(self.expression() if self.accept("using") else column, kind, column.name)
         using = "" if value.sql == column.sql else f"USING {value.sql}"
-        has_check = LENGTH_CHECK + column.name in schema.constraint_names
         actions: Sequence[str] = (
-            f"DROP CONSTRAINT {_check_name(column.name)}" * has_check,
+            (old := _existing_check(schema, column.name)) and f"DROP CONSTRAINT {old}",
             spaced(head, "TYPE", _declaration(kind), using),
             (check := _length_check(column.name, kind)) and f"ADD {check}",
         )
@@ -270,6 +269,12 @@ def _declaration(kind: Type) -> str:
 
 def _check_name(column: str) -> str:
     return quoted_name(LENGTH_CHECK + column)
+
+
+def _existing_check(schema: TableSchema, column: str) -> str:
+    """Find a length check by its column, which another client may have renamed."""
+    checks = (x for x in schema.constraints if x.name.startswith(LENGTH_CHECK) and column in x.columns)
+    return next((quoted_name(each.name) for each in checks), "")
 
 
 def _length_check(column: str, kind: Type) -> str:

@@ -94,13 +94,18 @@ class Expressions(Cursor, ABC):
 
     def expression(self, above: Level = Level.ANY) -> Value:
         """Read an expression whose operators bind more tightly than `above`."""
-        value, previous = self._prefix(), Level.ANY
+        start = self.peek().start
+        value, previous = self._bounded(self._prefix(), start), Level.ANY
         while (level := self._level()) > above:
             if level == previous == Level.COMPARISON:
                 raise self.error()
-            value, previous = self._infix(value, level), level
-            if len(value.sql) > values.SQL_LENGTH_MAX:
-                raise PgError("54001", "the statement is too complex")
+            value, previous = self._bounded(self._infix(value, level), start), level
+        return value
+
+    def _bounded(self, value: Value, start: int) -> Value:
+        """Keep a translation in proportion to its source, which began at `start`."""
+        length = len(value.sql) + sum(len(each.sql) for each in value.items)
+        values.check_length(length, 4096 + 100 * (self.peek().start - start))
         return value
 
     def _level(self) -> Level:
@@ -119,9 +124,9 @@ class Expressions(Cursor, ABC):
             operand = self.expression(Level.SIGN)
             negative = operators.negated(operand)
             return negative if sign == "-" else replace(operand, name="")
-        value = self._primary()
+        start, value = self.peek().start, self._primary()
         while self.accept("::"):
-            value = self._cast(value, self.type_name())
+            value = self._bounded(self._cast(value, self.type_name()), start)
         if self.key() == "[":
             raise unsupported("a subscript", position=self.peek().start + 1)
         return value
@@ -308,6 +313,7 @@ class Expressions(Cursor, ABC):
             tests.append(
                 operators.compared(subject, "=", self.expression()).sql if subject else self.condition("CASE")
             )
+            values.check_length(len(subject.sql) * len(tests) if subject else 0)
             self.expect("then")
             results.append(self.expression())
         other = self.expression() if self.accept("else") else NULL

@@ -25,7 +25,16 @@ from crescando_postgres.dialect.types import (
     UNKNOWN,
     Type,
 )
-from crescando_postgres.dialect.values import Level, Value, cast, converted, round_even, scalar, unified
+from crescando_postgres.dialect.values import (
+    Level,
+    Value,
+    cast,
+    check_length,
+    converted,
+    round_even,
+    scalar,
+    unified,
+)
 from crescando_postgres.errors import PgError
 
 _ARGUMENTS = {"s": TEXT, "i": INT4, "f": FLOAT8, "b": BOOL, "y": BYTEA}
@@ -177,6 +186,7 @@ def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     parts = list(map(text, arguments))
     if name == "concat":
         return Value(" || ".join(f"coalesce({part}, '')" for part in parts), TEXT, Level.OTHER)
+    check_length(len(parts[0]) * len(parts))
     joined = " || ".join(f"coalesce({parts[0]} || {part}, '')" for part in parts[1:])
     return Value(f"substr({joined}, length({parts[0]}) + 1)", TEXT)
 

@@ -93,7 +93,7 @@ def _decimal(text: str) -> Decimal:
         raise unsupported(f"the numeric value {text.strip()}")
     if not _NUMBER.fullmatch(text):
         _invalid(NUMERIC, text)
-    if len(text.lower().partition("e")[2]) > 5:
+    if len(text.lower().partition("e")[2].strip().lstrip("+-0")) > 3:
         raise PgError("22003", "value overflows numeric format")
     return Decimal(text)
 

@@ -30,6 +30,7 @@ from crescando_postgres.dialect.values import (
     Literal,
     Value,
     cast,
+    check_length,
     common_type,
     converted,
     interval,
@@ -109,6 +110,7 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
         return Value("TRUE" if is_all else "FALSE", BOOL)
     if is_membership:
         return among(value, array.items, is_negated=is_all)
+    check_length(len(value.sql) * len(array.items))
     tests = (compared(value, symbol, each).sql for each in array.items)
     return predicate((" AND " if is_all else " OR ").join(tests), Level.OR)
 

@@ -24,7 +24,7 @@ CACHED_LENGTH_MAX = 32_768
 
 _LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMBER})")
 
-_Used = tuple[tuple[str, TableSchema], ...]
+_Used = tuple[tuple[str, TableSchema | None], ...]
 
 
 class _Template(NamedTuple):
@@ -74,11 +74,8 @@ class Translator:
         if marked.patterns:
             parser.inputs.has_escapes = False
             translated.unescaped_sql = parser.inputs.resolved(marked.sql)
-        # DDL also depends on which tables do not exist.
         if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
-            used = tuple(parser.used.items())
-            if marked.kind != "catalog" or not used:
-                _keep(self._exact, (text, oids), (translated, used))
+            _keep(self._exact, (text, oids), (translated, tuple(parser.used.items())))
         return translated
 
     def _keep_template(self, parser: Parser, marked: Translated, shape: Hashable, pieces: list[str]) -> None:

@@ -31,6 +31,12 @@ SQL_LENGTH_MAX = 1 << 24
 Render = Callable[[str], str]
 
 
+def check_length(length: int, limit: int = SQL_LENGTH_MAX) -> None:
+    """Refuse a translation that grows too long; some translations repeat an operand."""
+    if length > min(limit, SQL_LENGTH_MAX):
+        raise PgError("54001", "the statement is too complex", hint="Split it, or use a subquery.")
+
+
 class Level(IntEnum):
     """How tightly an operator binds."""
 
@@ -70,10 +76,11 @@ class Inputs:
 
     def resolved(self, sql: str) -> str:
         """Replace the markers in `sql`, which pins their literals."""
-        parts = sql.split("\0")
+        parts, length = sql.split("\0"), 0
         for index in range(1, len(parts), 2):
             literal, render = self.slots[int(parts[index])]
             parts[index] = render(literal.pinned())
+            check_length(length := length + len(parts[index]))
         return "".join(parts)
 
 
@@ -179,8 +186,6 @@ def narrowed(value: Value) -> Value:
 def round_even(value: Value) -> str:
     """Round a float to a whole number with ties to even; the store rounds them away from zero."""
     x = value.at(Level.ATOM)
-    if len(x) * 4 > SQL_LENGTH_MAX:
-        raise PgError("54001", "the statement is too complex")
     return f"CASE WHEN abs({x} - trunc({x})) = 0.5 THEN 2 * round({x} / 2) ELSE round({x}) END"
 
 
