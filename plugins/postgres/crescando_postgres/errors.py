@@ -6,6 +6,7 @@ import logging
 import re
 
 from crescando import errors
+from crescando.schema import TableSchema
 
 _log = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ _DATA: _Patterns = (
     (r"needs more memory", "53200"),
 )
 _DEFINITION: _Patterns = (
-    (r"^column .* already exists|is named twice|has two columns named", "42701"),
+    (r"^column .* already exists|is (named|declared) twice|has two columns named", "42701"),
     (r"already has an index or constraint", "42710"),
     (r"already has a primary key", "42P16"),
     (r"already exists", "42P07"),
@@ -121,15 +122,19 @@ _CONSTRAINTS = {"unique": "23505", "foreign key": "23503", "check": "23514", "no
 _QUOTED = re.compile(r"'(?:[^'\\]|\\.)*'")
 
 
-def from_exception(error: BaseException) -> PgError:
-    """Return the error to report. An exception that is not the store's is logged and becomes XX000."""
+def from_exception(error: BaseException, written: TableSchema | None = None) -> PgError:
+    """Return the error to report. An exception that is not the store's is logged and becomes XX000.
+
+    `written` is the target of the statement, which the store's errors for keys and NULLs do not name.
+    """
     if isinstance(error, PgError):
         return error
     if isinstance(error, errors.ConstraintError):
         return _violation(error)
     for kind, patterns, default in _BY_CLASS:
         if isinstance(error, kind):
-            return _store_error(error, patterns, default)
+            report = _store_error(error, patterns, default)
+            return report if written is None else _located(report, error, written)
     _log.error("internal error", exc_info=error)
     return PgError("XX000", f"internal error: {type(error).__name__}", hint="See the server's log.")
 
@@ -161,6 +166,18 @@ _OUTCOMES = {
     "partial": "The statement has taken effect in part.",
     "unknown": "The statement may or may not have taken effect.",
 }
+
+
+def _located(report: PgError, error: Exception, table: TableSchema) -> PgError:
+    if report.sqlstate == "23505" and isinstance(error, errors.RowsRejectedError):
+        key = table.key_name, table.primary_key, error.key
+        return _violation(errors.ConstraintError("unique", table.name, *key, "already exists"))
+    if report.sqlstate == "23502":
+        report.table = table.name
+        for column in table.columns:
+            if report.message.startswith(f"column {column.name!r}"):
+                return _violation(errors.ConstraintError("not null", table.name, "", (column.name,), (), ""))
+    return report
 
 
 def _nearest(name: str | None) -> str:

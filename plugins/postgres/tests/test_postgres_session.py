@@ -91,12 +91,12 @@ def test_errors_have_their_sqlstate(db):
 
 def test_a_violation_names_its_constraint(db):
     unique = failure(db, "INSERT INTO parent VALUES (2, 0, 'a')").diag
-    key = failure(db, "INSERT INTO parent VALUES (1, 0, 'b')").diag
+    key = failure(db, "INSERT INTO counter VALUES (1, 0)").diag
     null = failure(db, "INSERT INTO parent VALUES (%s, %s, 'b')", 2, None).diag
 
     assert (unique.table_name, unique.constraint_name) == ("parent", "parent_name_key")
     assert unique.message_detail == "Key (name)=(a) already exists."
-    assert (key.table_name, key.constraint_name) == ("parent", "parent_pkey")
+    assert (key.table_name, key.constraint_name) == ("counter", "counter_pkey")
     assert key.message_detail == "Key (id)=(1) already exists."
     assert (null.sqlstate, null.table_name, null.column_name) == ("23502", "parent", "n")
 
@@ -166,6 +166,7 @@ def test_a_migration_mixes_ddl_and_writes(db):
 
     assert db.execute("SELECT sum(n) FROM a, b, c").fetchall() == [(6,)]
     assert "committed before the schema change" in db.warnings[0]
+    assert db.execute("CREATE TABLE e AS SELECT * FROM a").statusmessage == "SELECT 3"
 
 
 def test_a_rollback_reports_the_ddl_that_remains(db):

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import crescando
-from crescando.errors import StatementError
+from crescando.errors import RowsRejectedError, StatementError
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
 from crescando_postgres.dialect.lexer import scan
+from crescando_postgres.dialect.literals import quoted_name
 from crescando_postgres.errors import PgError, from_exception
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
@@ -79,7 +80,9 @@ class Executor:
 
     def close_portals(self, is_commit: bool) -> None:
         """Close the portals at the end of a transaction."""
-        for name, portal in list(self.portals.items.items()):
+        portals = self.portals.items
+        portals.pop("", None)
+        for name, portal in list(portals.items()) if portals else ():
             if portal.is_held or (is_commit and portal.is_holdable):
                 portal.is_held = True
             else:
@@ -90,7 +93,7 @@ class Executor:
         translated = plan.translated
         if translated.kind == "query":
             return self.transaction.reads_snapshot or plan.is_locking
-        return translated.kind in _WRITES or translated.tag.startswith("TRUNCATE")
+        return translated.kind in _WRITES or translated.tag in ("TRUNCATE TABLE", "EXECUTE")
 
     # Statements
 
@@ -125,9 +128,11 @@ class Executor:
         try:
             outcome = await self.interrupts.wait(self._submit(plan, parameters))
             is_stale = translated.kind == "query" and self._store.schemas() is not plan.schemas
-        except StatementError:
-            if not (is_stale := self._store.schemas() is not plan.schemas):
-                raise
+        except (StatementError, RowsRejectedError) as error:
+            is_stale = isinstance(error, StatementError) and self._store.schemas() is not plan.schemas
+            if not is_stale:
+                written = plan.schemas.get(_target(plan)) if translated.is_write else None
+                raise from_exception(error, written) from None
         if is_stale:
             plan = await self.planner.renew(plan, is_described)
             outcome = await self.interrupts.wait(self._submit(plan, parameters))
@@ -146,17 +151,19 @@ class Executor:
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction
         try:
-            outcome = await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+            await self.interrupts.wait(self._store.sql_nowait(translated.sql))
         except StatementError as error:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
             if not (transaction.is_open and "has uncommitted writes" in from_exception(error).message):
                 raise
             await transaction.commit_early()
-            outcome = await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+            await self.interrupts.wait(self._store.sql_nowait(translated.sql))
         transaction.n_irreversible += translated.tag.startswith(("CREATE", "ALTER", "DROP", "SELECT"))
-        if isinstance(outcome, crescando.WriteResult) and translated.tag in ("CREATE TABLE", "SELECT"):
-            return Result(f"SELECT {outcome.affected}")
-        return Result(translated.tag)
+        if translated.tag != "SELECT":
+            return Result(translated.tag)
+        # The tag of CREATE TABLE AS has the number of rows, which the store does not return.
+        [(count,)] = await self._store.sql_nowait(f"SELECT count(*) FROM {quoted_name(_target(plan))}")
+        return Result(f"SELECT {count}")
 
     async def query(self, text: str, is_last: bool) -> Result:
         """Run a query that is part of another statement."""
@@ -334,6 +341,11 @@ class Executor:
         result = Result("FETCH", portal.result.fields, portal.result.rows, True)
         result.indexes, result.is_binary = indexes, portal.formats == (1,)
         return result
+
+
+def _target(plan: Plan) -> str:
+    """Return the table that a statement writes or creates, which its translation names first."""
+    return next((each.value for each in scan(plan.translated.sql) if each.kind == "name"), "")
 
 
 def _only_query(plan: Plan) -> Plan:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
+from typing import Any
 
 import crescando
 from crescando_postgres import messages
@@ -21,15 +22,26 @@ from crescando_postgres.output import Output
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared
 from crescando_postgres.session.settings import REPORTED, State
-from crescando_postgres.session.statements import Fields, Portal, Result, Rows
-from crescando_postgres.types import data_rows, data_rows_of, decode_parameter
+from crescando_postgres.session.statements import Fields, Plan, Portal, Result, Rows
+from crescando_postgres.types import data_rows, data_rows_of
+from crescando_postgres.types.decoding import decoder
 
 FIRST_SLICE_ROWS, SLICE_ROWS_MAX, SLICE_BYTES = 64, 8192, 256 * 1024
 """Rows are encoded in slices, whose number of rows adapts so that each has about `SLICE_BYTES`."""
 
 _COPY_KINDS = (messages.COPY_DATA, messages.COPY_DONE, messages.COPY_FAIL)
 
-_row_description = lru_cache(maxsize=1024)(messages.row_description)
+
+@lru_cache(maxsize=256)
+def _row_description(fields: Fields, formats: tuple[int, ...]) -> bytes:
+    return messages.row_description(fields, messages.expand_formats(formats, len(fields)))
+
+
+def _new_decoders(oids: tuple[int, ...], formats: tuple[int, ...]) -> list[Callable[[bytes], Any]]:
+    return list(map(decoder, oids, map(bool, formats)))
+
+
+_cached_decoders = lru_cache(maxsize=1024)(_new_decoders)
 
 
 class Session:
@@ -91,15 +103,27 @@ class Session:
                 await self._query(body)
             elif kind == messages.SYNC:
                 self._is_skipping = False
-                if not self._transaction.is_explicit:
-                    await self._commit()
+                if self._commit_needs_store():
+                    await self._executor.end_transaction(is_commit=True)
                 self._ready()
             elif kind == messages.BIND:
                 self._is_extended = True
-                await self._bind(body)
+                bind = messages.parse_bind(body)
+                plan = self._executor.statements.get(bind.statement)
+                if self._transaction.is_failed:
+                    self._executor.check_not_failed(plan.text)
+                if plan.schemas is not self._store.schemas():
+                    plan = await self._executor.statement(bind.statement)
+                self._bind(bind, plan, len(body))
             elif kind == messages.EXECUTE:
                 self._is_extended = True
-                await self._execute(body)
+                name, n_rows = messages.parse_execute(body)
+                portal = self._executor.portals.get(name)
+                if self._can_run_now(name, portal, n_rows):
+                    await self._run_portal(portal, n_rows, True)
+            elif kind == messages.DESCRIBE:
+                self._is_extended = True
+                await self._describe(*messages.parse_describe(body))
             else:
                 await self._other_message(kind, body)
         except Exception as error:  # noqa: BLE001  # Reported, and logged if it is unexpected.
@@ -111,9 +135,7 @@ class Session:
         if kind in _COPY_KINDS:
             return  # The remainder of a COPY that has failed.
         self._is_extended = kind != messages.FUNCTION_CALL
-        if kind == messages.DESCRIBE:
-            await self._describe(*messages.parse_describe(body))
-        elif kind == messages.PARSE:
+        if kind == messages.PARSE:
             await self._parse(*messages.parse_parse(body))
         elif kind == messages.CLOSE:
             target, name = messages.parse_close(body)
@@ -140,14 +162,14 @@ class Session:
         if not self._is_skipping:
             self._ready()
 
-    async def _commit(self) -> None:
-        """End the implicit transaction."""
-        if self._transaction.is_open:
-            await self._executor.end_transaction(is_commit=True)
-        else:
-            self._transaction.reset()
-            if self._executor.portals.items:
-                self._executor.close_portals(True)
+    def _commit_needs_store(self) -> bool:
+        """End an implicit transaction that never reached the store. Return True if it did, and must commit."""
+        transaction = self._transaction
+        if transaction.is_explicit or transaction.is_open:
+            return not transaction.is_explicit
+        transaction.reset()
+        self._executor.close_portals(True)
+        return False
 
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
@@ -195,9 +217,10 @@ class Session:
             else:
                 result = await executor.run(plan, (), is_last)
                 if result.fields:
-                    formats = (1,) * len(result.fields) if result.is_binary else ()
+                    formats = (1,) if result.is_binary else ()
                     self._output.write(_row_description(result.fields, formats))
-                    await self._send_rows(result, result.indexes, formats)
+                    if rest := self._write_rows(result, result.indexes, formats):
+                        await self._stream_rows(result, rest, formats)
                 tag = f"{result.tag} {len(result.indexes)}" if result.is_counted else result.tag
             await self._complete(tag, is_last)
         self._ready()
@@ -205,25 +228,28 @@ class Session:
     async def _complete(self, tag: str, is_last: bool) -> None:
         """End a statement of a Query message. The last one must not report success before its commit."""
         self._interrupts.stop_timer()
-        if is_last and not self._transaction.is_explicit:
-            await self._commit()
+        if is_last and self._commit_needs_store():
+            await self._executor.end_transaction(is_commit=True)
         if tag:
             self._output.write(messages.command_complete(tag))
         if not is_last:
             await self._output.drain()
             await asyncio.sleep(0)  # Commands never wait, so a long script would keep the loop.
 
-    async def _send_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
+    def _write_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> range:
+        """Write the first slice, which is usually the only one, and return the remaining indexes."""
+        if indexes:
+            self._output.write(_data_rows(result.rows, indexes[:FIRST_SLICE_ROWS], result.fields, formats))
+        return indexes[FIRST_SLICE_ROWS:]
+
+    async def _stream_rows(self, result: Result, indexes: range, formats: tuple[int, ...]) -> None:
         step = FIRST_SLICE_ROWS
         while indexes:
-            data = _data_rows(result.rows, indexes[:step], result.fields, formats)
-            self._output.write(data)
-            if len(indexes) <= step:
-                return
-            indexes = indexes[step:]
-            step = max(1, min(step * SLICE_BYTES // len(data), 8 * step, SLICE_ROWS_MAX))
+            step = max(1, min(step * SLICE_BYTES // self._output.n_bytes, 8 * step, SLICE_ROWS_MAX))
             await self._output.drain()
             self._interrupts.check()
+            self._output.write(_data_rows(result.rows, indexes[:step], result.fields, formats))
+            indexes = indexes[step:]
 
     # The extended protocol
 
@@ -242,20 +268,21 @@ class Session:
         executor.statements.add(name, await executor.planner.prepare(text, declared))
         self._output.write(messages.PARSE_COMPLETE)
 
-    async def _bind(self, body: bytes) -> None:
-        name, statement, formats, values, result_formats = messages.parse_bind(body)
-        executor = self._executor
-        if self._transaction.is_failed:
-            executor.check_not_failed(executor.statements.get(statement).text)
-        plan = await executor.statement(statement)
+    def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> None:
+        name, statement, formats, values, result_formats = bind
         if len(values) != len(plan.parameter_oids):
             raise PgError(
                 "08P01",
                 f"bind message supplies {len(values)} parameters, "
                 f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
             )
-        parameters = tuple(map(decode_parameter, values, plan.parameter_oids, map(bool, formats)))
-        executor.portals.add(name, Portal(plan, parameters, result_formats, len(body) + plan.size))
+        decoders = (_cached_decoders if len(values) <= 100 else _new_decoders)(plan.parameter_oids, formats)
+        parameters = tuple(
+            [None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)]
+        )
+        if len(result_formats) > 1 and (fields := self._executor.fields(plan)):
+            messages.expand_formats(result_formats, len(fields))
+        self._executor.portals.add(name, Portal(plan, parameters, result_formats, size + len(plan.text)))
         self._output.write(messages.BIND_COMPLETE)
 
     async def _describe(self, target: int, name: str) -> None:
@@ -278,49 +305,39 @@ class Session:
 
     def _write_description(self, fields: Fields, formats: tuple[int, ...]) -> None:
         if fields:
-            self._output.write(_row_description(fields, messages.expand_formats(formats, len(fields))))
+            self._output.write(_row_description(fields, formats))
         else:
             self._output.write(messages.NO_DATA)
 
-    async def _execute(self, body: bytes) -> None:
-        name, n_rows = messages.parse_execute(body)
-        executor, transaction = self._executor, self._transaction
-        portal = executor.portals.get(name)
-        plan = portal.plan
+    def _can_run_now(self, name: str, portal: Portal, n_rows: int) -> bool:
+        """Check an Execute message, and defer it if its statement could begin the store's transaction."""
+        executor, transaction, plan = self._executor, self._transaction, portal.plan
         if transaction.is_failed:
             executor.check_not_failed(plan.text)
-        if plan.translated.kind == "empty":
+        if portal.result is not None:
+            if not portal.result.fields:
+                raise PgError("55000", f'portal "{name:.100}" cannot be run')
+        elif plan.translated.kind == "empty":
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
-        elif portal.result is not None and not portal.result.fields:
-            raise PgError("55000", f'portal "{name:.100}" cannot be run')
-        elif isinstance(plan.command, Copy):
-            portal.result = Result("COPY")
-            self._start_timer()
-            if tag := await self._start_copy(plan.command, not transaction.is_open):
-                self._interrupts.stop_timer()
-                self._output.write(messages.command_complete(tag))
-        elif (
-            portal.result is None
-            and not (transaction.is_explicit or transaction.is_open)
-            and (plan.translated.tag == "EXECUTE" or executor.needs_transaction(plan))
-        ):
+            return False
+        elif not (transaction.is_explicit or transaction.is_open) and executor.needs_transaction(plan):
             self._deferred = portal, n_rows
-        else:
-            await self._run_portal(portal, n_rows, True)
+            return False
+        return True
 
     async def _run_portal(self, portal: Portal, n_rows: int, is_last: bool) -> None:
         self._start_timer()
-        result = portal.result
-        if result is None:
-            if len(portal.formats) > 1 and (fields := self._executor.fields(portal.plan)):
-                messages.expand_formats(portal.formats, len(fields))  # A bad count must precede a write.
-            result = portal.result = await self._executor.run(portal.plan, portal.parameters, is_last)
+        result, plan = portal.result, portal.plan
+        if isinstance(plan.command, Copy):
+            result = portal.result = Result(await self._start_copy(plan.command, is_last))
+            if self._copy is not None:
+                return
+        elif result is None:
+            result = portal.result = await self._executor.run(plan, portal.parameters, is_last)
         indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]
-        if indexes:
-            portal.position += len(indexes)
-            await self._send_rows(
-                result, indexes, messages.expand_formats(portal.formats, len(result.fields))
-            )
+        portal.position += len(indexes)
+        if rest := self._write_rows(result, indexes, portal.formats):
+            await self._stream_rows(result, rest, portal.formats)
         self._interrupts.stop_timer()
         if n_rows and len(indexes) == n_rows:
             self._output.write(messages.PORTAL_SUSPENDED)
@@ -392,6 +409,8 @@ class Session:
 
 def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...]) -> bytes:
     start, stop = (indexes.start, indexes.stop) if indexes.step > 0 else (indexes[-1], indexes[0] + 1)
+    if len(formats) > 1:
+        messages.expand_formats(formats, len(fields))  # The fields may have changed since Bind.
     if not isinstance(rows, crescando.Answer):
         return data_rows_of(rows[start:stop][:: indexes.step], fields, formats)
     if indexes.step > 0:
