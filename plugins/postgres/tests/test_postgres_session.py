@@ -1,4 +1,4 @@
-"""What a session does that PostgreSQL's transcripts cannot show: conflicts, DDL, interrupts, limits and errors."""
+"""What PostgreSQL's transcripts cannot show: conflicts, DDL, interrupts, limits and errors."""
 
 import asyncio
 import threading
@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 import asyncpg
 import psycopg
 import pytest
-
-import crescando
-from crescando import errors
 from crescando_postgres.errors import from_exception
 from crescando_postgres.server import ServerThread
 from crescando_postgres.session import executor, statements
+
+import crescando
+from crescando import errors
 
 SLOW = "SELECT count(*) FROM numbers a, numbers b, numbers c WHERE a.n + b.n + c.n = 7"
 
@@ -25,7 +25,8 @@ def tables(server):
             CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent);
             CREATE TABLE counter (id int PRIMARY KEY, n int);
             CREATE TABLE numbers (n int PRIMARY KEY);
-            INSERT INTO parent VALUES (1, 0, 'a'); INSERT INTO child VALUES (1, 1); INSERT INTO counter VALUES (1, 0)
+            INSERT INTO parent VALUES (1, 0, 'a'); INSERT INTO child VALUES (1, 1);
+            INSERT INTO counter VALUES (1, 0)
         """)
     server.store.table("numbers").insert([{"n": n} for n in range(5000)]).result()
 

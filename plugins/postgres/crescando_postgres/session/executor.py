@@ -139,7 +139,19 @@ class Executor:
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
-        return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
+        if outcome.returned is None:
+            return Result(tag)
+        if self._store.schemas() is not plan.schemas:  # RETURNING * may have had other columns.
+            plan = await self._renew_after_write(plan)
+        return Result(tag, plan.fields, outcome.returned)
+
+    async def _renew_after_write(self, plan: Plan) -> Plan:
+        try:
+            return await self.planner.renew(plan)
+        except PgError as error:
+            if self.transaction.is_open:
+                raise
+            raise PgError("40003", error.message, detail="The statement has taken effect.") from None
 
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated

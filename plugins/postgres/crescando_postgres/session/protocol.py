@@ -163,7 +163,7 @@ class Session:
             self._ready()
 
     def _commit_needs_store(self) -> bool:
-        """End an implicit transaction that never reached the store. Return True if it did, and must commit."""
+        """End an implicit transaction that never reached the store; return True if it did."""
         transaction = self._transaction
         if transaction.is_explicit or transaction.is_open:
             return not transaction.is_explicit
