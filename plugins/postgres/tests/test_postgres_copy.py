@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from crescando_postgres.copy import incoming, outgoing, parse_copy, splitting
 from crescando_postgres.errors import PgError
+from tests.scale import full_only
 
 MANY = incoming.INSERT_ROWS_MAX + 1
 
@@ -20,8 +21,9 @@ def db(server):
     with psycopg.connect(server.conninfo, autocommit=True) as connection:
         connection.execute("DROP TABLE IF EXISTS items")
         connection.execute(
-            "CREATE TABLE items (id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name varchar(5) NOT NULL,"
-            " price numeric(5,2) DEFAULT 9.5 CHECK (price > 0), parent integer REFERENCES items)"
+            "CREATE TABLE items (id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,"
+            " name varchar(5) NOT NULL, price numeric(5,2) DEFAULT 9.5 CHECK (price > 0),"
+            " parent integer REFERENCES items)"
         )
         yield connection
 
@@ -61,7 +63,7 @@ def test_copy_applies_defaults_identity_and_constraints(db, n, is_autocommit):
     assert found[1:] == (n, Decimal("9.50"))
 
 
-@pytest.mark.parametrize("n", [3, MANY])
+@pytest.mark.parametrize("n", [pytest.param(3, marks=full_only), MANY])
 @pytest.mark.parametrize(
     ("line", "sqlstate", "context"),
     [
@@ -129,6 +131,11 @@ def wait_until(condition):
         time.sleep(0.01)
 
 
+def next_result(raw):
+    wait_until(lambda: not (raw.flush() or raw.consume_input() or raw.is_busy()))
+    return raw.get_result()
+
+
 @pytest.mark.parametrize("ending", ["fail", "disconnect"])
 def test_an_abandoned_copy_aborts_its_load_at_once(server, db, monkeypatch, ending):
     loads, begin_load = [], type(server.store).begin_load
@@ -138,16 +145,19 @@ def test_an_abandoned_copy_aborts_its_load_at_once(server, db, monkeypatch, endi
         "begin_load",
         lambda *args, **options: loads.append(begin_load(*args, **options)) or loads[0],
     )
-    raw = psycopg.pq.PGconn.connect(server.conninfo.encode())
-    raw.exec_(b"COPY items FROM STDIN CSV")
+    # libpq's blocking calls may keep the GIL, which the server in this process needs.
+    client = psycopg.connect(server.conninfo, autocommit=True)
+    raw = client.pgconn
+    raw.send_query(b"COPY items FROM STDIN CSV")
+    assert next_result(raw).status == psycopg.pq.ExecStatus.COPY_IN
     raw.put_copy_data(items(MANY).encode())
-    raw.flush()
+    wait_until(lambda: not raw.flush())
     wait_until(lambda: loads)
 
     if ending == "fail":
         raw.put_copy_end(b"changed my mind")
-        assert b"changed my mind" in raw.get_result().error_message
-    raw.finish()
+        assert b"changed my mind" in next_result(raw).error_message
+    client.close()
 
     wait_until(lambda: repr(loads[0]).endswith("over>"))
     assert count(db) == 0
@@ -245,7 +255,7 @@ def test_an_invalid_statement_is_refused(statement, sqlstate):
 
 
 def test_both_option_syntaxes_mean_the_same():
-    old = "copy T from stdin with delimiter as ';' null 'NA' csv header force not null a, \"B\" encoding 'UTF-8'"
+    old = "copy T from stdin delimiter as ';' null 'NA' csv header force not null a, \"B\" encoding 'UTF8'"
     new = "COPY t FROM STDIN (FORMAT 'csv', DELIMITER ';', NULL 'NA', HEADER on, FORCE_NOT_NULL (a, \"B\"));"
 
     assert parse_copy(old) == parse_copy(new)

@@ -139,14 +139,14 @@ class _Column:
         return (lambda field: self._fit_string(decode(field))) if typmod >= 0 else decode
 
     def _fit_string(self, string: str) -> str:
-        _, oid, typmod, _ = self._field
+        oid, typmod = self._field.oid, self._field.typmod
         if string[typmod - oids.HEADER :].strip(" "):
             raise PgError("22001", f"value too long for type {oids.type_name(oid, typmod)}")
         return string[: typmod - oids.HEADER]
 
     def _convert_at_once(self, fields: pa.Array) -> pa.Array | None:
         """Convert with Arrow. Return None or raise `ArrowInvalid` unless every field has the usual form."""
-        kind, (_, oid, typmod, _) = self._column.type, self._field
+        kind, oid, typmod = self._column.type, self._field.oid, self._field.typmod
         if fields.null_count == len(fields):
             return pa.nulls(len(fields), self._type)
         if self._copy.is_binary and oid not in _CHARACTERS:

@@ -2,7 +2,7 @@
 
 from crescando_postgres.types import oids
 from crescando_postgres.types.decoding import decode_parameter
-from crescando_postgres.types.fields import Field, data_type_of, field_of, oid_of
+from crescando_postgres.types.fields import Field, data_type_of, field_of, oid_of, table_oid
 from crescando_postgres.types.oids import TYPES, type_name
 from crescando_postgres.types.rows import data_rows, data_rows_of
 
@@ -16,5 +16,6 @@ __all__ = [
     "field_of",
     "oid_of",
     "oids",
+    "table_oid",
     "type_name",
 ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from crescando import ColumnDef, DataType
+from crescando import ColumnDef, DataType, TableSchema
 from crescando_postgres.types import oids
 
 _OIDS = {
@@ -41,11 +41,18 @@ class Field(NamedTuple):
     oid: int
     typmod: int = -1
     size: int = -1
+    origin: tuple[int, int] = (0, 0)
+    """The OID of the table that the values come from, and the number of the column."""
 
     @staticmethod
     def of(name: str, oid: int, typmod: int = -1) -> Field:
         """Return a field with the size of its type."""
         return Field(name, oid, typmod, oids.TYPES[oid].size if oid in oids.TYPES else -1)
+
+
+def table_oid(schema: TableSchema) -> int:
+    """Return the OID of a table or view. Those below 16,384 belong to PostgreSQL's own objects."""
+    return 16_384 + schema.id
 
 
 def oid_of(kind: DataType | None) -> int:
