@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from crescando_postgres.copy import incoming, outgoing, parse_copy, splitting
 from crescando_postgres.errors import PgError
+
 from tests.scale import full_only
 
 MANY = incoming.INSERT_ROWS_MAX + 1

@@ -88,7 +88,7 @@ class _Lines(Splitter):
     def _split(self, is_last: bool) -> Iterator[Block]:
         data = b"" if self._is_ended else self._rest
         if not self._newline:
-            end = _end(self._row, data, 0)
+            end = _end(self._row, data, 2 if data.startswith(b"\\.") else 0)
             if not is_last and (end + 1 >= len(data) or data[end] not in b"\r\n"):
                 return
             self._newline = next((each for each in (b"\r\n", b"\r") if data.startswith(each, end)), b"\n")
@@ -318,7 +318,7 @@ class _Binary(Splitter):
             raise _malformed("invalid COPY file header")
         if self._has_begun:
             self._rest = data[size + 8 + extension :]
-        return self._has_begun
+        return bool(self._has_begun)
 
 
 def _binary_row_end(data: bytes, at: int, count: int) -> int:

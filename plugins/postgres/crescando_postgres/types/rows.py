@@ -38,7 +38,7 @@ def data_rows(
 def data_rows_of(rows: Iterable[Sequence[Any]], fields: Sequence[Field], formats: Sequence[int]) -> bytes:
     """Return the DataRow messages for rows of Python values."""
     encoders = _encoders(tuple(fields), tuple(formats))
-    messages = []
+    messages: list[bytes] = []
     for row in rows:
         parts = []
         for encode, value in zip(encoders, row, strict=False):
