@@ -53,6 +53,8 @@ class Sender:
 
     def send(self, requests: Sequence[Request], *, may_defer: bool = False) -> list[Pending]:
         """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
+        if not requests:  # The transaction's own rows can answer a read, and a batch must not be empty.
+            return []
         if (snapshot := self.snapshot) is not None:
             known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
             pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
