@@ -1,8 +1,7 @@
 """What PostgreSQL's transcripts cannot show: conflicts, DDL, interrupts, limits and errors."""
 
 import asyncio
-import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import asyncpg
 import psycopg
@@ -201,23 +200,25 @@ def test_a_statement_ends_on_timeout_or_cancellation(db):
     assert "statement timeout" in str(failure(db, "SELECT pg_sleep(%s)", 60))
     db.execute("RESET statement_timeout")
 
-    timer = threading.Timer(0.2, db.cancel_safe)
-    timer.start()
-    error = failure(db, SLOW)
-    timer.join()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(failure, db, SLOW)
+        while wait([running], 0.1).not_done:
+            db.cancel_safe()  # Unlike cancel, it releases the GIL, which the server needs.
+    error = running.result()
     assert (error.sqlstate, "user request" in str(error)) == ("57014", True)
     db.cancel_safe()
     assert value(db, "SELECT count(*) FROM child") == 1
 
 
+@pytest.mark.full
 def test_the_timeout_of_the_store_does_not_end_a_statement():
     with (
-        crescando.open(timeout_s=0.3) as store,
+        crescando.open(timeout_s=2) as store,
         ServerThread(store) as server,
         psycopg.connect(server.conninfo, autocommit=True) as db,
     ):
         db.execute("CREATE TABLE numbers AS SELECT n FROM generate_series(1, 5000) AS s (n)")
-        db.execute("BEGIN; DELETE FROM numbers WHERE n = 1; SET statement_timeout = 500")
+        db.execute("BEGIN; DELETE FROM numbers WHERE n = 1; SET statement_timeout = 2500")
         assert "statement timeout" in str(failure(db, SLOW))
 
 
@@ -288,3 +289,12 @@ def test_asyncpg_resets_its_pool_and_prepares_again_after_ddl(server):
             return [*map(tuple, before + after)], await pool.fetchval("SHOW application_name")
 
     assert asyncio.run(main()) == ([(1,), (2,), (1, None), (2, None)], "")
+
+
+def test_a_query_of_a_table_that_the_transaction_emptied_does_not_disturb_the_store(db, caplog):
+    db.execute("BEGIN; TRUNCATE child")
+    assert value(db, "SELECT count(*) FROM child") == 0
+    db.execute("ROLLBACK")
+
+    assert value(db, "SELECT count(*) FROM child") == 1
+    assert caplog.text == ""

@@ -44,6 +44,8 @@ class Executor:
         self.planner = Planner(store, shared, self.interrupts, self._context)
         self.settings = Settings(user, is_read_only, self._warn)
         self.transaction = Transaction(store, self.settings, is_read_only, self._warn)
+        self.is_in_script = False
+        """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
 
     def _warn(self, warning: PgError) -> None:
@@ -204,7 +206,7 @@ class Executor:
 
     async def _command(self, plan: Plan, parameters: tuple[Any, ...], is_last: bool) -> Result:
         transaction = self.transaction
-        is_in_block = transaction.is_explicit or not is_last
+        is_in_block = transaction.is_explicit or self.is_in_script
         match command := plan.command:
             case commands.Begin(tag, modes):
                 if transaction.is_explicit:

@@ -54,6 +54,8 @@ class Interrupts:
     async def wait(self, running: Awaitable[T]) -> T:
         """Await a handle of the store or an asyncio future."""
         self._running = running
+        if self.reason:
+            self.interrupt(self.reason)
         try:
             return await running
         except ReadCancelledError:

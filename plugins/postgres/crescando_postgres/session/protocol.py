@@ -174,6 +174,7 @@ class Session:
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
         self._interrupts.clear()
+        self._executor.is_in_script = False
         if self._settings.state is not self._reported_state:
             self._reported_state = self._settings.state
             for name in REPORTED:
@@ -198,6 +199,7 @@ class Session:
         if not statements:
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             await self._complete("", is_last=True)
+        self._executor.is_in_script = len(statements) > 1
         await self._run_script(deque(statements))
 
     async def _run_script(self, script: deque[str]) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import crescando
-from crescando.errors import counted
+from crescando.errors import OperationError, counted
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.settings import LEVELS, Settings, State, boolean, invalid_value
 
@@ -141,6 +141,11 @@ class Transaction:
             self.is_open = False
             try:
                 await self._store.sql_nowait(verb)
+            except OperationError as error:
+                if error.applied != "unknown":
+                    raise
+                detail = "The transaction may or may not have committed."
+                raise PgError("08007", str(error), detail=detail) from None
             finally:
                 if self._store.in_transaction and not self._store.is_closed:
                     await self._store.sql_nowait("ROLLBACK")
