@@ -100,7 +100,10 @@ def test_the_balances_of_pgbench_add_up(server, options, protocols):
 def test_the_chinook_script_loads_through_psql(server):
     script = gzip.decompress(Path(SCHEMAS, "Chinook_PostgreSql.sql.gz").read_bytes()).decode("utf-8-sig")
 
-    # The server has one database, so the three lines that create and select another are left out.
+    # The server has one database, so the three lines that create and select another must be removed.
+    unchanged = run("psql", server, "-Xq", script=script)
+    assert "CREATE DATABASE is not supported" in unchanged.stderr
+    assert 'database "chinook" does not exist' in unchanged.stderr
     script, n_removed = re.subn(r"(?m)^(DROP DATABASE|CREATE DATABASE|\\c) .*", "", script)
     assert n_removed == 3
     psql(server, script)
