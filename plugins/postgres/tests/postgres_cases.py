@@ -145,6 +145,10 @@ UPDATE item SET ts = tz, tz = ts, d = ts, c = v, v = c RETURNING ts, tz, d, c, v
 UPDATE item SET (i, b) = ('1', 'f'), "Mixed" = DEFAULT WHERE id = '1' RETURNING i + 1, b, "Mixed" | UPDATE item SET i = s
 UPDATE item SET ts = CURRENT_TIMESTAMP RETURNING ts > '2020-01-01' | UPDATE item SET id = NULL | UPDATE item SET r = 0.3 RETURNING r
 UPDATE part p SET w = x.m / 3 FROM item x WHERE x.id = p.i RETURNING p.id, w | DELETE FROM part USING item WHERE item.id = part.i
+UPDATE item SET d = '2024-01-31'::date + 1, ts = ts + 2 * interval '1 day', s = 'a' || 1, f = 7 / 2 RETURNING d, ts, s, f, 1, 'a'
+UPDATE item SET tz = '2024-01-01 10:00+01', s = 5 WHERE s LIKE 'a%' OR d IN ('2024-02-29') OR m = '2' OR ts < '2000-01-01' RETURNING tz, s
+UPDATE item SET i = CASE WHEN b THEN 1 ELSE coalesce(h, 2) END, m = 5::numeric / 2, v = left('abc', 2) WHERE 1 = 1 RETURNING i, m, v
+INSERT INTO item (id, d, ts, tz, s, i) VALUES (10, '2024-01-31', '2024-01-31', '2024-01-31 10:00+01', 1, 1 + 1) RETURNING d, ts, tz, s, i
 WITH old AS (SELECT 1 AS id) DELETE FROM part WHERE id IN (SELECT id FROM old) RETURNING id, i, w
 CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT) | CREATE TABLE x (a int) WITHOUT ROWID
 """

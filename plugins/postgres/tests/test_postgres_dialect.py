@@ -139,6 +139,7 @@ def test_generated_statements(ours, referee, monkeypatch):
 
     generate = generator.statement
     monkeypatch.setattr(generator, "statement", statement)
+    monkeypatch.setattr(differential, "_is_close", lambda theirs, own: _is_equal(own, theirs))
     targets = differential.Server("postgresql", referee), differential.Server("crescando", ours)
     n_statements = scaled(25, 1000)
     report = differential.compare(targets[:1], targets[1:], range(n_statements))
@@ -235,6 +236,12 @@ def test_translations_share_scans_and_plans(ours, server, statement, path):
 def test_a_pattern_without_a_backslash_needs_no_escape(ours, server):
     translated = Translator().translate("SELECT 1 FROM item WHERE s LIKE $1", server.store.schemas())
     assert ["ESCAPE" in translated.sql_for([each]) for each in ("a%", "a\\%")] == [False, True]
+
+
+def test_writes_that_differ_in_literals_share_a_plan(ours, server):
+    texts = (f"UPDATE item SET i = i + -{n}, s = 'a''{n}' WHERE id = {n}" for n in (1, 2))
+    a, b = (Translator().translate(text, server.store.schemas()) for text in texts)
+    assert (a.sql_for(()), b.bind(())) == (b.sql_for(()), [-2, "a'2", 2])
 
 
 def test_classification(ours, server):

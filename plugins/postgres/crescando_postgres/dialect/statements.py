@@ -54,7 +54,11 @@ class Translated:
     outputs: tuple[Field, ...] = ()
     checks: Sequence[Callable[[list[Any]], None]] = ()
     patterns: Sequence[int] = ()
-    unescaped_sql: str = ""
+    """The parameters that are LIKE patterns."""
+    constants: Sequence[int | str] = ()
+    """The literals of a write that has no parameters."""
+    faster_sql: str = ""
+    """`sql` without the ESCAPE clauses of `patterns`, or with parameters for `constants`."""
 
     @property
     def n_parameters(self) -> int:
@@ -71,15 +75,15 @@ class Translated:
         return self.outputs
 
     def sql_for(self, parameters: Sequence[Any]) -> str:
-        """Return `sql`, or an equivalent for these values: LIKE is far faster without an ESCAPE clause."""
-        if self.patterns and not any("\\" in str(parameters[index]) for index in self.patterns):
-            return self.unescaped_sql
+        """Return the fastest SQL that is right for these values, to be run with the result of `bind`."""
+        if self.faster_sql and not any("\\" in str(parameters[index]) for index in self.patterns):
+            return self.faster_sql
         return self.sql
 
     def bind(self, parameters: Sequence[Any]) -> Sequence[Any]:
         """Return the values to run the statement with; raise `PgError` for those PostgreSQL would reject."""
         if not self.checks:
-            return parameters
+            return self.constants or parameters
         values = list(parameters)
         for check in self.checks:
             check(values)

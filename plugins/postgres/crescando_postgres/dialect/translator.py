@@ -34,6 +34,7 @@ class _Template(NamedTuple):
     used: _Used
     parts: list[str]
     slots: list[tuple[int, int, Render]]
+    lifted_sql: str
 
 
 class Translator:
@@ -68,23 +69,27 @@ class Translator:
             raise PgError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         parser = Parser(text, schemas, oids)
         marked = parser.statement()
+        template = None
         if marked.kind not in ("ddl", "catalog", "other") and shape and not marked.patterns:
-            self._keep_template(parser, marked, shape, pieces)
-        translated = replace(marked, sql=parser.inputs.resolved(marked.sql))
+            template = self._new_template(parser, marked, shape, pieces)
+        sql = parser.inputs.resolved(marked.sql)
+        translated = _filled(template, sources) if template else replace(marked, sql=sql)
         if marked.patterns:
             parser.inputs.has_escapes = False
-            translated.unescaped_sql = parser.inputs.resolved(marked.sql)
+            translated.faster_sql = parser.inputs.resolved(marked.sql)
         if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             _keep(self._exact, (text, oids), (translated, tuple(parser.used.items())))
         return translated
 
-    def _keep_template(self, parser: Parser, marked: Translated, shape: Hashable, pieces: list[str]) -> None:
+    def _new_template(
+        self, parser: Parser, marked: Translated, shape: Hashable, pieces: list[str]
+    ) -> _Template | None:
         spans, at = [], 0
         for between, source in zip(pieces[::2], pieces[1::2], strict=False):
             spans.append((at + len(between), at := at + len(between) + len(source)))
         # The pattern knows nothing of comments, quoted names or other kinds of strings.
         if spans != [(x.start, x.end) for x in parser.tokens if x.kind in ("number", "string")]:
-            return
+            return None
         indexes = {start: n for n, (start, _) in enumerate(spans)}
         parts, slots = marked.sql.split("\0"), []
         for place in range(1, len(parts), 2):
@@ -95,8 +100,15 @@ class Translator:
                 parts[place] = render(literal.text)
         pinned = tuple(n for start, n in indexes.items() if start in parser.inputs.pinned)
         _keep(self._pinned, shape, pinned)
-        template = _Template(marked, tuple(parser.used.items()), parts, slots)
+        # The store plans a write such as "SET n = n + 5" again for each literal. Subqueries are left alone,
+        # since an expression with a parameter would no longer match its copy in GROUP BY.
+        lifted = parts.copy()
+        for number, (place, _, _) in enumerate(slots, 1):
+            lifted[place] = f"${number}"
+        is_lifted = marked.is_write and not marked.parameter_oids and "SELECT" not in marked.sql
+        template = _Template(marked, tuple(parser.used.items()), parts, slots, "".join(lifted) * is_lifted)
         _keep(self._templates, (shape, pinned, *[pieces[2 * n + 1] for n in pinned]), template)
+        return template
 
 
 def _class_of(source: str) -> str | bool:
@@ -116,9 +128,15 @@ def _filled(template: _Template, sources: list[str]) -> Translated:
     for place, index, render in template.slots:
         source = sources[index]
         parts[place] = render(source[1:-1].replace("''", "'") if source[0] == "'" else source)
-    return Translated(
+    filled = Translated(
         marked.kind, marked.tag, "".join(parts), marked.parameter_oids, marked.outputs, marked.checks
     )
+    if template.lifted_sql:
+        written = [parts[place] for place, _, _ in template.slots]
+        if all(x[0] == "'" or (len(x) < 19 and x.lstrip("-").isdigit()) for x in written):
+            filled.constants = [x[1:-1].replace("''", "'") if x[0] == "'" else int(x) for x in written]
+            filled.faster_sql = template.lifted_sql
+    return filled
 
 
 def _keep(cache: OrderedDict[Hashable, T], key: Hashable, value: T) -> None:
