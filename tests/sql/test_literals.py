@@ -2,10 +2,12 @@
 
 from unittest.mock import Mock
 
+import pytest
+
 import crescando
 from crescando.client.sql import executor
 from crescando.client.sql.literals import lift
-from crescando.errors import StatementError
+from crescando.errors import CrescandoError, StatementError
 from tests.scale import scaled
 from tests.sql import differential, generator
 
@@ -74,3 +76,52 @@ def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
     with differential.own_paths() as paths:
         assert not differential.compare(paths, [], seeds).differences
     assert sum(map(bool, shared)) > len(seeds) // 5
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        (
+            'UPDATE t SET "a1" = "a1" + -5 WHERE k = 2',
+            ('UPDATE t SET "a1" = "a1" +  ?  WHERE k =  ? ', (-5, 2)),
+        ),
+        ("UPDATE t SET a = a --5", None),
+        ("UPDATE t SET a = a + 5 * b, b = b + 0.5", None),
+        (
+            "INSERT INTO t (a, b) VALUES (-1, 'x'', 2)', NULL, CAST(now() AS date)) RETURNING a;",
+            ("INSERT INTO t (a, b) VALUES (?, ?, NULL, CAST(now() AS date)) RETURNING a;", (-1, "x', 2)")),
+        ),
+        ("INSERT INTO t VALUES (1,)", None),
+        ("INSERT INTO t VALUES (1 2)", None),
+        ("INSERT INTO t VALUES (1), (2)", None),
+        ("INSERT INTO t VALUES (1 + 2, 3)", None),
+        ("INSERT INTO t VALUES (1, E'a')", None),
+        ("INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING", None),
+    ],
+)
+def test_increments_and_single_rows_are_lifted(sql, expected):
+    assert lift(sql) == expected
+
+
+def test_lifted_writes_store_what_they_would_as_written(monkeypatch):
+    kinds = "SMALLINT", "DECIMAL(9,2)", "REAL", "TEXT", "DATE", "TIMESTAMP", "BOOLEAN"
+    literals = "1", "-40000", "2.675", "1e2", "'7'", "'2020-01-02'", "'true'", "DATE '2020-01-02'"
+
+    def outcomes(store):
+        for n in range(len(kinds)):
+            inserts = [f"INSERT INTO t (c{n}) VALUES ({each}) RETURNING c{n}" for each in literals]
+            for sql in (*inserts, *(f"UPDATE t SET c{n} = c{n} - {each}" for each in (1, 2, -32767))):
+                try:
+                    result = store.sql(sql)
+                    yield result.returned.rows() if result.returned else result.affected
+                except CrescandoError as error:
+                    yield type(error)
+        yield sorted(map(repr, store.sql("DELETE FROM t RETURNING *").rows()))
+
+    found = []
+    for _ in range(2):
+        with crescando.open(atomic_statements=True) as store:
+            store.sql(f"CREATE TABLE t (k INTEGER, {', '.join(f'c{n} {x}' for n, x in enumerate(kinds))})")
+            found.append(list(outcomes(store)))
+        monkeypatch.setattr("crescando.client.sql.executor.lift", lambda _: None)
+    assert found[0] == found[1]
