@@ -135,8 +135,9 @@ def test_a_serializable_transaction_keeps_its_snapshot_and_conflicts(db, server)
     assert value(db, "SELECT n FROM counter") == before + 1
 
 
-def test_a_locking_query_is_validated_under_read_committed(db, server):
-    db.execute("BEGIN; SELECT n FROM counter WHERE id = 1 FOR UPDATE")
+@pytest.mark.parametrize("query", ["{} FOR UPDATE", "SELECT * FROM ({} FOR SHARE) AS locked"])
+def test_a_locking_query_is_validated_under_read_committed(db, server, query):
+    db.execute("BEGIN; " + query.format("SELECT n FROM counter WHERE id = 1"))
     server.store.sql("UPDATE counter SET n = n + 1")
 
     assert failure(db, "UPDATE counter SET n = 0 WHERE id = 1; COMMIT").sqlstate == "40001"
@@ -243,6 +244,7 @@ def test_the_read_only_login_changes_nothing(server, tables):
         for statement in (prelude + write for prelude in preludes for write in writes):
             assert failure(db, statement).sqlstate == "25006", statement
             db.execute("ROLLBACK")
+        assert value(db, "SELECT 'not FOR UPDATE'") == "not FOR UPDATE"
         assert failure(db, "SET ROLE crescando").sqlstate == "42501"
         assert failure(db, "SET SESSION AUTHORIZATION crescando").sqlstate == "42501"
         assert value(db, "SELECT count(*) FROM child") == 1

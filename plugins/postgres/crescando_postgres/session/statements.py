@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -20,6 +21,8 @@ PORTALS_MAX, PORTAL_BYTES_MAX = 256, 16 << 20
 Schemas = Mapping[str, crescando.TableSchema]
 Fields = tuple[Field, ...]
 Rows = crescando.Answer | Sequence[Sequence[Any]]
+
+_QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
 
 
 class Plan:
@@ -41,8 +44,11 @@ class Plan:
 
     @property
     def is_locking(self) -> bool:
-        """Whether it is a query with FOR UPDATE or FOR SHARE."""
-        return self.translated.kind == "query" and self.translated.sql.endswith((" FOR UPDATE", " FOR SHARE"))
+        """Whether it is a query with FOR UPDATE or FOR SHARE, which are translated alike, at any depth."""
+        sql = self.translated.sql
+        return (
+            self.translated.kind == "query" and "FOR UPDATE" in sql and "FOR UPDATE" in _QUOTED.sub("", sql)
+        )
 
 
 class Result:
