@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from crescando import errors
 from crescando.schema import TableSchema
@@ -40,6 +42,17 @@ class PgError(Exception):
 
     def __str__(self) -> str:
         return self.message
+
+
+@contextmanager
+def within(outer: str, inner: str) -> Iterator[None]:
+    """Make the position of an error in `inner` count from the start of `outer`, or drop it if not found."""
+    try:
+        yield
+    except PgError as error:
+        offset = outer.rfind(inner) if inner and error.position else -1
+        error.position = error.position + offset if offset >= 0 else 0
+        raise
 
 
 _Patterns = tuple[tuple[str, str], ...]

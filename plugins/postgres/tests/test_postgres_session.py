@@ -89,6 +89,23 @@ def test_errors_have_their_sqlstate(db):
     assert {statement: failure(db, statement).sqlstate for statement in expected} == expected
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "  SELECT 'é'; SELECT nothing FROM child; SELECT nothing FROM child",
+        "SELECT 1; PREPARE p (int) AS SELECT nothing",
+        "BEGIN; DECLARE c CURSOR FOR SELECT nothing",
+        "SELECT 1; COPY (SELECT nothing) TO STDOUT",
+        "SELECT 1; SET work_mem nothing",
+        " ; SELECT nothing, %s",
+    ],
+)
+def test_the_position_of_an_error_counts_from_the_start_of_the_message(db, statement):
+    error = failure(db, statement, *[1] * statement.count("%s"))
+
+    assert int(error.diag.statement_position) == statement.index("nothing") + 1
+
+
 def test_a_violation_names_its_constraint(db):
     unique = failure(db, "INSERT INTO parent VALUES (2, 0, 'a')").diag
     key = failure(db, "INSERT INTO counter VALUES (1, 0)").diag

@@ -11,7 +11,7 @@ from crescando_postgres import messages
 from crescando_postgres.catalog import Context
 from crescando_postgres.dialect.lexer import scan
 from crescando_postgres.dialect.literals import quoted_name
-from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.interrupts import Interrupts
@@ -234,10 +234,11 @@ class Executor:
                 self._reset(tag)
                 return Result(tag)
             case commands.Prepare():
-                await self._prepare(command)
+                await self._prepare(command, plan.text)
                 return Result("PREPARE")
             case commands.Execute():
-                return await self._execute(command, is_last)
+                with within(plan.text, ""):
+                    return await self._execute(command, is_last)
             case commands.Deallocate(None):
                 self.statements.discard_named()
                 return Result("DEALLOCATE ALL")
@@ -248,7 +249,8 @@ class Executor:
             case commands.Declare():
                 if not (is_in_block or command.is_holdable):
                     raise _outside_block("DECLARE CURSOR", "ERROR")
-                await self._declare(command, plan.parameter_oids, parameters, is_last)
+                with within(plan.text, command.text):
+                    await self._declare(command, plan.parameter_oids, parameters, is_last)
                 return Result("DECLARE CURSOR")
             case commands.Fetch():
                 return await self._fetch(command)
@@ -299,12 +301,14 @@ class Executor:
         if tag in ("RESET", "DISCARD ALL"):
             self.settings.reset_all()
 
-    async def _prepare(self, command: commands.Prepare) -> None:
+    async def _prepare(self, command: commands.Prepare, text: str) -> None:
         declared: tuple[int, ...] = ()
         if command.types:
             casts = ", ".join(f"CAST(NULL AS {each})" for each in command.types)
-            declared = tuple(each.oid for each in (await self.planner.prepare(f"SELECT {casts}", ())).fields)
-        plan = await self.planner.prepare(command.text, declared)
+            with within(text, ""):
+                declared = tuple(x.oid for x in (await self.planner.prepare(f"SELECT {casts}", ())).fields)
+        with within(text, command.text):
+            plan = await self.planner.prepare(command.text, declared)
         if plan.translated.kind not in ("query", "catalog", *_WRITES):
             raise PgError("42601", "PREPARE takes SELECT, INSERT, UPDATE, DELETE or VALUES")
         self.statements.add(command.name, plan)

@@ -10,7 +10,7 @@ from itertools import zip_longest
 import crescando
 from crescando_postgres.catalog import Catalog, Context
 from crescando_postgres.dialect import Translator
-from crescando_postgres.errors import PgError
+from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.statements import Plan, Schemas
@@ -78,7 +78,8 @@ class Planner:
         if len(known) > PARAMETERS_MAX:
             raise PgError("54000", f"a statement can have at most {PARAMETERS_MAX:,} parameters")
         if isinstance(plan.command, Declare):
-            known = (await self.prepare(plan.command.text, given)).parameter_oids
+            with within(text, plan.command.text):
+                known = (await self.prepare(plan.command.text, given)).parameter_oids
         elif plan.translated.kind == "catalog":
             description = self._shared.catalog.describe(text, known, self._context())
             inferred, plan.fields = await self._interrupts.run(description)

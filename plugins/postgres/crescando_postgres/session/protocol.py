@@ -17,7 +17,7 @@ import crescando
 from crescando_postgres import messages
 from crescando_postgres.copy import Copy, CopyIn, CopyOut
 from crescando_postgres.dialect import split
-from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session.executor import Executor
 from crescando_postgres.session.planner import SHORT_LENGTH, Shared
@@ -63,8 +63,8 @@ class Session:
         self._reported_state: State | None = None
         self._is_handling = self._is_extended = self._is_skipping = False
         self._deferred: tuple[Portal, int] | None = None
-        self._script: deque[str] | None = None
-        """The statements of a Query message that wait for the end of a COPY."""
+        self._source, self._script = "", deque[str]()
+        """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
 
     async def start(self) -> None:
@@ -150,7 +150,12 @@ class Session:
         report = from_exception(error)
         if report.severity == "FATAL" or self._store.is_closed:
             raise report
-        self._script = None
+        if report.position and self._script:
+            start = len(self._source)
+            for statement in reversed(self._script):
+                start = self._source.rfind(statement, 0, start)
+            report.position += start
+        self._script.clear()
         self._interrupts.clear()
         await self._abort_copy()
         if self._transaction.is_explicit:
@@ -174,7 +179,7 @@ class Session:
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
         self._interrupts.clear()
-        self._executor.is_in_script = False
+        self._source, self._executor.is_in_script = "", False
         if self._settings.state is not self._reported_state:
             self._reported_state = self._settings.state
             for name in REPORTED:
@@ -200,21 +205,21 @@ class Session:
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             await self._complete("", is_last=True)
         self._executor.is_in_script = len(statements) > 1
-        await self._run_script(deque(statements))
+        self._source = text
+        self._script += statements
+        await self._run_script()
 
-    async def _run_script(self, script: deque[str]) -> None:
-        executor = self._executor
+    async def _run_script(self) -> None:
+        executor, script = self._executor, self._script
         while script:
-            text = script.popleft()
-            is_last = not script
+            text, is_last = script[0], len(script) == 1
             if self._transaction.is_failed:
                 executor.check_not_failed(text)
             self._start_timer()
             plan = await executor.plan_alone(text)
             if isinstance(plan.command, Copy):
-                tag = await self._start_copy(plan.command, is_last)
+                tag = await self._start_copy(plan.text, plan.command, is_last)
                 if self._copy is not None:
-                    self._script = script
                     return
             else:
                 result = await executor.run(plan, (), is_last)
@@ -225,6 +230,7 @@ class Session:
                         await self._stream_rows(result, rest, formats)
                 tag = f"{result.tag} {len(result.indexes)}" if result.is_counted else result.tag
             await self._complete(tag, is_last)
+            script.popleft()
         self._ready()
 
     async def _complete(self, tag: str, is_last: bool) -> None:
@@ -262,12 +268,16 @@ class Session:
         statements = split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(split, text)
         if len(statements) > 1:
             raise PgError("42601", "cannot insert multiple commands into a prepared statement")
-        text = statements[0] if statements else ""
+        source, text = text, statements[0] if statements else ""
         if self._transaction.is_failed:
             executor.check_not_failed(text)
         if name:
             await executor.planner.refresh()
-        executor.statements.add(name, await executor.planner.prepare(text, declared))
+        try:
+            executor.statements.add(name, await executor.planner.prepare(text, declared))
+        except PgError as error:
+            error.position += source.find(text) if error.position else 0
+            raise
         self._output.write(messages.PARSE_COMPLETE)
 
     def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> None:
@@ -331,7 +341,7 @@ class Session:
         self._start_timer()
         result, plan = portal.result, portal.plan
         if isinstance(plan.command, Copy):
-            result = portal.result = Result(await self._start_copy(plan.command, is_last))
+            result = portal.result = Result(await self._start_copy(plan.text, plan.command, is_last))
             if self._copy is not None:
                 return
         elif result is None:
@@ -349,7 +359,7 @@ class Session:
 
     # COPY
 
-    async def _start_copy(self, copy: Copy, is_last: bool) -> str:
+    async def _start_copy(self, text: str, copy: Copy, is_last: bool) -> str:
         """Run a COPY TO and return its tag, or begin a COPY FROM and return ""."""
         transaction = self._transaction
         if copy.is_in:
@@ -359,7 +369,8 @@ class Session:
         if not (is_alone or transaction.is_open) and (copy.is_in or transaction.reads_snapshot):
             await transaction.open()
         if not copy.is_in:
-            return await self._copy_out(copy, is_last)
+            with within(text, copy.query):
+                return await self._copy_out(copy, is_last)
         self._copy = CopyIn(self._store, copy)
         await self._copy.start()
         self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
@@ -395,13 +406,14 @@ class Session:
         if kind != messages.COPY_DONE:
             raise PgError("08P01", f"unexpected message type 0x{kind:02X} during COPY from stdin")
         tag = f"COPY {await copy.finish()}"
-        script, self._script, self._copy = self._script, None, None
-        if script is None:
+        self._copy = None
+        if self._script:
+            self._script.popleft()
+            await self._complete(tag, not self._script)
+            await self._run_script()
+        else:
             self._interrupts.stop_timer()
             self._output.write(messages.command_complete(tag))
-        else:
-            await self._complete(tag, not script)
-            await self._run_script(script)
 
     async def _abort_copy(self) -> None:
         copy, self._copy = self._copy, None

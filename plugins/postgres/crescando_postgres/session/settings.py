@@ -67,7 +67,8 @@ def _date_style(value: str) -> str | None:
 
 def _search_path(value: str) -> str | None:
     # pg_dump sets an empty path, and then qualifies every name.
-    return value if _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""} else None
+    is_known = _items(value) <= {"public", "$user", "pg_catalog", "pg_temp", ""}
+    return re.sub(r'"?\$user"?', '"$user"', value) if is_known else None
 
 
 def _time_zone(value: str) -> str | None:
@@ -246,6 +247,8 @@ class Settings:
         is_new = name not in _SETTINGS and name not in current
         if is_new and sum(each not in _SETTINGS for each in current) >= CUSTOM_SETTINGS_MAX:
             raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
+        if is_new:
+            session = {**session, name: ""}  # As in PostgreSQL, the name stays defined after SET LOCAL.
         self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
 
     def reset_all(self) -> None:

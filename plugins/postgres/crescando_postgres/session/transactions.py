@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import crescando
-from crescando.errors import OperationError, counted
+from crescando.errors import OperationError
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.settings import LEVELS, Settings, State, boolean, invalid_value
 
@@ -183,5 +183,5 @@ class Transaction:
     def _warn_of_irreversible(self, n_before: int) -> None:
         if self.n_irreversible > n_before:
             message = "schema changes take effect at once and were not rolled back"
-            detail = f"{counted(self.n_irreversible - n_before, 'change')} of this transaction remained."
+            detail = "They remain, with any writes that were committed before them."
             self._warn(PgError("01000", message, detail=detail, severity="WARNING"))
