@@ -53,6 +53,7 @@ CASE WHEN true THEN 1.5 ELSE 2 END | (SELECT 1) | (SELECT 1 AS a) | EXISTS (SELE
 date '2024-01-31' | '2024/1/31'::date | '20240131'::date | '2024-02-30'::date | 'x'::date | '2024-01-31 10:00'::date
 timestamp '2024-01-31 10:00+05' | timestamptz '2024-01-31 10:00+05:30' | timestamp with time zone '2024-01-31'
 '2024-01-31 10:00:00.1234567'::timestamp | '2024-01-31'::timestamp without time zone | date('2024-01-31')
+date 'Jan 8 1999' | timestamptz '2024-07-01 10:00 Europe/Zurich' | '[1, 2]'::jsonb | '{'::jsonb
 date '2024-01-31' + 1 | 1 + date '2024-01-31' | date '2024-03-01' - date '2024-01-31' | date '2024-03-01' - '2024-01-31'
 date '2024-01-31' + interval '1 month' | date '2024-01-31' - interval '1 day 02:00' | date '2024-01-31' + interval '2' day
 timestamp '2024-01-31' + '1.5 hours' | timestamp '2024-01-31' - 2 * interval '1 mon -1 week' | timestamp '2024-01-31' + 1
@@ -156,7 +157,7 @@ CREATE TABLE x (a int REFERENCES nowhere) | CREATE TABLE x (a int AUTOINCREMENT)
 REFUSED = r"""
 SELECT interval '1 day' | SELECT ts - ts FROM item | SELECT ARRAY[1] | SELECT (1, 2) | SELECT f::text FROM item
 SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT s::bool FROM item | SELECT 'NaN'::numeric | SELECT 1 == 1 | SELECT s ~ 'a' FROM item
-SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
+SELECT j::jsonb FROM item | SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
 SELECT * FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
 CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1

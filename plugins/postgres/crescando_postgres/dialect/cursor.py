@@ -12,6 +12,7 @@ from crescando_postgres.dialect.literals import quoted_name, unsupported
 from crescando_postgres.dialect.types import BY_OID, type_of
 from crescando_postgres.dialect.values import Inputs, Value
 from crescando_postgres.errors import PgError
+from crescando_postgres.types import table_oid
 
 T = TypeVar("T")
 
@@ -54,7 +55,13 @@ class Scope:
             raise PgError("42712", f'table name "{alias}" specified more than once')
         prefix = quoted_name(alias)
         self.tables[alias] = [
-            Value(f"{prefix}.{quoted_name(x.name)}", x.type, name=x.name, is_required=x.is_required)
+            Value(
+                f"{prefix}.{quoted_name(x.name)}",
+                x.type,
+                name=x.name,
+                is_required=x.is_required,
+                origin=x.origin,
+            )
             for x in columns
         ]
         self.columns += self.tables[alias]
@@ -85,10 +92,16 @@ class Scope:
 
 def columns_of(schema: TableSchema) -> list[Value]:
     """Return the columns of a table or view."""
-    is_table = not schema.view
+    is_table, oid = not schema.view, table_oid(schema)
     return [
-        Value(quoted_name(x.name), type_of(x), name=x.name, is_required=is_table and not x.nullable)
-        for x in schema.columns
+        Value(
+            quoted_name(x.name),
+            type_of(x),
+            name=x.name,
+            is_required=is_table and not x.nullable,
+            origin=(oid, n),
+        )
+        for n, x in enumerate(schema.columns, 1)
     ]
 
 

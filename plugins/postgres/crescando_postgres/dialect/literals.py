@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import math
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC
 from decimal import ROUND_HALF_UP, Context, Decimal
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from crescando.schema import DIGITS_MAX
 from crescando_postgres.dialect.lexer import NUMBER, STRING
 from crescando_postgres.dialect.types import INTERVAL, NUMERIC, Type
 from crescando_postgres.errors import PgError
+from crescando_postgres.types import decode_parameter
 
 DAY_US = 86_400_000_000
 
@@ -21,20 +21,6 @@ _BITS = {"int2": 15, "int4": 31, "int8": 63}
 _INTEGER = re.compile(r"\s*[-+]?[0-9]{1,400}\s*", re.ASCII)
 _NUMBER = re.compile(rf"\s*[-+]?{NUMBER}\s*", re.ASCII)
 _SPECIAL = re.compile(r"\s*(?:nan|[-+]?inf(?:inity)?)\s*", re.ASCII | re.IGNORECASE)
-_BOOLEANS = {
-    **{word[:n]: "TRUE" for word in ("true", "yes", "1") for n in range(1, 5)},
-    **{word[:n]: "FALSE" for word in ("false", "no", "0") for n in range(1, 6)},
-    "on": "TRUE",
-    "of": "FALSE",
-    "off": "FALSE",
-}
-_MOMENT = re.compile(
-    r"\s*(\d{4})(?:[-/.]|(?=\d{4}))(\d\d?)[-/.]?(\d\d?)(?:(?:\s+|T)(\d\d?):(\d\d?)(?::(\d\d?)(\.\d*)?)?)?"
-    r"\s*(?:Z|UTC|GMT|([-+])(\d\d?)(?::?(\d\d)(?::(\d\d))?)?)?\s*",
-    re.ASCII | re.IGNORECASE,
-)
-_UUID = re.compile(r"(?:[0-9a-f]{4}-?){7}[0-9a-f]{4}")
-_BYTE = re.compile(rb"\\(\\|[0-3][0-7][0-7])?")
 _ELEMENT = re.compile(r'\s*(?:"((?:[^"\\]|\\.)*+)"\s*|([^",{}\\]++))(?:,(?!\s*\Z)|\Z)', re.DOTALL)
 _PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")
 _MONTHS = {"year y yr": 12, "month mon": 1, "decade": 120}
@@ -138,8 +124,14 @@ def _float(kind: Type, text: str) -> str:
     return repr(value)
 
 
-def _boolean(kind: Type, text: str) -> str:
-    return _BOOLEANS.get(text.strip().lower()) or _invalid(kind, text)
+def _decoded(kind: Type, text: str) -> Any:
+    """Read a literal as a parameter of its type is read."""
+    return decode_parameter(text.encode(), kind.oid, False)
+
+
+def _moment(kind: Type, text: str) -> str:
+    value = _decoded(kind, text)
+    return f"'{value.astimezone(UTC) if kind.name == 'timestamptz' else value}'"
 
 
 def fitted(kind: Type, text: str) -> str:
@@ -151,46 +143,9 @@ def fitted(kind: Type, text: str) -> str:
     return text.rstrip(" ") if kind.name == "bpchar" else text
 
 
-def _moment(kind: Type, text: str) -> str:
-    if not (found := _MOMENT.fullmatch(text)):
-        message = f'invalid input syntax for type {kind}: "{text:.200}"'
-        raise PgError("22007", message, hint="Only ISO 8601 is supported, as in 2024-01-31 10:00:00+01.")
-    year, month, day, hour, minute, second = (int(each or 0) for each in found.groups()[:6])
-    try:
-        moment = datetime(year, month, day, hour, minute, second, tzinfo=UTC)
-        if kind.name == "date":
-            return f"'{moment.date()}'"
-        moment += timedelta(microseconds=round(float(f"0{found[7] or ''}") * 1e6))
-        if kind.name == "timestamp":
-            return f"'{moment.replace(tzinfo=None)}'"
-        hours, minutes, seconds = (int(f"{found[8]}{x}") if x else 0 for x in found.groups()[8:])
-        return f"'{moment - timedelta(hours=hours, minutes=minutes, seconds=seconds)}'"
-    except (ValueError, OverflowError):
-        raise PgError("22008", f'date/time field value out of range: "{text:.200}"') from None
-
-
-def _bytea(kind: Type, text: str) -> str:
-    def byte(found: re.Match[bytes]) -> bytes:
-        return found[1] if found[1] == b"\\" else bytes([int(found[1] or _invalid(kind, text), 8)])
-
-    try:
-        data = bytes.fromhex(text[2:]) if text.startswith("\\x") else _BYTE.sub(byte, text.encode())
-    except ValueError:
-        _invalid(kind, text, "22023")
-    return f"x'{data.hex()}'"
-
-
 def checked(kind: Type, text: str) -> str:
-    """Return a uuid in its canonical form, or a JSON document unchanged."""
-    if kind.name == "uuid":
-        inner = (text[1:-1] if text[:1] + text[-1:] == "{}" else text).lower()
-        digits = inner.replace("-", "") if _UUID.fullmatch(inner) else _invalid(kind, text)
-        return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
-    try:
-        json.loads(text, parse_int=str, parse_float=str, parse_constant=lambda _: _invalid(kind, text))
-    except (ValueError, RecursionError):
-        _invalid(kind, text)
-    return text
+    """Validate a uuid or a JSON document, and return it as it is stored."""
+    return str(_decoded(kind, text))
 
 
 _READERS: dict[str, Callable[[Type, str], str]] = {
@@ -200,8 +155,8 @@ _READERS: dict[str, Callable[[Type, str], str]] = {
     **dict.fromkeys(("text", "varchar", "bpchar"), lambda kind, text: quoted(fitted(kind, text))),
     **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: quoted(checked(kind, text))),
     "numeric": _numeric,
-    "bool": _boolean,
-    "bytea": _bytea,
+    "bool": lambda kind, text: "TRUE" if _decoded(kind, text) else "FALSE",
+    "bytea": lambda kind, text: f"x'{_decoded(kind, text).hex()}'",
 }
 
 

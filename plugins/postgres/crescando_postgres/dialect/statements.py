@@ -116,7 +116,7 @@ class Parser(Definitions):
             if verb in _QUERIES and (catalog := self._catalog_query()):
                 return catalog
             raise
-        fields = tuple(each.type.field(each.name) for each in outputs)
+        fields = tuple(each.type.field(each.name, each.origin) for each in outputs)
         return Translated(kind, tag, sql, self._oids(), fields, self.inputs.checks, self.inputs.patterns)
 
     def _translated(self, verb: str) -> tuple[str, str, str, list[Value]]:

@@ -91,10 +91,10 @@ class Type(NamedTuple):
             return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
         return "float64" if self.is_approximate else _FACTS[self.name].stored
 
-    def field(self, name: str) -> Field:
+    def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4
-        return Field(name, self.oid, modifier if self.length else -1, _FACTS[self.name].size)
+        return Field(name, self.oid, modifier if self.length else -1, _FACTS[self.name].size, origin)
 
 
 BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")

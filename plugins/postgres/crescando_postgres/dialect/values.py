@@ -126,6 +126,8 @@ class Value:
     """Whether it is a sum of bigints: a numeric, which `bare` computes more cheaply as an integer."""
     is_required: bool = False
     """Whether it is a NOT NULL column."""
+    origin: tuple[int, int] = (0, 0)
+    """The OID of its table and its number, if it is a column."""
 
     def at(self, level: int) -> str:
         """Return the SQL, in parentheses unless it binds at least as tightly as `level`."""
@@ -251,9 +253,13 @@ def converted(value: Value, kind: Type) -> Value:
         if kind.name == "bpchar" and source.name != "bpchar":
             return Value(f"rtrim({value.sql})", kind)
         return replace(value, type=kind)
-    if pair == ("json", "json"):
+    if (source.name, kind.name) == ("jsonb", "json"):
         return replace(value, type=kind)
-    if source.category == "string" and kind.category in ("uuid", "json") and value.parameter:
+    if (
+        (source.category == "string" or pair == ("json", "json"))
+        and kind.category in ("uuid", "json")
+        and value.parameter
+    ):
         value.parameter[0].checks.append(partial(_check_document, kind, value.parameter[1]))
         return replace(value, type=kind)
     if (source, kind) == (INT4, BOOL):
@@ -262,7 +268,7 @@ def converted(value: Value, kind: Type) -> Value:
         return cast(f"trim({value.sql})", kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
         return cast(value.sql, kind)
-    if "string" in pair:
+    if "string" in pair or pair == ("json", "json"):
         raise unsupported(
             f"a cast from {source} to {kind}", "Give a precision and scale." * (kind == NUMERIC)
         )
