@@ -157,8 +157,6 @@ class Executor:
 
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated
-        if not parameters:
-            return self._store.sql_nowait(translated.sql)
         values = translated.bind(parameters[: len(translated.parameter_oids)])
         return self._store.sql_nowait(translated.sql_for(parameters), values)
 
