@@ -3,8 +3,10 @@
 import asyncio
 import re
 import shutil
+import socket
 import subprocess
 import time
+from pathlib import Path
 
 import asyncpg
 import psycopg
@@ -37,6 +39,7 @@ SCHEMA = (
     "CREATE VIEW titles AS SELECT id, title FROM book LIMIT 9",
 )
 ODD_NAMES = ("it's", 'say "x"', "a; DROP TABLE b; --", "back\\slash", "Größe 表😀", "{0} $1 %s", "select")
+JDBC_DRIVER = Path("/usr/share/java/postgresql.jar")
 CONTEXT = Context("crescando", {"server_version": "16.0", "TimeZone": "UTC"}, pid=7)
 
 
@@ -282,6 +285,13 @@ def test_psql_describes_tables(loaded):
     assert not any("pg_length" in line for line in lines)
 
 
+def test_a_result_column_names_its_source(loaded):
+    with psycopg.connect(loaded.conninfo) as connection:
+        [(book,)] = connection.execute("SELECT 'book'::regclass::oid")
+        result = connection.execute("SELECT b.title AS t, part + 1, id FROM book b").pgresult
+    assert [(result.ftable(n), result.ftablecol(n)) for n in range(3)] == [(book, 3), (0, 0), (book, 1)]
+
+
 def test_drivers_look_up_types(loaded):
     async def fetch():
         connection = await asyncpg.connect(loaded.url)
@@ -344,7 +354,9 @@ def test_alembic_finds_no_difference(fresh_server):
 def referee():
     if reason := postgres_server.unavailable():
         pytest.skip(reason)
-    running = postgres_server.PostgresServer(1 << 26, settings={"fsync": "off"})
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    running = postgres_server.PostgresServer(1 << 26, port=port, settings={"fsync": "off"})
     try:
         with running.connect() as connection:
             connection.execute("CREATE ROLE crescando SUPERUSER LOGIN")
@@ -370,6 +382,26 @@ def test_psql_prints_what_it_prints_for_postgresql(loaded, referee):
     commands = [rf"\{each}" for each in ("d", "dt", "dv", "di", "ds", "df", "dT", "dp", "d titles")]
     commands += [rf"\d+ {each}" for each in ("author", "book", "book_title", "book_pkey", "author_id_seq")]
     assert psql(loaded.conninfo, *commands) == psql(referee, *commands)
+
+
+@full_only
+@pytest.mark.skipif(
+    not (shutil.which("javac") and JDBC_DRIVER.exists()), reason="needs a JDK and the JDBC driver"
+)
+def test_jdbc_reports_what_it_reports_for_postgresql(loaded, referee):
+    def report(conninfo):
+        url = f"jdbc:postgresql://127.0.0.1:{psycopg.conninfo.conninfo_to_dict(conninfo)['port']}/crescando"
+        command = [
+            "java",
+            "-cp",
+            JDBC_DRIVER,
+            Path(__file__).with_name("Metadata.java"),
+            url,
+            loaded.password,
+        ]
+        return subprocess.check_output(command, text=True, timeout=120).splitlines()
+
+    assert report(loaded.conninfo) == report(referee)
 
 
 @full_only
