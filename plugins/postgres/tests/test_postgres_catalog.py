@@ -385,9 +385,7 @@ def test_psql_prints_what_it_prints_for_postgresql(loaded, referee):
 
 
 @full_only
-@pytest.mark.skipif(
-    not (shutil.which("javac") and JDBC_DRIVER.exists()), reason="needs a JDK and the JDBC driver"
-)
+@pytest.mark.skipif(not (shutil.which("javac") and JDBC_DRIVER.exists()), reason="no JDK or driver")
 def test_jdbc_reports_what_it_reports_for_postgresql(loaded, referee):
     def report(conninfo):
         url = f"jdbc:postgresql://127.0.0.1:{psycopg.conninfo.conninfo_to_dict(conninfo)['port']}/crescando"
