@@ -239,7 +239,10 @@ def row_description(fields: Sequence[Field], formats: Sequence[int] = ()) -> byt
     """``formats`` has one code per field, or is empty for text."""
     parts = [_UINT16.pack(len(fields))]
     for field, code in zip(fields, formats or (0,) * len(fields), strict=True):
-        parts += _terminated(field.name), _FIELD.pack(0, 0, field.oid, field.size, field.typmod, code)
+        parts += (
+            _terminated(field.name),
+            _FIELD.pack(*field.origin, field.oid, field.size, field.typmod, code),
+        )
     return message(b"T", b"".join(parts))
 
 

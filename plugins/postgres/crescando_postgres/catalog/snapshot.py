@@ -12,9 +12,8 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando_postgres.catalog import builtin, spelling
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, Type, name_list, quote_ident
 from crescando_postgres.catalog.relations import RELATIONS, Row
-from crescando_postgres.types import field_of
+from crescando_postgres.types import field_of, table_oid
 
-_FIRST_OID = 16384
 _HASHED_OIDS = 1 << 30
 """Objects without an id in the store get a hash of their name in the range from this to twice this."""
 
@@ -181,15 +180,13 @@ class Snapshot:
                 self._add_attribute(each.oid, number, name, builtin.TYPES[type_name].oid)
 
     def _add_table(self, table: TableSchema) -> None:
-        row = self._add_class(
-            _FIRST_OID + table.id, table.name, "v" if table.view else "r", len(table.columns)
-        )
+        row = self._add_class(table_oid(table), table.name, "v" if table.view else "r", len(table.columns))
         # psql looks for foreign keys only on tables that have triggers.
         has_keys = any(isinstance(each, ForeignKey) for each in table.constraints)
         row["relhastriggers"] = has_keys or bool(table.referenced_by)
 
     def _add_summary(self, table: TableSchema) -> None:
-        row = self.relations[_FIRST_OID + table.id]
+        row = self.relations[table_oid(table)]
         if table.view:
             sql = f" {spelling.expression(table.view)};"
             self.definitions[row["oid"]] = sql, sql
@@ -199,7 +196,7 @@ class Snapshot:
             summary.update(hasindexes=row["relhasindex"], hastriggers=row["relhastriggers"])
 
     def _add_columns(self, table: TableSchema) -> None:
-        oid = _FIRST_OID + table.id
+        oid = table_oid(table)
         for number, column in enumerate(table.columns, 1):
             field = field_of(column)
             row = self._add_attribute(oid, number, column.name, field.oid, field.typmod)
@@ -229,13 +226,13 @@ class Snapshot:
         self._add_class(oid, name, "S", 0)
         row = self._add("pg_sequence", seqrelid=oid, seqtypid=field.oid, seqmin=low, seqmax=high, seqcache=1)
         row.update(seqstart=identity.start, seqincrement=identity.step)
-        self.sequences[_FIRST_OID + table.id, column.name] = row
+        self.sequences[table_oid(table), column.name] = row
         row = self._add("pg_sequences", schemaname="public", sequencename=name, sequenceowner=OWNER)
         row.update(data_type=field.oid, min_value=low, max_value=high, cache_size=1)
         row.update(start_value=identity.start, increment_by=identity.step)
         classes = RELATIONS["pg_class"].oid
         row = self._add("pg_depend", classid=classes, objid=oid, deptype="a" if is_serial else "i")
-        row.update(refclassid=classes, refobjid=_FIRST_OID + table.id, refobjsubid=number)
+        row.update(refclassid=classes, refobjid=table_oid(table), refobjsubid=number)
         return name
 
     def _add_indexes(self, table: TableSchema) -> None:
@@ -254,7 +251,7 @@ class Snapshot:
     def _add_index(
         self, table: TableSchema, name: str, elements: Sequence[str], where: str = "", is_unique: bool = False
     ) -> Row:
-        oid, owner = self._oid(table, "index", name), _FIRST_OID + table.id
+        oid, owner = self._oid(table, "index", name), table_oid(table)
         self._add_class(oid, name, "i", len(elements))
         self.relations[owner]["relhasindex"] = True
         numbers = {quote_ident(each): n for n, each in enumerate(table.column_names, 1)}
@@ -314,7 +311,7 @@ class Snapshot:
             contype=letter,
             convalidated=is_valid and constraint.is_enforced,
             conenforced=constraint.is_enforced,
-            conrelid=_FIRST_OID + table.id,
+            conrelid=table_oid(table),
             confupdtype=" ",
             confdeltype=" ",
             confmatchtype=" ",
@@ -339,6 +336,6 @@ class Snapshot:
         row.update(condeferrable=key.is_deferred, condeferred=key.is_deferred, confmatchtype="s")
         row.update(confupdtype=_ACTIONS[key.on_update], confdeltype=_ACTIONS[key.on_delete])
         if target and set(references) <= set(target.column_names):
-            row["confrelid"] = _FIRST_OID + target.id
+            row["confrelid"] = table_oid(target)
             row["confkey"] = [target.column_names.index(name) + 1 for name in references]
             row["conindid"] = self._unique_indexes.get((key.table, frozenset(references)), 0)
