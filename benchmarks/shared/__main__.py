@@ -232,12 +232,13 @@ def main() -> None:
         for name, found in results.items():
             for kind, rates in [*found["kinds"].items(), ("geometric mean", found["geometric mean"])]:
                 print("|", " | ".join([name, kind, *(f"{x:,.2f}" for x in rates.values())]), "|")
-        plot(results, out.with_suffix(".png"))
     for name, found in results.items():
         tabulated = ("kinds", "geometric mean", "server")
         print(f"\n{name}:", {key: x for key, x in found.items() if key not in tabulated})
     if "server" in sections:
         print("\n" + report(results, extra["idle_connections_mb"]))
+    if "kinds" in sections:
+        plot(results, out.with_suffix(".png"))
 
 
 if __name__ == "__main__":

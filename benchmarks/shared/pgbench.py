@@ -47,7 +47,7 @@ def pgbench_rate(
     The run is limited by count, because pgbench's time limit includes connecting.
     """
     statements, each = [inline(call) for call in calls], max(2, round(total / clients))
-    command = ["pgbench", "-n", "--random-seed=1", f"-M{protocol}", f"-c{clients}", f"-t{each}"]
+    command = ["pgbench", "-n", "-j2", "--random-seed=1", f"-M{protocol}", f"-c{clients}", f"-t{each}"]
     with TemporaryDirectory() as folder:
         for number in range(min(MAX_SCRIPTS, len(statements))):
             path = Path(folder, f"{number}.sql")

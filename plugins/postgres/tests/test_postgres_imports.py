@@ -3,10 +3,10 @@
 import ast
 from pathlib import Path
 
+import crescando_postgres
 import pytest
 
 import crescando
-import crescando_postgres
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
 
