@@ -9,7 +9,6 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, cast
@@ -185,14 +184,13 @@ class SessionCluster(ElasticCluster):
         if me.role != "storage" or self._store is None:
             super().start(me)
             return
+        # A pending power failure waits until the process exists, since it restarts the cluster.
+        countdown, self._failure_countdown = self._failure_countdown, 0
         engine, journal = self._store.storage(me)
+        self._failure_countdown = countdown
         watched = WatchedEngine(engine, me, self.stages)
         watched.set_ranges(self.assembly.config.owned_arcs(me))
         self.add(self.assembly.storage(me, journal=journal), watched)
-
-    def _replenish(self) -> None:
-        with suppress(DiskError):  # The power failed while a standby was starting; the cluster has restarted.
-            super()._replenish()
 
     def after_turn(self, core: ProcessCore) -> None:
         if isinstance(core, Client):
