@@ -100,7 +100,7 @@ class _Inference:
             self.assign(key, kind)
 
     def assign(self, key: int | str, kind: DataType | None) -> None:
-        """Give a parameter a type, unless it has one."""
+        """Assign a type to a parameter, unless it has one."""
         if kind is not None and key not in self.types:
             self.types[key] = kind
             # A string may have to spell a date or another value; NULL adapts in the same places.
@@ -178,7 +178,7 @@ class _Inference:
         return (known or wanted) is not None
 
     def _unify(self, terms: Sequence[Expr], wanted: DataType | None) -> DataType | None:
-        """Give the terms that have no type that of the first other one, or else `wanted`."""
+        """Assign to the terms without a type that of the first other one, or else `wanted`."""
         kinds = [self._type(each, None) for each in terms]
         pairs = list(zip(terms, kinds, strict=True))
         # A literal adapts to a column, so it decides only if nothing else does.

@@ -23,6 +23,7 @@ CACHED_MAX = 1024
 CACHED_LENGTH_MAX = 32_768
 
 _LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMBER})")
+_CLAUSE = re.compile(rf'{STRING}|"[^"]*"|\b(WHERE|GROUP|HAVING|WINDOW|ORDER|LIMIT|OFFSET)\b')
 
 _Used = tuple[tuple[str, TableSchema | None], ...]
 
@@ -58,9 +59,9 @@ class Translator:
             found = self._exact.get((text, oids))
             if found and _is_current(found[1], schemas):
                 return found[0]
-        pieces = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
-        sources = pieces[1::2]
-        shape = (oids, *pieces[::2], *map(_class_of, sources)) if sources else None
+        fragments = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
+        sources = fragments[1::2]
+        shape = (oids, *fragments[::2], *map(_class_of, sources)) if sources else None
         if (pinned := self._pinned.get(shape)) is not None:
             template = self._templates.get((shape, pinned, *[sources[n] for n in pinned]))
             if template and _is_current(template.used, schemas):
@@ -71,7 +72,7 @@ class Translator:
         marked = parser.statement()
         template = None
         if marked.kind not in ("ddl", "catalog", "other") and shape and not marked.patterns:
-            template = self._new_template(parser, marked, shape, pieces)
+            template = self._new_template(parser, marked, shape, fragments)
         sql = parser.inputs.resolved(marked.sql)
         translated = _filled(template, sources) if template else replace(marked, sql=sql)
         if marked.patterns:
@@ -82,10 +83,10 @@ class Translator:
         return translated
 
     def _new_template(
-        self, parser: Parser, marked: Translated, shape: Hashable, pieces: list[str]
+        self, parser: Parser, marked: Translated, shape: Hashable, fragments: list[str]
     ) -> _Template | None:
         spans, at = [], 0
-        for between, source in zip(pieces[::2], pieces[1::2], strict=False):
+        for between, source in zip(fragments[::2], fragments[1::2], strict=False):
             spans.append((at + len(between), at := at + len(between) + len(source)))
         # The pattern knows nothing of comments, quoted names or other kinds of strings.
         if spans != [(x.start, x.end) for x in parser.tokens if x.kind in ("number", "string")]:
@@ -100,15 +101,31 @@ class Translator:
                 parts[place] = render(literal.text)
         pinned = tuple(n for start, n in indexes.items() if start in parser.inputs.pinned)
         _keep(self._pinned, shape, pinned)
-        # The store plans a write such as "SET n = n + 5" again for each literal. Subqueries are left alone,
-        # since an expression with a parameter would no longer match its copy in GROUP BY.
+        # With parameters, the store finds its plan without searching the statement for literals again.
         lifted = parts.copy()
         for number, (place, _, _) in enumerate(slots, 1):
             lifted[place] = f"${number}"
-        is_lifted = marked.is_write and not marked.parameter_oids and "SELECT" not in marked.sql
+        is_lifted = not marked.parameter_oids and _takes_parameters(marked, parts, [x[0] for x in slots])
         template = _Template(marked, tuple(parser.used.items()), parts, slots, "".join(lifted) * is_lifted)
-        _keep(self._templates, (shape, pinned, *[pieces[2 * n + 1] for n in pinned]), template)
+        _keep(self._templates, (shape, pinned, *[fragments[2 * n + 1] for n in pinned]), template)
         return template
+
+
+def _takes_parameters(marked: Translated, parts: list[str], places: list[int]) -> bool:
+    """Return whether parameters can replace the literals at these places without changing a type or name.
+
+    In a query, only those of WHERE and LIMIT can: an output would no longer match its copy in GROUP BY.
+    """
+    if marked.is_write:
+        return "SELECT" not in marked.sql
+    if marked.kind != "query" or marked.sql.count("SELECT") != 1 or "FILTER" in marked.sql:
+        return False
+    clause = ""
+    for place, part in enumerate(parts):
+        if place in places and clause not in ("WHERE", "LIMIT"):
+            return False
+        clause = [clause, *filter(None, _CLAUSE.findall(part))][-1]
+    return True
 
 
 def _class_of(source: str) -> str | bool:
