@@ -38,7 +38,7 @@ class Logins:
             self._verifiers[READ_ONLY_USER] = self._derive(READ_ONLY_USER, read_only_password)
 
     def verifier(self, user: str) -> _Verifier:
-        """Return the user's verifier; for an unknown user, a look-alike that matches no password."""
+        """Return the user's verifier; for an unknown user, a mock one that matches no password."""
         decoy = self._salt(user), secrets.token_bytes(32), secrets.token_bytes(32), _ITERATIONS
         return self._verifiers.get(user, decoy)
 

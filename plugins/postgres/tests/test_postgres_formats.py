@@ -53,8 +53,8 @@ def ours(oid, data, is_binary):
     return [encoder(oid, -1, form)(value) for form in (False, True)]
 
 
-def soup(rng, *pieces, most=6):
-    return "".join(rng.choices(pieces, k=rng.randint(0, most)))
+def soup(rng, *fragments, most=6):
+    return "".join(rng.choices(fragments, k=rng.randint(0, most)))
 
 
 def digits(rng, most):
@@ -83,7 +83,7 @@ def moment(rng):
 
 
 def document(rng):
-    pieces = (
+    fragments = (
         '{"b":',
         '{"aa": 1, "é":',
         "[",
@@ -97,7 +97,7 @@ def document(rng):
         "]",
         "}",
     )
-    return soup(rng, *pieces, " ", most=4)
+    return soup(rng, *fragments, " ", most=4)
 
 
 SPECIAL = [
@@ -278,7 +278,7 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
     monkeypatch.setattr(splitting, "ARROW_BYTES_MIN", arrow_bytes_min)
     rng, statement, n_valid = random.Random(options), f"COPY pairs FROM STDIN {options}", 0
     delimiter = parse_copy(statement).delimiter.decode()
-    pieces = [
+    fragments = [
         "a",
         "a",
         "N",
@@ -295,7 +295,7 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
         '"a\nb"',
         '"a,"',
     ]
-    pieces = 4 * pieces + ['"', "'", "\\", ",", "\t", "\r", "\n", "\ufeff", '\\"']
+    fragments = 4 * fragments + ['"', "'", "\\", ",", "\t", "\r", "\n", "\ufeff", '\\"']
     for system in (referee.execute, store.sql):
         system("DROP TABLE IF EXISTS pairs")
         system("CREATE TABLE pairs (a text, b text)")
@@ -304,7 +304,9 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
         monkeypatch.setattr(incoming, "BLOCK_BYTES", rng.choice([1, 1000]))
         monkeypatch.setattr(incoming, "INSERT_BYTES_MAX", 1000)
         newline = rng.choice(["\n", "\n", "\r\n", "\r"])
-        lines = [delimiter.join(soup(rng, *pieces, most=2) for _ in "ab") for _ in range(rng.randint(1, 3))]
+        lines = [
+            delimiter.join(soup(rng, *fragments, most=2) for _ in "ab") for _ in range(rng.randint(1, 3))
+        ]
         data = (newline.join(lines) + rng.choice(["a", newline, f"{newline}\\.{newline}x"])).encode()
         if "CSV" not in options.upper() and b"\\" + newline.encode()[:1] + b"\\." in data:
             continue  # PostgreSQL 15 still accepts an end marker after other data.

@@ -173,7 +173,44 @@ def test_lone_writes_never_conflict(db, server):
     assert value(db, "SELECT n FROM counter") == before + 60
 
 
+@pytest.mark.parametrize(
+    "ddl",
+    [
+        "ALTER TABLE counter ADD CONSTRAINT k CHECK (n > 5)",
+        "CREATE INDEX ON counter (n)",
+        "CREATE TABLE referring (id int REFERENCES counter)",
+        "DROP TABLE numbers, counter",
+    ],
+)
+def test_ddl_is_refused_rather_than_commit_earlier_writes(db, ddl):
+    db.execute("BEGIN; UPDATE counter SET n = -7")
+    error = failure(db, ddl)
+    db.execute("ROLLBACK")
+
+    assert error.sqlstate == "25001"
+    assert "crescando.ddl_commits" in error.diag.message_hint
+    assert value(db, "SELECT count(*) FROM counter WHERE n = -7") == 0
+    assert value(db, "SELECT count(*) FROM numbers") == 5000
+    assert db.warnings == []
+
+
+def test_ddl_commits_is_a_boolean_startup_option(db, server):
+    assert failure(db, "SET crescando.ddl_commits = maybe").sqlstate == "22023"
+    db.execute("CREATE TABLE early (n int)")
+
+    with psycopg.connect(server.conninfo, options="-c crescando.ddl_commits=true") as other:
+        warnings = []
+        other.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        other.execute("INSERT INTO early VALUES (1)")
+        assert failure(other, "ALTER TABLE early ADD CHECK (n > 5)").sqlstate == "23514"
+        other.rollback()
+
+    assert value(db, "SELECT n FROM early") == 1
+    assert warnings[1:] == ["the writes that crescando.ddl_commits committed were not rolled back"]
+
+
 def test_a_migration_mixes_ddl_and_writes(db):
+    db.execute("SET crescando.ddl_commits = on")
     db.execute("""
         CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1);
         CREATE TABLE b (id int REFERENCES a); INSERT INTO b VALUES (1);
@@ -189,6 +226,8 @@ def test_a_migration_mixes_ddl_and_writes(db):
 
 def test_a_rollback_reports_the_ddl_that_remains(db):
     db.execute("BEGIN; TRUNCATE child; ANALYZE; ROLLBACK")
+    db.execute("BEGIN; DROP TABLE IF EXISTS absent; CREATE TABLE IF NOT EXISTS child (id int); ROLLBACK")
+    failure(db, "ALTER TABLE parent ADD CHECK (n > 5)")
     assert db.warnings == []
 
     db.execute("BEGIN; CREATE TABLE kept (id int); INSERT INTO kept VALUES (1); ROLLBACK")

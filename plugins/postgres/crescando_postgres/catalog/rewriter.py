@@ -49,11 +49,11 @@ _TYPE_WORDS = ("precision", "varying", "with", "without", "time", "zone")
 class Query(NamedTuple):
     """A rewritten query.
 
-    `pieces` alternates between SQL and parameter numbers. `parameter_oids` are the types that the query
+    `fragments` alternates between SQL and parameter numbers. `parameter_oids` are the types that the query
     implies, or 0. `others` are the relations that it names outside the catalog.
     """
 
-    pieces: tuple[str, ...]
+    fragments: tuple[str, ...]
     parameter_oids: tuple[int, ...]
     relations: frozenset[str]
     others: tuple[str, ...]
@@ -318,7 +318,7 @@ class _Rewriter:
         return parts
 
     def _like(self, term: Term, kind: str) -> Term:
-        """Give a parameter, or a string that DuckDB cannot convert, the type of the other operand."""
+        """Cast a parameter, or a string that DuckDB cannot convert, to the type of the other operand."""
         if term.parameter and not self._parameters[term.parameter]:
             self._parameters[term.parameter] = "text" if kind.startswith("reg") else kind
         is_structured = kind.startswith("_") or kind == "regproc"
@@ -482,4 +482,4 @@ def bind(query: Query, parameters: Sequence[object], oids: Sequence[int]) -> str
         literals.append(
             literal(value) if is_untyped else f"CAST({literal(value)} AS {kind.engine or 'VARCHAR'})"
         )
-    return "".join(literals[int(x) - 1] if n % 2 else x for n, x in enumerate(query.pieces))
+    return "".join(literals[int(x) - 1] if n % 2 else x for n, x in enumerate(query.fragments))

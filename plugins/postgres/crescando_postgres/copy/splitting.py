@@ -119,7 +119,7 @@ class _Lines(Splitter):
         found, is_csv = self._rest[end : end + 2], self._copy.format == "csv"
         if found[:1] == b"\n" or (found[:1] == b"\r" and (is_last or len(found) == 2)):
             what = "newline" if found[:1] == b"\n" else "carriage return"
-            hint = f"End all lines alike, and {'quote' if is_csv else 'escape'} a {what} that is data."
+            hint = f"Use one line ending, and {'quote' if is_csv else 'escape'} a {what} that is data."
             raise _malformed(f"{'unquoted' if is_csv else 'literal'} {what} found in data", hint)
         if found == b"\\." and not is_csv and len(self._rest) > end + 3:
             raise _malformed("end-of-copy marker is not alone on its line")
@@ -347,6 +347,6 @@ def _binary_columns(data: bytes, starts: list[int], count: int) -> Iterator[pa.A
         # In this array, the fields alternate with the gaps between them.
         offsets = np.column_stack([at + 4, ends]).astype(np.int64).ravel()
         buffers = [None, pa.py_buffer(offsets), pa.py_buffer(data)]
-        pieces = pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
-        yield pieces.take(pa.array(np.arange(0, len(offsets), 2), mask=sizes < 0))
+        segments = pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
+        yield segments.take(pa.array(np.arange(0, len(offsets), 2), mask=sizes < 0))
         at = ends

@@ -29,6 +29,7 @@ from crescando_postgres.session.transactions import Transaction
 from crescando_postgres.types import Field, oids, type_name
 
 _WRITES = ("insert", "update", "delete")
+_SCHEMA_CHANGES = ("CREATE", "ALTER", "DROP", "SELECT")
 _SHOW_ALL = tuple(Field.of(name, oids.TEXT) for name in ("name", "setting", "description"))
 
 
@@ -162,15 +163,18 @@ class Executor:
 
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction
+        before = self._store.schemas()
         try:
             await self.interrupts.wait(self._store.sql_nowait(translated.sql))
         except StatementError as error:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
             if not (transaction.is_open and "has uncommitted writes" in from_exception(error).message):
                 raise
-            await transaction.commit_early()
+            await transaction.commit_early(translated.tag)
             await self.interrupts.wait(self._store.sql_nowait(translated.sql))
-        transaction.n_irreversible += translated.tag.startswith(("CREATE", "ALTER", "DROP", "SELECT"))
+        # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
+        if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
+            transaction.record_schema_change()
         if translated.tag != "SELECT":
             return Result(translated.tag)
         # The tag of CREATE TABLE AS has the number of rows, which the store does not return.

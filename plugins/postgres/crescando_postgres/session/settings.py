@@ -13,6 +13,9 @@ SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
 CUSTOM_SETTINGS_MAX = 200
 VALUE_LENGTH_MAX = 16_384
 
+DDL_COMMITS = "crescando.ddl_commits"
+"""Whether DDL may commit the earlier writes of its transaction, where it would otherwise be refused."""
+
 READ_COMMITTED = "read committed"
 LEVELS = ("serializable", "repeatable read", READ_COMMITTED, "read uncommitted")
 
@@ -139,6 +142,7 @@ _SETTINGS = {
         _Setting("array_nulls", "on", _always("on"), "on"),
         _Setting("bytea_output", "hex", _one_of("hex"), "hex"),
         _Setting("client_encoding", "UTF8", _encoding, "UTF8"),
+        _Setting(DDL_COMMITS, "off", boolean),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
         _Setting("default_transaction_deferrable", "off", boolean),
         _Setting("default_transaction_isolation", READ_COMMITTED, _one_of(*LEVELS)),

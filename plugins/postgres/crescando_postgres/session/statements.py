@@ -44,7 +44,7 @@ class Plan:
 
     @property
     def is_locking(self) -> bool:
-        """Whether it is a query with FOR UPDATE or FOR SHARE, which are translated alike, at any depth."""
+        """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth; both have one translation."""
         sql = self.translated.sql
         return (
             self.translated.kind == "query" and "FOR UPDATE" in sql and "FOR UPDATE" in _QUOTED.sub("", sql)

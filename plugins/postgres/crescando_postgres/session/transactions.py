@@ -12,11 +12,14 @@ from typing import NamedTuple
 import crescando
 from crescando.errors import OperationError
 from crescando_postgres.errors import PgError
-from crescando_postgres.session.settings import LEVELS, Settings, State, boolean, invalid_value
+from crescando_postgres.session.settings import DDL_COMMITS, LEVELS, Settings, State, boolean, invalid_value
 
 SAVEPOINTS_MAX = 10_000
 
 _SNAPSHOT_LEVELS = ("serializable", "repeatable read")
+
+_SCHEMA_REMAINS = "schema changes take effect at once and were not rolled back"
+_WRITES_REMAIN = f"the writes that {DDL_COMMITS} committed were not rolled back"
 
 
 class _Savepoint(NamedTuple):
@@ -39,8 +42,6 @@ class Transaction:
         Whether the store's transaction has begun.
     has_queried : bool
         Whether a statement has read or written, which fixes the isolation level.
-    n_irreversible : int
-        The number of DDL statements and early commits, which no rollback undoes.
     """
 
     def __init__(
@@ -53,6 +54,8 @@ class Transaction:
         self._store, self._settings, self._warn = store, settings, warn
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
+        self._irreversible: list[str] = []
+        """The warning for each schema change and early commit, which no rollback undoes."""
         self.is_open = False
         self.reset()
 
@@ -62,7 +65,7 @@ class Transaction:
         if settings.state is not settings.committed:
             settings.end_transaction(is_commit)
         self.is_explicit = self.is_failed = self.has_queried = False
-        self.n_irreversible = 0
+        self._irreversible.clear()
         self.isolation = settings.default_isolation
         self.is_read_only = settings.default_read_only or self._is_read_only_login
 
@@ -118,14 +121,24 @@ class Transaction:
         self._savepoints.clear()
         self.reset()
 
-    async def commit_early(self) -> None:
-        """Commit the writes so far and continue, for DDL on a table that the transaction has used."""
+    def record_schema_change(self) -> None:
+        """Make a rollback warn that a schema change remains."""
+        self._irreversible.append(_SCHEMA_REMAINS)
+
+    async def commit_early(self, tag: str) -> None:
+        """Commit the writes so far for DDL on a table that the transaction has used, or refuse the DDL."""
+        if self._settings.get(DDL_COMMITS) != "on":
+            raise PgError(
+                "25001",
+                f"{tag} affects a table that this transaction has used, and there are uncommitted writes",
+                hint=f"Commit first, or SET {DDL_COMMITS} = on to let DDL commit the earlier writes.",
+            )
         try:
             await self._end("COMMIT")
         except Exception:
             self._savepoints.clear()  # The writes that precede them are lost.
             raise
-        self.n_irreversible += 1
+        self._irreversible.append(_WRITES_REMAIN)
         message = "the earlier writes of this transaction were committed before the schema change"
         self._warn(PgError("01000", message, detail="A rollback will not undo them.", severity="WARNING"))
 
@@ -160,7 +173,7 @@ class Transaction:
             if len(stack) >= SAVEPOINTS_MAX:
                 raise PgError("54000", f"a transaction can have at most {SAVEPOINTS_MAX:,} savepoints")
             await self._if_open(f"SAVEPOINT s{len(stack)}")
-            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, self.n_irreversible))
+            stack.append(_Savepoint(name, self._settings.state, self.is_read_only, len(self._irreversible)))
             return
         depth = next((at for at in reversed(range(len(stack))) if stack[at].name == name), None)
         if depth is None:
@@ -181,7 +194,5 @@ class Transaction:
             await self._store.sql_nowait(statement)
 
     def _warn_of_irreversible(self, n_before: int) -> None:
-        if self.n_irreversible > n_before:
-            message = "schema changes take effect at once and were not rolled back"
-            detail = "They remain, with any writes that were committed before them."
-            self._warn(PgError("01000", message, detail=detail, severity="WARNING"))
+        for message in dict.fromkeys(self._irreversible[n_before:]):
+            self._warn(PgError("01000", message, severity="WARNING"))
