@@ -7,6 +7,7 @@ order. Single rows take a fast path, `_RowPlan`.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -39,7 +40,7 @@ from crescando.engine.statement.shape import Column, Kind, Row, Shape
 from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.types import KeyRange
 
 ROWS_MAX = 8_192
@@ -132,8 +133,11 @@ class _RowPlan:
             (index, PHYSICAL_TYPES.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
             for index, kind in enumerate(self._types)
         ]
-        self._key = self._names.index(schema.partition_key)
-        self._position = position_function(schema)
+        self._key = None
+        if schema.partition_key:
+            self._key, self._position = self._names.index(schema.partition_key), position_function(schema)
+        else:
+            self._types += (DataType.INT64,)  # See `with_positions`.
         # Strings up to this length cannot make the request too large.
         self._length_max = min(1 << 16, bytes_max // len(columns) // 4 - 8)
 
@@ -161,8 +165,12 @@ class _RowPlan:
                 return None
             if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
                 return None
-        key = values[self._key]
-        position = 0 if key is None else self._position(key)
+        if self._key is None:
+            position = secrets.randbits(64)
+            values.append(position - (position >> 63 << 64))  # The same bits as a signed integer.
+        else:
+            key = values[self._key]
+            position = 0 if key is None else self._position(key)
         return Request(
             self._shape, Row(self._types, tuple(values)), (KeyRange(position, position),), schema=self._schema
         )
@@ -173,7 +181,7 @@ def row_plan(
 ) -> _RowPlan | None:
     """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`."""
     source = _InsertSource(shape.kind, (schema,), columns, (), False)
-    return None if carries_positions(schema) else _RowPlan(source, shape, bytes_max)
+    return None if isinstance(schema.partition, CustomPartition) else _RowPlan(source, shape, bytes_max)
 
 
 def insert_shape(
