@@ -42,6 +42,8 @@ round(2.675, 2) | round(2.675::float8::numeric, 2) | round(1.5, 3) | round(1250,
 trunc(1.99, 1) | trunc(-1.9) | floor(-1.5) | ceil(1.5) | ceiling(1) | sign(-2.5) | sign(-2) | abs(-1) | abs(-1.50)
 sqrt(4) | sqrt(2.0) | power(2, 10) | mod(7, 2) | 10 / 4::numeric | round(10 / 3.0, 2)
 round(5.35 / 2, 2) | (-5.35 / 2)::numeric(4,2) | 1.005::float8::numeric(4,2) | trunc(0.58 / 2, 2)
+round(0.90 / 100 * 15, 2) | 1 / 3.0 * 3 > 0.5 | 1.0 / 0 * 2 | 1.0 / 2 / 0 | 1 / (1.0 / 0) | 7 / 2.0 / 2 | 1 - 7 / 2.0 | 7 / 2.0 % 2
+round(99999999999999.0 / 1 * 1 / 3, 1) | 900000000000000000::numeric / 100 * 50 > 0 | (0.9::float8 / 100 * 15)::numeric(4,2)
 concat('a', NULL, 1, true, 1.50) | concat(NULL) | concat_ws(',', 'a', NULL, 2) | concat_ws(NULL, 'a')
 concat_ws(',', NULL) | length('é') | char_length('ab') | substring('hello' FROM 2 FOR 2) | substr('hello', 0, 3)
 substring('hello' FOR 2) | position('l' IN 'hello') | strpos('a', '') | trim(' a ') | trim(LEADING 'x' FROM 'xax')
@@ -67,6 +69,7 @@ now() > '2020-01-01' | now() - interval '1 day' < LOCALTIMESTAMP | CURRENT_TIMES
 EQUAL_OUTPUTS = r"""
 * | item.* | ID | "Mixed" | mixed | "ID" | public.item.id | h + h | h + i | i + n | i * 1.5 | i / 2 | i % 4 | -h | -i | abs(i)
 m * m | m / 2 | m % 1 | m + f | r + r | r + 1 | r * f | i * 1000000000 | n * 2 | i::numeric / 2 | m::int | f::int | r::int2
+round(m / 100 * 15, 2) | i / 2.0 * h | m / 4 + m / 5 | m / 2 * n | round(m / 2, h) | floor(abs(m / 2)) | ceil(-(m / 2)) | (-(m / 5))::int
 round(f) | round(m) | round(m, 1) | round(f::numeric, 1) | floor(m) | floor(i) | sign(m) | trunc(f) | i::text | m::text | b::text
 d::text | ts::text | tz::text | u::text | n::int | i::int8 | i::bool | i::text::int | v::text | c::text | s::char(2) | v::varchar(1)
 c = 'ab' | c = 'ab  ' | c LIKE 'ab' | c LIKE 'ab%' | length(c) | c || 'x' | concat(c, 'x') | v = 'ab' | upper(c) | c = s

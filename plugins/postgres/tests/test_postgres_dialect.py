@@ -125,6 +125,28 @@ def test_parameters_mean_the_same(ours, referee):
     assert not (found := _differences(ours, referee, statements)), "\n".join(found)
 
 
+def test_float_errors_do_not_decide_the_rounding_of_numerics(ours, referee):
+    for each in (ours, referee):
+        each.execute("CREATE TABLE price (p numeric(12,2), wide numeric(18,2), stored numeric(12,2))")
+        n = scaled(300, 10_000)
+        each.execute(f"INSERT INTO price SELECT g * 0.01, g * 0.01 FROM generate_series(-{n}, {n}) g")
+    # The precision of wide leaves no room to divide last.
+    forms = """round(X / 100 * 15, 2) | (X / 100 * 15)::numeric(9,2) | trunc(X / 100 * 30, 2)
+        floor(X / 10 * 1000) | round(X / 100 * 15, 1 + 1)
+        ceil(X / 10 * 1000) | round(X / 10 * 500) | (X / 10 * 500)::int | round(X - X / 100 * 15, 2)
+        round(((X + 80) / 80 - 1) * 100, 2) | round((X + 1000000) / 100 * 15, 2)"""
+    outputs = ", ".join(cases.cases(forms))
+    statements = [
+        *(f"SELECT {outputs.replace('X', column)} FROM price ORDER BY p" for column in ("p", "wide")),
+        "SELECT count(*) FROM price WHERE p / 100 * 100 <> p OR p / 4 + p / 4 * 3 <> p",
+        "SELECT round(x * 15, 2) FROM (SELECT p / 100 AS x FROM price) q ORDER BY x",
+        "SELECT round(sum(p / 100) * 15, 2), round(avg(p) * 1.5, 2) FROM price GROUP BY p ORDER BY p",
+        "SELECT round(wide / 100 * 15, 2), count(*) FROM price GROUP BY 1 ORDER BY 1",
+        "UPDATE price SET stored = wide / 100 * 15, wide = p / 100 * 15 RETURNING p, wide, stored",
+    ]
+    assert not (found := _differences(ours, referee, [(x,) for x in statements])), [x[:300] for x in found]
+
+
 def test_what_would_differ_is_refused(ours):
     refused = cases.cases(cases.REFUSED)
     assert {each: _outcome(ours, each) for each in refused} == dict.fromkeys(refused, "0A000")

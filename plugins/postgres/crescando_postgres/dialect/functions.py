@@ -33,6 +33,7 @@ from crescando_postgres.dialect.values import (
     converted,
     round_even,
     scalar,
+    tolerant,
     unified,
 )
 from crescando_postgres.errors import PgError
@@ -120,7 +121,8 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if name == "abs":
         return Value(call(name, [x]), kind, is_wide=x.is_wide)
     if name in _MEANS:
-        return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE)
+        is_nearest = name == "avg" and (kind == NUMERIC or kind.is_integer)
+        return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE, is_nearest=is_nearest)
     if name == "sum":
         sql = call(name, [x])
         if kind == INT8:
@@ -131,6 +133,8 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if kind.name != "numeric":
         x = converted(x, FLOAT8)
         return Value(round_even(x) if name == "round" else call(name, [x]), FLOAT8)
+    if name != "sign":
+        x = Value(tolerant(x, 0, {"floor": "+", "ceil": "-"}.get(name, "")), kind)
     return cast(call(name, [x]), NUMERIC)
 
 
@@ -139,8 +143,11 @@ def _rounded(name: str, x: Value, places: Value) -> Value | None:
     places = converted(places, INT4) if places.type == UNKNOWN else places
     if x.type.name != "numeric" or not places.type.is_integer:
         return None
-    sql, n = f"{name}({x.sql}, {places.sql})", places.constant()
-    if n is None or n > DIGITS_MAX:
+    n = places.constant()
+    if n is not None and n > DIGITS_MAX:
+        return Value(f"{name}({x.sql}, {places.sql})", x.type.base)
+    sql = f"{name}({tolerant(x, places.sql if n is None else max(n, -DIGITS_MAX))}, {places.sql})"
+    if n is None:
         return Value(sql, x.type.base)
     kind = Type("numeric", DIGITS_MAX, max(n, 0))
     scaled = converted(x, kind) if name == "round" and n >= 0 else cast(sql, kind)

@@ -7,7 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from crescando_postgres.dialect.literals import DAY_US, quoted, unsupported
+from crescando.schema import DIGITS_MAX
+from crescando_postgres.dialect.literals import DAY_US, quoted, reader, unsupported
 from crescando_postgres.dialect.types import (
     APPROXIMATE,
     BOOL,
@@ -15,6 +16,7 @@ from crescando_postgres.dialect.types import (
     DATE,
     FLOAT4,
     FLOAT8,
+    INT2,
     INT4,
     INT8,
     INTERVAL,
@@ -38,6 +40,8 @@ from crescando_postgres.dialect.values import (
     scalar,
 )
 from crescando_postgres.errors import PgError
+
+_ONE = Value("1", INT4)
 
 
 def _missing(a: Value, symbol: str, b: Value) -> PgError:
@@ -191,14 +195,66 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
             raise _missing(a, symbol, b)
         kind = FLOAT4 if a.type == b.type == FLOAT4 else FLOAT8
         a, b = (converted(x, FLOAT8) if x.literal or x.parameter else x for x in (a, b))
-    elif symbol == "/" and not kind.is_integer:
-        kind = APPROXIMATE
+    elif kind == APPROXIMATE and (parts := _one_quotient(a, symbol, b)):
+        return _divided(*parts)
+    elif kind == NUMERIC and symbol == "/":
+        return _divided(a, b)
     level = Level.SUM if symbol in "+-" else Level.PRODUCT
     sql = f"{a.at(level)} {symbol} {b.at(level + 1)}"
     if kind == FLOAT4:
         return cast(sql, kind)
     is_wide = kind.is_integer and kind != INT8 and (symbol in "+-*" or a.is_wide or b.is_wide)
     return Value(sql, kind, level, is_wide=is_wide)
+
+
+def _divided(a: Value, b: Value) -> Value:
+    sql = f"{a.at(Level.PRODUCT)} / {b.at(Level.POWER)}"
+    return Value(sql, APPROXIMATE, Level.PRODUCT, is_nearest=True, quotient=(a, b))
+
+
+def _one_quotient(a: Value, symbol: str, b: Value) -> tuple[Value, Value] | None:
+    """Return an exact dividend and divisor for arithmetic on quotients, so that it is rounded only once."""
+    if symbol == "%" or (symbol == "/" and b.quotient):  # Inverting b would hide its division by zero.
+        return None
+    if any(x.type.is_approximate and not x.quotient for x in (a, b)):
+        return None
+    (p, q), (r, s) = a.quotient or (a, _ONE), b.quotient or (b, _ONE)
+    if symbol == "/":
+        r, s = s, r
+    dividend = _exact(p, "*", r) if symbol in "*/" else _exact(_exact(p, "*", s), symbol, _exact(r, "*", q))
+    divisor = _exact(q, "*", s)
+    if dividend is None or divisor is None:
+        return None
+    return dividend, divisor
+
+
+def _exact(a: Value | None, symbol: str, b: Value | None) -> Value | None:
+    """Add, subtract or multiply, unless the types of the operands allow an overflow."""
+    if a is None or b is None:
+        return None
+    if a is _ONE or b is _ONE:
+        return b if a is _ONE else a
+    if not (x := _digits(a)) or not (y := _digits(b)):
+        return None
+    whole, scale = (x[0] + y[0], x[1] + y[1]) if symbol == "*" else (max(x[0], y[0]) + 1, max(x[1], y[1]))
+    if whole + scale > DIGITS_MAX:
+        return None
+    # Two integers would make the division an integer division.
+    first = converted(a, NUMERIC) if a.type.is_integer and b.type.is_integer else a
+    level = Level.PRODUCT if symbol == "*" else Level.SUM
+    return Value(
+        f"{first.at(level)} {symbol} {b.at(level + 1)}", Type("numeric", whole + scale, scale), level
+    )
+
+
+def _digits(value: Value) -> tuple[int, int] | None:
+    """Return the maximum number of digits before and after the point, if it is known."""
+    if value.literal:
+        whole, _, fraction = reader(NUMERIC)(NUMERIC, value.literal.pinned()).partition(".")
+        return len(whole), len(fraction)
+    if value.type.length:
+        return value.type.length - value.type.scale, value.type.scale
+    return None if value.is_wide else {INT2: (5, 0), INT4: (10, 0)}.get(value.type)
 
 
 def microseconds(value: Value) -> str:

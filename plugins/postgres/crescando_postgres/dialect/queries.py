@@ -9,7 +9,15 @@ from crescando_postgres.dialect.cursor import Scope, columns_of, name_list, spac
 from crescando_postgres.dialect.expressions import Expressions, Query
 from crescando_postgres.dialect.literals import quoted_name, unsupported
 from crescando_postgres.dialect.types import INT4, INT8, UNKNOWN
-from crescando_postgres.dialect.values import Value, cast, common_type, narrowed, required, scalar, unified
+from crescando_postgres.dialect.values import (
+    Value,
+    cast,
+    common_type,
+    range_checked,
+    required,
+    scalar,
+    unified,
+)
 from crescando_postgres.errors import PgError
 
 UNNAMED = "?column?"
@@ -94,7 +102,7 @@ class Queries(Expressions):
             raise PgError("42601", "VALUES lists must all be the same length")
         columns = [unified(column, "VALUES") for column in zip(*rows, strict=True)]
         written = (
-            ", ".join(narrowed(x).sql for x in row) for row in zip(*(x for x, _ in columns), strict=True)
+            ", ".join(range_checked(x).sql for x in row) for row in zip(*(x for x, _ in columns), strict=True)
         )
         outputs = [Value(f'"column{n}"', kind, name=f"column{n}") for n, (_, kind) in enumerate(columns, 1)]
         return _opaque(f"VALUES ({'), ('.join(written)})", outputs)
@@ -353,7 +361,7 @@ def _renamed(columns: Sequence[Value], names: Sequence[str]) -> list[Value]:
 def _written(outputs: Sequence[Value], stars: Sequence[tuple[int, str, list[Value]]] = ()) -> str:
     """Write a select list, with ``*`` where its columns were not converted."""
     parts = []
-    for value in map(narrowed, outputs):
+    for value in map(range_checked, outputs):
         name = quoted_name(value.name)
         is_column = value.sql == name or (value.sql.endswith(f'".{name}') and value.sql.count('"') == 4)
         parts.append(value.sql if is_column and value.sql[0] == '"' else f"{value.sql} AS {name}")

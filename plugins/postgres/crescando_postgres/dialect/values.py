@@ -124,6 +124,10 @@ class Value:
     """Whether the store computes it in 64 bits although its type has fewer."""
     is_total: bool = False
     """Whether it is a sum of bigints: a numeric, which `bare` computes more cheaply as an integer."""
+    is_nearest: bool = False
+    """Whether it is an approximate numeric that was rounded only once."""
+    quotient: tuple[Value, Value] | None = None
+    """The dividend and divisor, if both are exact."""
     is_required: bool = False
     """Whether it is a NOT NULL column."""
     origin: tuple[int, int] = (0, 0)
@@ -180,7 +184,7 @@ def scalar(value: Value) -> Value:
     return replace(converted(value, TEXT), name=value.name) if value.type == UNKNOWN else value
 
 
-def narrowed(value: Value) -> Value:
+def range_checked(value: Value) -> Value:
     """Make a computed integer report an overflow of its PostgreSQL type."""
     return replace(cast(value.sql, value.type), name=value.name) if value.is_wide else value
 
@@ -191,8 +195,25 @@ def round_even(value: Value) -> str:
     return f"CASE WHEN abs({x} - trunc({x})) = 0.5 THEN 2 * round({x} / 2) ELSE round({x}) END"
 
 
+def tolerant(value: Value, places: int | str = 0, direction: str = "") -> str:
+    """Move a float past its likely error, so that the error cannot decide a rounding to `places`.
+
+    `direction` is "+" or "-"; by default it is away from zero.
+    """
+    is_inexact = value.type.is_approximate or (value.type == FLOAT8 and not value.parameter)
+    # With variable places, the store rounds the binary value, in which even the nearest float misses a tie.
+    if not is_inexact or (value.is_nearest and isinstance(places, int)):
+        return value.sql
+    # The lower limit covers cancellation, as in (a / b - 1) * 100; the upper one protects large values.
+    low, high = (
+        f"1e{-places - n}" if isinstance(places, int) else f"power(10, -({places}) - {n})" for n in (11, 3)
+    )
+    margin = f"least(greatest(abs({value.sql}) * 2e-15, {low}), {high})"
+    return f"{value.at(Level.SUM)} {direction or f'+ sign({value.sql}) *'} {margin}"
+
+
 def _typed(value: Value, kind: Type) -> Value:
-    """Give a type to NULL, a literal or a parameter."""
+    """Assign a type to NULL, a literal or a parameter."""
     if value.parameter:
         inputs, index = value.parameter
         if kind == INTERVAL:
@@ -284,7 +305,7 @@ def _number(value: Value, kind: Type) -> Value:
     source = value.type
     if kind.is_integer:
         if not source.is_integer:
-            return cast(round_even(value) if source.is_float else f"round({value.sql})", kind)
+            return cast(round_even(value) if source.is_float else f"round({tolerant(value)})", kind)
         if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
             return replace(value, type=kind, is_wide=False)
     elif kind == NUMERIC and source.name == "numeric":
@@ -296,7 +317,7 @@ def _number(value: Value, kind: Type) -> Value:
     elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_approximate):
         # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
         finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
-        return cast(cast(f"trunc({value.sql}, {finer.scale})", finer).sql, kind)
+        return cast(cast(f"trunc({tolerant(value, kind.scale)}, {finer.scale})", finer).sql, kind)
     return cast(value.sql, kind)
 
 
