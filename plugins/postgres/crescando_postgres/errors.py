@@ -153,7 +153,7 @@ def from_exception(error: BaseException, written: TableSchema | None = None) -> 
 
 
 def _store_error(error: Exception, patterns: _Patterns, default: str) -> PgError:
-    message, detail = str(error) or type(error).__name__, ""
+    message = str(error) or type(error).__name__
     if isinstance(error, errors.UnknownTableError):
         return PgError(default, f'relation "{error.table}" does not exist', hint=_nearest(error.nearest))
     if isinstance(error, errors.UnknownColumnError):
@@ -162,16 +162,21 @@ def _store_error(error: Exception, patterns: _Patterns, default: str) -> PgError
     if isinstance(error, errors.PredicateError):
         message = error.message[:4000]  # Its excerpt and position refer to the translated statement.
     elif isinstance(error, errors.RowsRejectedError) and error.applied == "no":
-        message, detail = error.cause, f"The failing row has the key {_values(error.key)}."
+        message = error.cause
         if message == "duplicate key":
             message = "duplicate key value violates unique constraint"
+    elif isinstance(error, errors.ReadFailedError):
+        message = message.partition(" (smallest key ")[0]  # The key may be a hidden one, and of any table.
     elif isinstance(error, errors.OperationError) and error.applied != "no":
         # The client must not take this for an ordinary failure and repeat the statement.
         return PgError("40003", message, detail=_OUTCOMES[error.applied])
     shape = _QUOTED.sub("''", message)  # Names and values must not select the code.
     sqlstate = next((code for pattern, code in patterns if re.search(pattern, shape)), default)
     hint = "The transaction might succeed if retried." if sqlstate == "40001" else ""
-    return PgError(sqlstate, message, detail=detail, hint=hint)
+    if message == "invalid conversion":
+        message = "a value is not valid for the type that it is converted to"
+        hint = "Check the casts and assignments. A date in a stored or computed string must be YYYY-MM-DD."
+    return PgError(sqlstate, message, hint=hint)
 
 
 _OUTCOMES = {
@@ -185,6 +190,8 @@ def _located(report: PgError, error: Exception, table: TableSchema) -> PgError:
     if report.sqlstate == "23505" and isinstance(error, errors.RowsRejectedError):
         key = table.key_name, table.primary_key, error.key
         return _violation(errors.ConstraintError("unique", table.name, *key, "already exists"))
+    if table.primary_key and isinstance(error, errors.RowsRejectedError) and error.applied == "no":
+        report.detail = f"The failing row has the key {_values(error.key)}."
     if report.sqlstate == "23502":
         report.table = table.name
         for column in table.columns:

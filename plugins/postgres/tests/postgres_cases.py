@@ -15,7 +15,8 @@ INSERT INTO item DEFAULT VALUES;
 CREATE TABLE part (id int PRIMARY KEY, i int REFERENCES item, w numeric(19,4), at timestamp DEFAULT now(),
     since date DEFAULT CURRENT_TIMESTAMP);
 INSERT INTO part (id, i, w) VALUES (1, 1, 1.00005), (2, 1, NULL), (3, NULL, 3);
-CREATE VIEW totals AS SELECT i, count(*), max(id) + 1 AS Next FROM part GROUP BY 1
+CREATE VIEW totals AS SELECT i, count(*), max(id) + 1 AS Next FROM part GROUP BY 1;
+CREATE VIEW means AS SELECT i, avg(id * 1.15) AS mean FROM part GROUP BY 1
 """
 
 EQUAL_CONSTANTS = r"""
@@ -55,6 +56,7 @@ CASE WHEN true THEN 1.5 ELSE 2 END | (SELECT 1) | (SELECT 1 AS a) | EXISTS (SELE
 date '2024-01-31' | '2024/1/31'::date | '20240131'::date | '2024-02-30'::date | 'x'::date | '2024-01-31 10:00'::date
 timestamp '2024-01-31 10:00+05' | timestamptz '2024-01-31 10:00+05:30' | timestamp with time zone '2024-01-31'
 '2024-01-31 10:00:00.1234567'::timestamp | '2024-01-31'::timestamp without time zone | date('2024-01-31')
+make_date(2024, 2, 29) | make_date(1, '1', 1) | make_date(NULL, 1, 1) | make_date(2024.0, 1, 1) | to_char(date '0099-01-02', 'yyyymmdd')
 date 'Jan 8 1999' | timestamptz '2024-07-01 10:00 Europe/Zurich' | '[1, 2]'::jsonb | '{'::jsonb
 date '2024-01-31' + 1 | 1 + date '2024-01-31' | date '2024-03-01' - date '2024-01-31' | date '2024-03-01' - '2024-01-31'
 date '2024-01-31' + interval '1 month' | date '2024-01-31' - interval '1 day 02:00' | date '2024-01-31' + interval '2' day
@@ -81,6 +83,7 @@ d + 1 | d - i | d - d | d + interval '1 day' | ts + i * interval '1 minute' | tz
 extract(second FROM ts) | extract(milliseconds FROM ts) | extract(microseconds FROM tz) | extract(year FROM d) | extract(epoch FROM d)
 extract(epoch FROM ts) | extract(dow FROM tz) | extract(month FROM ts) / 2 | date_part('second', ts) | date_part('hour', d)
 extract(epoch FROM ts - tz) | extract(hour FROM d) | date_trunc('month', d) | date_trunc('hour', ts) | date_trunc('WEEK', tz)
+make_date(2000 + i, id, 28) | to_char(d, 'YYYY-MM') | to_char(ts, 'DD.MM.YYYY, HH24:MI:SS') | to_char(tz, 'YYYY-MM-DD"T"HH24MISS') | to_char(d, 'HH24/mi')
 ts::date | d::timestamp | tz::timestamp | ts AT TIME ZONE 'UTC' | tz AT TIME ZONE 'utc' | coalesce(d, ts) | coalesce(v, 'x')
 coalesce(i, n) | coalesce(h, 0) | coalesce(m, f) | coalesce(r, 1) | nullif(i, 7) | nullif(i, 7.0) | nullif(v, 'ab') | greatest(h, i)
 CASE WHEN b THEN i ELSE h END | CASE WHEN b THEN d ELSE '2020-01-01' END | CASE i WHEN '7' THEN s END | concat(i, s, b, d)
@@ -92,6 +95,9 @@ sum(i) OVER (ORDER BY i ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) | first_value(
 EQUAL_STATEMENTS = r"""
 SELECT count(*), count(i), count(DISTINCT b), sum(h), sum(i), sum(n), sum(m), sum(r), sum(f), sum(n) / 2 FROM item
 SELECT avg(i), avg(m), avg(r), round(avg(m), 2), min(h), max(m), min(v), max(c), max(d), stddev(i), variance(f) FROM item
+SELECT count(DISTINCT (i, s)), count(DISTINCT (b, d, ts, m, c, u)), count((i, s)) FROM item | SELECT round(mean, 2), trunc(mean, 1) FROM means ORDER BY i
+SELECT count(DISTINCT (a, b)) FROM (VALUES ('a,', 'b'), ('a', ',b'), ('', NULL), (NULL, ''), (NULL, NULL), (NULL, NULL), (',-', ''), ('', ',-'), ('a,+', ''), ('a', ',+')) v (a, b)
+SELECT to_char(d, 'YYYY-MM'), count(DISTINCT (i, b)) FROM item GROUP BY to_char(d, 'YYYY-MM') ORDER BY 1
 SELECT bool_and(b), every(b), string_agg(id::text, ',' ORDER BY i), count(*) FILTER (WHERE b) FROM item
 SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), percentile_disc(0.5) WITHIN GROUP (ORDER BY i) FROM item
 SELECT i FROM item ORDER BY i | SELECT i FROM item ORDER BY 1 DESC | SELECT id FROM item ORDER BY i LIMIT 1
@@ -163,6 +169,9 @@ SELECT 1234567890.1234567890 | SELECT s::numeric FROM item | SELECT s::bool FROM
 SELECT j::jsonb FROM item | SELECT j -> 'a' FROM item | SELECT '1'::jsonb = '1'::jsonb | SELECT now() AT TIME ZONE 'CET' | SELECT now()::timestamp(0)
 SELECT * FROM item FOR UPDATE SKIP LOCKED | SELECT 'a' SIMILAR TO 'a' | SELECT B'1' | SELECT '10:00'::time | SELECT 1 INTO x
 CREATE TABLE x (a numeric) | CREATE TABLE x (a numeric(38,18)) | CREATE TABLE x (a int[]) | CREATE TEMP TABLE x (a int)
+SELECT to_char(d, 'DDDD') FROM item | SELECT to_char(d, 'Mon YYYY') FROM item | SELECT to_char(ts, 'SSSS') FROM item | SELECT to_char(ts, 'DDTHH24') FROM item
+SELECT to_char(1, '9') | SELECT count(DISTINCT (i, f)) FROM item | SELECT generate_series(1, 2) | EXPLAIN (ANALYZE) SELECT 1
+SELECT * FROM generate_series(date '2024-01-01', date '2024-01-05', interval '1 day') | SELECT * FROM generate_series(now(), now(), '1 day')
 WITH gone AS (DELETE FROM part RETURNING id) SELECT * FROM gone | EXPLAIN ANALYZE SELECT 1
 """
 

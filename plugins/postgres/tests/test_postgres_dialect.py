@@ -152,6 +152,22 @@ def test_what_would_differ_is_refused(ours):
     assert {each: _outcome(ours, each) for each in refused} == dict.fromkeys(refused, "0A000")
 
 
+def test_make_date_rejects_invalid_fields(ours):
+    fields = "2023, 2, 29", "2024, 120, 1", "2024, 1, -1", "20240, 1, 1", "0, 1, 1", "-5, 1, 1"
+    assert {_outcome(ours, f"SELECT make_date({each})") for each in fields} == {"22P02"}
+
+
+def test_errors_show_no_hidden_key(ours):
+    ours.execute("CREATE TABLE keyless (s text, d date)")
+    ours.execute("INSERT INTO keyless VALUES ('Jan 8 1999')")
+    for statement in ("SELECT s::date FROM keyless", "UPDATE keyless SET d = s::date"):
+        with pytest.raises(psycopg.errors.InvalidTextRepresentation, match="YYYY-MM-DD") as caught:
+            ours.execute(statement)
+        assert "key" not in str(caught.value)
+    with pytest.raises(psycopg.errors.DivisionByZero, match=r"the key \(1\)"):
+        ours.execute("UPDATE item SET i = 1 / (id - 1)")
+
+
 def test_generated_statements(ours, referee, monkeypatch):
     """Both servers get those of the differential test, half of them without NULLS FIRST or LAST."""
 

@@ -353,6 +353,8 @@ class Expressions(Cursor, ABC):
 
     def _call(self) -> Value:
         position, name = self.peek().start + 1, self.name(is_label=True)
+        if name == "generate_series":
+            raise unsupported("generate_series outside FROM", position=position)
         if name not in functions.NAMES:
             self.at -= 1
             if not self.is_name():

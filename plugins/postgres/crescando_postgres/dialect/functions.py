@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from crescando.schema import DIGITS_MAX
 from crescando_postgres.dialect import operators
-from crescando_postgres.dialect.literals import unsupported
+from crescando_postgres.dialect.literals import quoted, unsupported
 from crescando_postgres.dialect.types import (
     APPROXIMATE,
     BOOL,
@@ -19,6 +20,7 @@ from crescando_postgres.dialect.types import (
     INT8,
     INTERVAL,
     NUMERIC,
+    RECORD,
     TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
@@ -74,6 +76,11 @@ _PLAIN: dict[str, dict[str, Type]] = {
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
 _CLOCK_FIELDS = ("hour", "minute", "second", "milliseconds", "microseconds")
 _DATE_FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear")
+_PATTERN_FIELDS = {"YYYY": "year", "MM": "month", "DD": "day", "HH24": "hour", "MI": "minute", "SS": "second"}
+# DDD and SSSS are other fields.
+_PATTERN_PART = re.compile(
+    r'(YYYY|MM|DD(?!D)|HH24|MI|SS(?!S)|yyyy|mm|dd(?!d)|hh24|mi|ss(?!s))|([-/:._, ]+)|"([^"\\]*)"'
+)
 
 Call = Callable[[str, Sequence[Value]], str]
 """Writes a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
@@ -139,7 +146,9 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
 
 
 def _rounded(name: str, x: Value, places: Value) -> Value | None:
-    x = converted(x, NUMERIC) if x.type == UNKNOWN or x.type.is_integer else x
+    # The store keeps a view's means and quotients as floats, so a float column may stand for a numeric.
+    if x.type == UNKNOWN or x.type.is_integer or (x.type == FLOAT8 and any(x.origin)):
+        x = converted(x, NUMERIC)
     places = converted(places, INT4) if places.type == UNKNOWN else places
     if x.type.name != "numeric" or not places.type.is_integer:
         return None
@@ -199,7 +208,22 @@ def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
 
 
 def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    return Value(call(name, [scalar(arguments[0])]), INT8) if len(arguments) == 1 else None
+    if len(arguments) != 1:
+        return None
+    x = _row_key(arguments[0]) if arguments[0].type == RECORD else scalar(arguments[0])
+    return Value(call(name, [x]), INT8)
+
+
+def _row_key(row: Value) -> Value:
+    """Encode a row as a string that is never NULL, and equal only for rows that are not distinct."""
+    parts = []
+    for each in map(scalar, row.items):
+        if each.type.is_float or each.type.is_approximate or each.type.category in ("bytea", "json"):
+            hint = "Count the rows of a subquery with SELECT DISTINCT."
+            raise unsupported("counting rows that contain a float, quotient, bytea or JSON value", hint)
+        string = converted(each, TEXT).at(Level.ATOM)
+        parts.append(f"coalesce(replace({string}, ',', ',,') || ',+', ',-')")
+    return Value(" || ".join(parts), TEXT, Level.OTHER)
 
 
 def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -265,6 +289,38 @@ def _date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     return converted(arguments[0], DATE) if len(arguments) == 1 else None
 
 
+def _make_date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 3 or not all(x.type.is_integer or x.type == UNKNOWN for x in arguments):
+        return None
+    parts = []
+    for each, width in zip(arguments, (4, 2, 2), strict=True):
+        digits = converted(converted(each, INT4), TEXT).sql
+        # lpad alone would truncate an invalid field to a valid one.
+        parts.append(f"lpad({digits}, greatest(length({digits}), {width}), '0')")
+    return cast(" || '-' || ".join(parts), DATE)
+
+
+def _to_char(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
+    if len(arguments) != 2:
+        return None
+    x, pattern = arguments
+    if x.type.category != "time" or not pattern.literal or pattern.type != UNKNOWN:
+        raise unsupported("to_char other than of a date or timestamp with a literal pattern")
+    source = pattern.literal.pinned()
+    found = _PATTERN_PART.findall(source)
+    if _PATTERN_PART.sub("", source) or not any(field for field, _, _ in found):
+        hint = f"Use {', '.join(_PATTERN_FIELDS)}, separators and strings in double quotes."
+        raise unsupported(f'the to_char pattern "{source:.60}"', hint)
+    moment = converted(x, TIMESTAMP).sql
+    check_length(len(moment) * len(found))
+
+    def digits(unit: str) -> str:
+        return f"lpad(CAST(extract({unit} FROM {moment}) AS text), {4 if unit == 'year' else 2}, '0')"
+
+    parts = (digits(_PATTERN_FIELDS[field.upper()]) if field else quoted(a + b) for field, a, b in found)
+    return Value(" || ".join(parts), TEXT, Level.OTHER)
+
+
 def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if len(arguments) != 2 or arguments[1].type.category != "time":
         return None
@@ -287,6 +343,8 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     "grouping": _grouping,
     "date_trunc": _date_trunc,
     "date": _date,
+    "make_date": _make_date,
+    "to_char": _to_char,
     "timezone": _timezone,
 }
 NAMES = frozenset({*_ALIASES, *_PLAIN, *_SPECIAL, "percentile_cont", "percentile_disc", "mode"})

@@ -312,7 +312,11 @@ class Queries(Expressions):
             self.refuse("as", hint="Give the aliases to the joined tables.")
             return sql
         elif self.accept("generate_series (", "pg_catalog . generate_series ("):
-            bounds, kind = unified([*self.listed(self.expression), Value("", INT4)], "generate_series")
+            arguments = self.listed(self.expression)
+            if any(each.type.category in ("time", "interval") for each in arguments):
+                hint = "Add integers to a date: SELECT date '2024-01-01' + n FROM generate_series(0, 30) n."
+                raise unsupported("generate_series of dates or timestamps", hint)
+            bounds, kind = unified([*arguments, Value("", INT4)], "generate_series")
             self.expect(")")
             self.refuse("with ordinality")
             if not kind.is_integer:

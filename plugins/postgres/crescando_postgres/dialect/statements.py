@@ -123,9 +123,11 @@ class Parser(Definitions):
         if verb in _DEFINITIONS:
             return "ddl", *self.definition(), []
         if self.accept("explain"):
-            self.refuse("analyze", "analyse", "verbose", hint="Use EXPLAIN without options.")
+            hint = "Use EXPLAIN without options."
+            if option := self.accept("analyze", "analyse", "verbose"):
+                raise unsupported(f"EXPLAIN {option}", hint)
             if self.key() == "(" and not self.is_query():
-                raise unsupported("EXPLAIN with options")
+                raise unsupported("EXPLAIN with options", hint)
             return (
                 "explain",
                 "EXPLAIN",
