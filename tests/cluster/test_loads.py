@@ -168,7 +168,7 @@ def test_by_the_rule_fail_clashes_are_named_and_nothing_is_shown(store: crescand
     assert keys(store) == list(range(100, 110))
     # The keys of a load that has ended are nobody's.
     assert store.table("seats").insert(rows(range(50, 60))).result().affected == 10
-    with pytest.raises(LoadGoneError, match="the load is not open"):
+    with pytest.raises(LoadGoneError, match="the load has ended"):
         load.renew()
 
 
