@@ -5,7 +5,8 @@ race. Before it, under a lock, `validation` checks existing rows and `copies` fi
 replaces a rewritten one. `definitions` works on schemas alone.
 """
 
-from crescando.client.alteration.changes import alter_table, drop_tables, truncate_tables
+from crescando.client.alteration.changes import alter_table, drop_tables
 from crescando.client.alteration.definitions import prepared_schema
+from crescando.client.alteration.truncation import truncate_tables
 
 __all__ = ["alter_table", "drop_tables", "prepared_schema", "truncate_tables"]
