@@ -73,6 +73,7 @@ class Follower(ABC, Generic[V]):
         self._connected: set[ProcessId] = set()
         self._deferred: dict[int, tuple[ProcessId, Accept[V]]] = {}  # Proposals too far ahead to vote on.
         self._fetching: tuple[ProcessId, int] | None = None  # The open `Fetch`: peer and first instance.
+        self._fetch_sent_s = self._fetch_timeout_s = 0.0
         self._change_took_effect = False
         self._out: BroadcastOutput[V] = BroadcastOutput()
 
@@ -128,7 +129,7 @@ class Follower(ABC, Generic[V]):
             return
         self._follow(message.ballot, now_s)
         if message.chosen > self.learner.learned:
-            self._learn_up_to(message.ballot, message.chosen)
+            self._learn_up_to(message.ballot, message.chosen, now_s)
         if not self._knows_members or not self._is_within_alpha(message.instance):
             # Defer the vote until this member has caught up (INV-7).
             for decided in [known for known in self._deferred if known <= message.chosen]:
@@ -153,7 +154,7 @@ class Follower(ABC, Generic[V]):
             # Vote even if the instance was learned meanwhile: the proposer may not have learned it.
             self._send(peer, self.acceptor.on_accept(message))
 
-    def _learn_up_to(self, ballot: Ballot, chosen: int) -> None:
+    def _learn_up_to(self, ballot: Ballot, chosen: int, now_s: float) -> None:
         """Learn the instances up to `chosen`, which are decided, and fetch any that are missing.
 
         A vote under the same ballot holds the value that this leader proposed. Other votes prove nothing.
@@ -165,7 +166,7 @@ class Follower(ABC, Generic[V]):
                 learner.decide(instance, vote.value)
         self._advance()
         if learner.learned < chosen:
-            self._fetch(ballot.node)
+            self._fetch(ballot.node, now_s)
 
     def _advance(self) -> None:
         """Output the newly contiguous instances. Membership changes are applied here and output as no-ops."""
@@ -197,7 +198,7 @@ class Follower(ABC, Generic[V]):
         self.acceptor.promised = message.ballot
         self._follow(message.ballot, now_s)
         self._election.detector.on_heartbeat(now_s)
-        self._learn_up_to(message.ballot, message.chosen)
+        self._learn_up_to(message.ballot, message.chosen, now_s)
         self._trim(message.trim)
         if self.memberships.forget_leavers(message.trim):
             self._update_peers()
@@ -232,13 +233,20 @@ class Follower(ABC, Generic[V]):
     def _is_fetching_from(self, peer: ProcessId) -> bool:
         return self._fetching is not None and self._fetching[0] == peer
 
-    def _fetch(self, peer: ProcessId) -> None:
-        # One request at a time. A joiner asks for instance 0 to get a snapshot, which includes the
-        # membership.
+    def _fetch(self, peer: ProcessId, now_s: float) -> None:
+        """Request the missing instances, unless the same request is open and has not timed out.
+
+        A peer can ignore a request without disconnecting. The timeout doubles, because each repetition may
+        cost the peer a snapshot.
+        """
+        # A joiner asks for instance 0 to get a snapshot, which includes the membership.
         first = self.learned + 1 if self._knows_members else 0
-        if peer != self.me and self._fetching != (peer, first):
-            self._fetching = (peer, first)
-            self._send(peer, Fetch(first, self.epoch))
+        is_open = self._fetching == (peer, first)
+        if peer == self.me or (is_open and now_s < self._fetch_sent_s + self._fetch_timeout_s):
+            return
+        self._fetch_timeout_s = 2 * (self._fetch_timeout_s if is_open else self.timing.election_s)
+        self._fetching, self._fetch_sent_s = (peer, first), now_s
+        self._send(peer, Fetch(first, self.epoch))
 
     def _on_fetch(self, peer: ProcessId, message: Fetch) -> None:
         """Send the requested values, or have the router send a snapshot if they have been trimmed."""
@@ -250,15 +258,17 @@ class Follower(ABC, Generic[V]):
         values = self.learner.values_from(message.first, FETCH_INSTANCES_MAX, FETCH_BYTES_MAX)
         self._send(peer, Decided(message.first, values, self.learned))
 
-    def _on_decided(self, peer: ProcessId, message: Decided[V]) -> None:
-        self._fetching = None
+    def _on_decided(self, peer: ProcessId, message: Decided[V], now_s: float) -> None:
+        # The second reply to a repeated request must not close, and thereby repeat, the next request.
+        if self._fetching is not None and self._fetching[1] == message.first:
+            self._fetching = None
         if not self._knows_members:
             return
         for offset, value in enumerate(message.values):
             self.learner.decide(message.first + offset, value)
         self._advance()
         if message.values and self.learned < message.learned:
-            self._fetch(peer)
+            self._fetch(peer, now_s)
 
     def _on_snapshot(self, message: Snapshot[Any], now_s: float) -> None:
         self._fetching = None

@@ -276,7 +276,7 @@ class Replica(Follower[V]):
             # their ballot and fetch replies were requested, so those are accepted; the rest is ignored.
             if isinstance(message, PreVote) and message.learned > self.learned:
                 # It may be the only router left that can supply the missing instances.
-                self._fetch(peer)
+                self._fetch(peer, now_s)
             return
         if handler is not None:
             getattr(self, handler)(peer, message, now_s)
@@ -295,7 +295,7 @@ class Replica(Follower[V]):
             case Fetch():
                 self._on_fetch(peer, message)
             case Decided():
-                self._on_decided(peer, message)
+                self._on_decided(peer, message, now_s)
             case Snapshot():
                 self._on_snapshot(message, now_s)
 
@@ -404,7 +404,7 @@ class Replica(Follower[V]):
     def _on_pre_vote_reply(self, peer: ProcessId, message: PreVoteReply, now_s: float) -> None:
         self._election.observe(message.promised)
         if message.learned > self.learned:
-            self._fetch(peer)
+            self._fetch(peer, now_s)
         granted = self._election.granted
         if granted is not None and message.is_granted and message.attempt == self._election.attempt:
             granted.add(peer)
@@ -429,7 +429,7 @@ class Replica(Follower[V]):
             # A joiner without state must not count towards a quorum. It catches up first, since an election
             # may need it, and receives another Prepare after its next heartbeat reply or with the next
             # ballot.
-            self._fetch(peer)
+            self._fetch(peer, now_s)
             return
         is_new = message.ballot > self.acceptor.promised
         nack = self.acceptor.on_prepare(message)
@@ -449,7 +449,7 @@ class Replica(Follower[V]):
             # The peer has discarded votes that this ballot needs, so fetch those instances first.
             if not leader.is_prepared:
                 self._step_down(now_s)
-            self._fetch(peer)
+            self._fetch(peer, now_s)
             return
         leader.on_promise(peer, message)
 

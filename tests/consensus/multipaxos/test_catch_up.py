@@ -46,6 +46,47 @@ def test_one_request_is_on_its_way_at_a_time() -> None:
     assert len([m for a, _, m in group.messages(Fetch) if a == R3]) == 1
 
 
+def ignore_fetches(monkeypatch, replica) -> None:
+    monkeypatch.setattr(replica, "_on_fetch", lambda peer, message: None)
+
+
+def test_an_unanswered_request_is_repeated_on_the_same_connection(monkeypatch) -> None:
+    group, values = with_absent_r3(10)
+    ignore_fetches(monkeypatch, group[R1])
+    group.connect(R1, R3)
+    group.run(1.0)
+    assert group.values(R3) == []
+    monkeypatch.undo()
+
+    group.run(2.0)
+
+    assert group.values(R3) == values
+
+
+def test_a_request_is_repeated_at_growing_intervals(monkeypatch) -> None:
+    group, _ = with_absent_r3(10)
+    ignore_fetches(monkeypatch, group[R1])
+    group.connect(R1, R3)
+
+    group.run(16.0)
+
+    assert len(group.messages(Fetch)) == 4  # After 0, 2, 6 and 14 seconds.
+
+
+def test_two_replies_to_a_repeated_request_do_not_double_the_later_requests() -> None:
+    group, values = with_absent_r3(3 * FETCH_INSTANCES_MAX)
+    group.held.add((R3, R1))
+    group.connect(R1, R3)
+    group.run(2.5)
+    group.held.clear()
+
+    group.settle()
+
+    assert group.values(R3) == values
+    firsts = [m.first for _, _, m in group.messages(Fetch)]
+    assert firsts == [1, 1, 1 + FETCH_INSTANCES_MAX, 1 + 2 * FETCH_INSTANCES_MAX]
+
+
 def test_a_lost_request_is_made_again_in_the_next_session() -> None:
     group, values = with_absent_r3(10)
     group.held |= {(R3, R1), (R3, R2)}
