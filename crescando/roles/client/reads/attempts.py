@@ -132,7 +132,8 @@ class RetryingReader(ABC):
         """Queue reads that must see the session's writes up to `after_write`."""
         self._n_reads += len(reads)
         last = self._waiting[-1] if self._waiting else None
-        if last is not None and last.after_write is after_write and not last.n_failures:
+        # A group with a deadline has been attempted, and new reads must not inherit its history.
+        if last is not None and last.after_write is after_write and last.deadline_s is None:
             last.reads.extend(reads)
         else:
             self._waiting.append(ReadGroup(deque(reads), after_write))

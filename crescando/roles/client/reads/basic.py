@@ -199,8 +199,8 @@ class BasicReader(ReplicaReader):
         result: FlushResult,
     ) -> None:
         """Send one batch from the front of a group to the best-ranked replicas."""
-        if group.deadline_s is None:
-            group.deadline_s = now_s + DEADLINE_S
+        # The rest of the group, which later reads join, has not been attempted and gets no deadline.
+        deadline_s = now_s + DEADLINE_S if group.deadline_s is None else group.deadline_s
         batch = TokenBatch(*zip(*islice(group.reads, self.limits.batch_operations), strict=True))
         builder = SubmissionBuilder(deque([batch]), len(batch), self.limits.batch_bytes, self._encodings)
         for _ in builder.tokens:
@@ -219,9 +219,11 @@ class BasicReader(ReplicaReader):
         for index, route in enumerate(routes.routes):
             if isinstance(route, Refusal) and index in routes.group:
                 refused = (first + np.flatnonzero(routes.group == index)).tolist()
-                self._on_unroutable(group.with_reads(self._in_flight.take(refused)), route, now_s)
+                unroutable = group.with_reads(self._in_flight.take(refused))
+                unroutable.deadline_s = deadline_s
+                self._on_unroutable(unroutable, route, now_s)
         timeout_s = min(TIMEOUT_S * 2**group.n_failures, TIMEOUT_S_MAX)
-        history = ReadGroup(deque(), group.after_write, group.n_failures, group.deadline_s, timeout_s)
+        history = ReadGroup(deque(), group.after_write, group.n_failures, deadline_s, timeout_s)
         due_s = self._start_timer(history, now_s)
         for process, part in split_reads(reads, routes):
             scopes = [part.scopes[index] for index in part.scope.tolist()]

@@ -23,9 +23,10 @@ from crescando.process import Output
 from crescando.protocol.messages import BasicRefused, CancelReads, Inquire, InquiryReply, ReadBasic
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
+from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.client.reads.config_cache import REQUEST_INTERVAL_S
 from crescando.roles.client.reads.latency import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, ReplicaRanks
-from crescando.roles.client.tracking.records import TokenBatch
+from crescando.roles.client.tracking.records import TokenBatch, WriteBarrier
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
@@ -429,6 +430,39 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
     assert isinstance(desk.outcome(100), ReadLostError)
     assert desk.core.n_in_flight == 0
     assert not asked(desk.pass_time(1.0))
+
+
+def test_a_read_does_not_inherit_the_deadline_of_those_queued_before_it() -> None:
+    """The queue never drains, for longer than the deadline, although every read is answered promptly."""
+    desk = Desk(ClientLimits(basic_reads=1, batch_operations=1))
+    output = ask(desk, 100, 101)
+
+    for token in range(100, 100 + int(3 * DEADLINE_S)):
+        desk.core.request(token + 2, BASIC)
+        desk.pass_time(0.5)
+        for process, message in asked(output).items():
+            output = desk.tell(process, answer(process, message, at=50))
+        assert isinstance(desk.outcome(token), ReadOutcome)
+
+
+def test_a_read_does_not_inherit_the_refusal_of_a_read_that_waits_for_its_retry() -> None:
+    reader = BasicReader(ME, itertools.count(1), ClientLimits(), Rubberband)
+    barrier, without_table = WriteBarrier(0), layout(has_table=False).encode()
+
+    def flush(now_s: float) -> list[int]:
+        result = reader.flush(now_s, lead=ROUTER, lowest=1, seen=0, reachable=ALL, quorum_error=None)
+        return [each.token for each in result.failed]
+
+    reader.config_cache.on_reply(5, without_table)
+    reader.request([(100, BASIC)], barrier)
+    assert flush(0.0) == []
+    reader.on_write_position_unknown()  # Holds the retry in the queue until the next reply.
+    assert flush(1.0) == []
+    reader.config_cache.on_reply(6, without_table)
+    reader.request([(101, BASIC)], barrier)
+
+    # The reply is older than the second read, whose table may have been created since.
+    assert flush(2.0) == [100]
 
 
 def test_what_the_layout_refuses_is_final_only_when_it_is_no_old_layout() -> None:
