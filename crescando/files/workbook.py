@@ -1,16 +1,12 @@
-"""The reader of one sheet of an .xlsx workbook. openpyxl streams its rows."""
+"""The reader of one sheet of an .xlsx workbook: it finds the table among the cells that `xlsx` streams."""
 
 from __future__ import annotations
 
-import re
 import warnings
-import zipfile
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from datetime import datetime, time, timedelta
-from itertools import islice, repeat
-from typing import Any
+from itertools import islice
 
 import numpy as np
 
@@ -19,11 +15,10 @@ from crescando.files.base import Cells, Findings, Options, RowBatch, shown
 from crescando.files.layout import SAMPLE_RECORDS, CsvRecord, find_header
 from crescando.files.rows import check_totals, without_headers
 from crescando.files.source import SourceFile
+from crescando.files.xlsx import Cell, Sheet, Workbook
 
 _BATCH_CELLS = 1 << 18
 _EMPTY = "", False
-_UNCOMPUTED = re.compile(rb"(?:</(?:\w+:)?f>|<(?:\w+:)?f\b[^<>]*/>)(?!\s*<(?:\w+:)?v>[^<])")
-_MERGED = re.compile(rb'<(?:\w+:)?mergeCell ref="([A-Z]+(\d+):[A-Z]+\d+)"')
 
 _Row = tuple[int, list[tuple[str, bool]]]
 """A row number and the fields. Strings count as quoted."""
@@ -36,10 +31,12 @@ class SheetReader:
         self, source: SourceFile, known: Collection[str], options: Options, findings: Findings
     ) -> None:
         self._source, self._options, self._findings = source, options, findings
-        self._file = source.seekable()
-        with _reading():
-            self._sheet = self._select(self._open(has_values=True))
-            self._has_gaps, merged = self._scan()
+        file = source.seekable()
+        with _reading(), warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # openpyxl warns of features that do not affect values.
+            self._book = Workbook(file)
+            self._sheet = self._select()
+            self._has_results, merged = self._book.scan(self._sheet)
         rows = list(islice(self._rows(), SAMPLE_RECORDS))
         width = max((len(fields) for _, fields in rows), default=0)
         # Margins to the left of the table are not columns.
@@ -79,24 +76,12 @@ class SheetReader:
             dict(zip(self.layout.names, cells, strict=True)), np.array([each for each, _ in rows])
         )
 
-    def _open(self, has_values: bool) -> Any:
-        try:
-            from openpyxl import load_workbook
-        except ImportError:
-            raise FileError("reading a workbook needs openpyxl; run pip install 'crescando[xlsx]'") from None
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # They concern styles and features that do not affect values.
-            book = load_workbook(self._file, read_only=True, data_only=has_values, keep_links=False)
-        for sheet in book.worksheets:
-            sheet.reset_dimensions()  # Some writers declare too few rows.
-        return book
-
-    def _select(self, book: Any) -> Any:
+    def _select(self) -> Sheet:
         """Return the sheet in ``--sheet``, or else the first with values, preferring visible ones."""
-        sheets, wanted = {sheet.title: sheet for sheet in book.worksheets}, self._options.sheet
+        sheets, wanted = self._book.sheets, self._options.sheet
         if wanted is None:
-            filled = [name for name, sheet in sheets.items() if any(map(_has_value, sheet.values))]
-            name = next(iter([x for x in filled if sheets[x].sheet_state == "visible"] or filled or sheets))
+            filled = [name for name, sheet in sheets.items() if self._has_values(sheet)]
+            name = next(iter([x for x in filled if sheets[x].is_visible] or filled or sheets))
             if others := [repr(each) for each in filled if each != name]:
                 self._findings.warnings["sheet"] = (
                     f"only sheet {name!r} was loaded, not {', '.join(others)}; select one with --sheet"
@@ -112,76 +97,56 @@ class SheetReader:
         self._findings.notes["sheet"] = f"sheet: {name}"
         return sheets[name]
 
-    def _scan(self) -> tuple[bool, dict[str, int]]:
-        """Return whether a formula may lack a result, and merged ranges with their first rows.
-
-        openpyxl's streaming mode reports neither.
-        """
-        has_gaps, merged, tail = False, dict[str, int](), b""
-        with zipfile.ZipFile(self._file) as archive, archive.open(self._sheet._worksheet_path) as stream:
-            while chunk := stream.read(1 << 20):
-                data, tail = tail + chunk, chunk[-256:]
-                has_gaps = has_gaps or _UNCOMPUTED.search(data) is not None
-                ranges = {cells.decode(): int(row) for cells, row in _MERGED.findall(data)}
-                merged |= dict(sorted(ranges.items(), key=lambda each: each[1])[-1:])
-        return has_gaps, merged
+    def _has_values(self, sheet: Sheet) -> bool:
+        return any(cell.value for _, cells in self._book.rows(sheet) for cell in cells)
 
     def _rows(self) -> Iterator[_Row]:
         """Yield the non-empty rows between the skipped ones."""
         lookahead: deque[_Row] = deque()
         with _reading():
-            formulas = self._open(has_values=False)[self._sheet.title].rows if self._has_gaps else repeat(())
-            for number, (cells, written) in enumerate(zip(self._sheet.rows, formulas, strict=False), 1):
+            for number, cells in self._book.rows(self._sheet):
                 if number <= (self._options.skip or 0):
                     continue
-                for cell, formula in zip(cells, written, strict=False):
-                    if formula.data_type == "f" and cell.value is None and cell.data_type != "str":
-                        self._warn("formula", formula, "the formula has no stored result and is NULL")
-                fields = list(map(self._field, cells))
-                while fields and fields[-1] == _EMPTY:
-                    fields.pop()
-                if any(value.strip() for value, _ in fields):
-                    lookahead.append((number, fields))
+                found = {cell.column: field for cell in cells if (field := self._field(cell, number))[0]}
+                if any(value.strip() for value, _ in found.values()):
+                    lookahead.append((number, [found.get(each, _EMPTY) for each in range(max(found) + 1)]))
                 if len(lookahead) > (self._options.skip_footer or 0):
                     yield lookahead.popleft()
 
-    def _field(self, cell: Any) -> tuple[str, bool]:
-        """Return a cell as a string, and whether it counts as quoted, which numbers do not."""
-        value = cell.value
-        if value is None or value == "":
+    def _field(self, cell: Cell, row: int) -> tuple[str, bool]:
+        """Return a cell's value, and whether it counts as quoted, which numbers do not."""
+        if cell.result is not None and not self._check_result(cell, row):
             return _EMPTY
-        if isinstance(value, str):
-            if cell.data_type == "e" and value != "#N/A" and value not in (self._options.null or ()):
-                self._warn("error", cell, f"{value} is an error of the spreadsheet, not a value (see --null)")
-            return value, cell.data_type != "e"
-        if isinstance(value, bool):
-            return str(value).lower(), False
-        if isinstance(value, datetime):
-            has_clock = value.time() != time() or re.search("[hs]", _codes(cell.number_format))
-            return (value if has_clock else value.date()).isoformat(), True
-        if isinstance(value, timedelta):
-            hours, rest = divmod(abs(value), timedelta(hours=1))
-            return f"{'-' * (value.days < 0)}{hours}:{str(rest).partition(':')[2]}", True
-        if not isinstance(value, int | float):
-            return value.isoformat(), True
-        if isinstance(value, float) and value.is_integer() and abs(value) < 1e15:
-            value = int(value)
-        if isinstance(value, int) and value >= 0 and re.fullmatch("00+", cell.number_format):
-            return f"{value:0{len(cell.number_format)}}", True  # A code, such as a postal code.
-        return repr(value), False
+        if cell.kind == "error" and cell.value not in ("", "#N/A", *(self._options.null or ())):
+            problem = f"{cell.value} is an error of the spreadsheet, not a value (see --null)"
+            self._warn("error", cell, row, problem)
+        return cell.value, cell.kind == "string"
 
-    def _warn(self, topic: str, cell: Any, problem: str) -> None:
-        fix = "recalculate and save the workbook in a spreadsheet program"
-        self._findings.warnings.setdefault(topic, f"cell {cell.coordinate}: {problem}; {fix}")
+    def _check_result(self, cell: Cell, row: int) -> bool:
+        """Report a doubtful result of a formula, and return whether to load it.
 
+        Libraries that cannot calculate store no result, or store 0 and mark the workbook for calculation.
+        If other formulas of the sheet have results, a 0 can be genuine.
+        """
+        is_doubtful = cell.result == "zero" and self._book.needs_calculation
+        if cell.result == "missing" or (is_doubtful and not self._has_results):
+            self._warn("formula", cell, row, "the formula has no calculated result and is NULL")
+            return False
+        if is_doubtful and cell.value:
+            problem = "the workbook is marked for recalculation, so this formula's 0 may be a placeholder"
+            self._warn("placeholder", cell, row, problem)
+        elif self._book.needs_calculation:
+            self._findings.notes["formulas"] = "formulas: stored results, though marked for recalculation"
+        return True
 
-def _has_value(row: tuple[Any, ...]) -> bool:
-    return any(value is not None for value in row)
+    def _warn(self, topic: str, cell: Cell, row: int, problem: str) -> None:
+        if topic not in self._findings.warnings:
+            from openpyxl.utils import get_column_letter
 
-
-def _codes(number_format: str) -> str:
-    """Return a number format without its literals and locale."""
-    return re.sub(r'"[^"]*"|\\.|\[[^]]*\]', "", number_format).lower()
+            fix = "recalculate and save the workbook in a spreadsheet program"
+            self._findings.warnings[topic] = (
+                f"cell {get_column_letter(cell.column + 1)}{row}: {problem}; {fix}"
+            )
 
 
 @contextmanager
@@ -190,5 +155,5 @@ def _reading() -> Iterator[None]:
         yield
     except (FileError, MemoryError):
         raise
-    except Exception as error:  # openpyxl passes on whatever its ZIP and XML parsers raise.
+    except Exception as error:  # The ZIP and XML parsers raise many kinds of errors.
         raise FileError(f"the file is truncated, damaged or not an .xlsx workbook ({error})") from error
