@@ -4,6 +4,9 @@ A counter advances by compare-and-set, outside any transaction, so a value is ne
 do not conflict. A store that uses a column often reserves spare values, about as many as it has just used,
 and shares them among its sessions. It returns those that are left after `RESERVE_S`, or when the session that
 reserved them closes. That succeeds unless another store has advanced the counter, and so avoids most gaps.
+
+A claim (see `client.execution.claims`) extends the reserve without issuing its values. They stay reserved
+until it is settled, and those that were not stored are then returned at once.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import Any, cast
 
 from crescando.backend.catalog import CatalogRequests
 from crescando.client.data.constant import INTEGER_RANGE
+from crescando.client.execution.claims import Claim
 from crescando.client.futures.promise import Promise, then
 from crescando.constraints import Identity
 from crescando.errors import ClosedError, RefusedError, StatementError
@@ -40,9 +44,9 @@ CALLS_MIN = 32
 SPARE_MAX = 1 << 17
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Want:
-    """One call of `take_values`."""
+    """One call of `take_values` or `claim_values`."""
 
     session: SequenceRequests
     schema: TableSchema
@@ -52,6 +56,7 @@ class _Want:
     beyond: int | None
     is_exact: bool
     done: Promise[range]
+    is_claim: bool = False
 
     def values(self, issued: int) -> range:
         """Return the values that follow `issued` and `beyond`."""
@@ -78,6 +83,10 @@ class _Reserve:
     """The table version for which the values may be issued; 0 once they have expired."""
     session: SequenceRequests | None = None
     waiting: deque[_Want] = field(default_factory=deque)
+    claims: dict[_Want, range] = field(default_factory=dict)
+    """The unsettled claims that reach beyond `issued`, with their generated values."""
+    returning: list[Promise[None]] = field(default_factory=list)
+    """The settlements that wait for the return of unused values."""
     is_busy: bool = False
     """Whether a message about the counter is in flight."""
     has_timer: bool = False
@@ -90,23 +99,55 @@ class _Reserve:
         """The counter as `SetCounter` compares it."""
         return (self.last, self.stamp) if self.stamp else (0, 0)
 
+    def past_claims(self, value: int) -> int:
+        """Return the furthest of `value` and the claimed values."""
+        for each in self.claims.values():
+            if (_end(each) - value) * each.step > 0:
+                value = _end(each)
+        return value
+
+    def _values(self, want: _Want) -> range:
+        """Return the values for a request, which avoid those generated for a claim."""
+        values, step = want.values(self.issued), want.identity.step
+        for each in (
+            sorted(filter(None, self.claims.values()), key=lambda x: x.start * step) if values else ()
+        ):
+            if each.start in values or values.start in each:
+                values = want.values(_end(each))
+        return values
+
+    def _issue(self, value: int, step: int) -> None:
+        n_values = max(0, (value - self.issued) // step)
+        self.used[0] += n_values
+        self.issued += n_values * step
+
     def take(self, want: _Want) -> range | None:
-        """Issue values, if the reserve has enough."""
-        values = want.values(self.issued)
-        end = values.stop - values.step
-        if self.version != want.schema.version or (self.last - end) * values.step < 0:
+        """Issue or claim values, if the reserve has enough."""
+        values = self._values(want)
+        if self.version != want.schema.version or (self.last - _end(values)) * values.step < 0:
             return None
         self.calls[0] += 1
-        self.used[0] += (end - self.issued) // values.step
-        self.issued = end
+        if want.is_claim and values.start != self.issued + values.step:
+            self.claims[want] = values
+        else:
+            self._issue(_end(values), values.step)
         return values
+
+    def settle(self, want: _Want, stored: int | None) -> bool:
+        """End a claim and issue its values up to `stored`; return whether any are left to be returned."""
+        if (values := self.claims.pop(want, None)) is None:
+            return False
+        if stored is not None:
+            # A restart may have moved the counter back.
+            self._issue((min if values.step > 0 else max)(stored, _end(values), self.last), values.step)
+        return (_end(values) - self.issued) * values.step > 0
 
     def proposal(self, want: _Want) -> SetCounter | None:
         """Return the message that extends the reserve for a request; None if the column is exhausted."""
         identity = want.identity
         if not self.stamp:
             self.issued = self.last = identity.start - identity.step
-        end = want.values(self.issued).stop - identity.step
+        end = _end(self._values(want))
         if (room := want.room(end)) < 0 and want.n:
             return None
         spare = sum(each.n for each in self.waiting) - want.n
@@ -114,7 +155,13 @@ class _Reserve:
             spare += sum(self.used)
         spare = min(spare, SPARE_MAX, room // 16)
         version = want.schema.version if want.is_exact else 0
-        return SetCounter(*self.key, end + max(0, spare) * identity.step, self.expected, version)
+        last = self.past_claims(end + max(0, spare) * identity.step)
+        return SetCounter(*self.key, last, self.expected, version)
+
+
+def _end(values: range) -> int:
+    """Return the last value of a range or, if it is empty, the one before it."""
+    return values.stop - values.step
 
 
 class Reserves:
@@ -139,12 +186,38 @@ class SequenceRequests(CatalogRequests):
     ) -> Promise[range]:
         assert column.identity is not None
         want = _Want(self, schema, column, column.identity, n, beyond, is_exact, Promise())
-        key, reserves = (schema.id, column.id), self.reserves
+        self._queue_want(want)
+        return want.done
+
+    def claim_values(self, schema: TableSchema, column: ColumnDef, n: int, beyond: int) -> Claim:
+        assert column.identity is not None
+        want = _Want(self, schema, column, column.identity, n, beyond, bool(n), Promise(), is_claim=True)
+        return Claim(want.done, partial(self._settle_claim, self._queue_want(want), want))
+
+    def reserved(self, schema: TableSchema, column: ColumnDef) -> tuple[int, int] | None:
+        with self.reserves.lock:
+            reserve = self.reserves.by_key.get((schema.id, column.id))
+            return (reserve.issued, reserve.last) if reserve and reserve.version == schema.version else None
+
+    def _queue_want(self, want: _Want) -> _Reserve:
+        key, reserves = (want.schema.id, want.column.id), self.reserves
         with reserves.lock:
             reserve = reserves.by_key.get(key) or reserves.by_key.setdefault(key, _Reserve(key))
             reserve.waiting.append(want)
         self._serve(reserve)
-        return want.done
+        return reserve
+
+    def _settle_claim(self, reserve: _Reserve, want: _Want, stored: int | None) -> Promise[None]:
+        done = Promise[None]()
+
+        def settle(_: object) -> None:
+            with self.reserves.lock:
+                if has_unused := reserve.settle(want, stored):
+                    reserve.returning.append(done)
+            self._return_spare(reserve) if has_unused else done.set_result(None)
+
+        want.done.add_done_callback(settle)
+        return done
 
     def last_values(self) -> Future[dict[tuple[int, int], int]]:
         def exact(state: tuple[int, StoreConfig]) -> dict[tuple[int, int], int]:
@@ -152,7 +225,8 @@ class SequenceRequests(CatalogRequests):
             with self.reserves.lock:
                 for table, column, last, stamp in state[1].catalog.counters:
                     own = self.reserves.by_key.get((table, column))
-                    found[table, column] = own.issued if own and own.expected == (last, stamp) else last
+                    is_own = own is not None and own.expected == (last, stamp)
+                    found[table, column] = own.past_claims(own.issued) if own and is_own else last
             return found
 
         return then(self.layout(), exact)
@@ -241,6 +315,8 @@ class SequenceRequests(CatalogRequests):
             reserve.is_busy = False
         for each in failed:
             each.done.set_exception(cast("Exception", error))
+        if reserve.returning:
+            self._return_spare(reserve)
         self._serve(reserve)
 
     def _start_period(self, reserve: _Reserve) -> None:
@@ -258,19 +334,29 @@ class SequenceRequests(CatalogRequests):
     def _return_spare(self, reserve: _Reserve) -> None:
         with self.reserves.lock:
             reserve.version = 0
-            if reserve.is_busy or reserve.issued == reserve.last:
+            if reserve.is_busy:
                 return
-            reserve.is_busy = True
+            settled, reserve.returning = reserve.returning, []
+            kept = reserve.past_claims(reserve.issued)
+            has_spare = reserve.is_busy = kept != reserve.last
+
+        def notify() -> None:
+            for each in settled:
+                each.set_result(None)
 
         def on_reply(reply: Future[None]) -> None:
             with self.reserves.lock:
                 if reply.exception() is None:
-                    reserve.stamp, reserve.last = reserve.stamp + 1, reserve.issued
+                    reserve.stamp, reserve.last = reserve.stamp + 1, kept
                 else:
                     reserve.issued = reserve.last
             self._resume(reserve)
+            notify()
 
-        _when_done(partial(self.order, SetCounter(*reserve.key, reserve.issued, reserve.expected)), on_reply)
+        if has_spare:
+            _when_done(partial(self.order, SetCounter(*reserve.key, kept, reserve.expected)), on_reply)
+        else:
+            notify()
 
     def _return_spare_values(self) -> None:
         """Return what this session has reserved, before it closes."""

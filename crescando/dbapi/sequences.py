@@ -10,8 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from crescando.client.execution.claims import furthest
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
-from crescando.client.serializable.overlay import KeylessOverlay
+from crescando.client.serializable.overlay import KeylessOverlay, Overlay
 from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, stored_name
@@ -49,7 +50,9 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
     if stored.identity is None:
         return _from_counter_table(connection, schema, column, n_keys, above)
     dispatcher = connection.store._dispatcher
-    beyond = above if above > 0 and stored.identity.step > 0 else None
+    overlay = _overlay(connection, schema)
+    uncommitted = None if overlay is None else overlay.supplied_keys.get(stored.id)
+    beyond = furthest(stored, (above if above > 0 and stored.identity.step > 0 else None, uncommitted))
 
     def steps() -> Steps[range]:
         yield (reserved := dispatcher.backend.take_values(schema, stored, n_keys, beyond, is_exact=False))
@@ -78,14 +81,17 @@ def _from_counter_table(
     return range(last - n_keys + 1, last + 1)
 
 
+def _overlay(connection: Connection, schema: TableSchema) -> Overlay | None:
+    transaction = connection._transaction
+    return None if transaction is None else transaction._dispatcher._overlays.get(schema.name)
+
+
 def _largest_uncommitted(connection: Connection, schema: TableSchema, column: str) -> int:
     """Return the largest key in the transaction's write set, or 0.
 
     A query in the transaction would depend on all keys, and so conflict with every concurrent insert.
     """
-    transaction = connection._transaction
-    overlay = None if transaction is None else transaction._dispatcher._overlays.get(schema.name)
-    if overlay is None:
+    if (overlay := _overlay(connection, schema)) is None:
         return 0
     index = overlay.layout.schema.column_names.index(column)
     rows = overlay._local_rows() if isinstance(overlay, KeylessOverlay) else overlay._rows.items()

@@ -191,7 +191,7 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         targets = {x.id: catalog[x.name] for x in schemas if not x.view}
         _restore_counters(store, manifest.state, targets)
         for schema in _parents_first([x for x in empty if not x.view], targets):
-            _load(store, schema, job, _rows(disk, manifest, schema, targets))
+            _load(store, schema, targets[schema.id], job, _rows(disk, manifest, schema, targets))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
         for schema in (x for x in new if x.view):
             store.create_table(schema)
@@ -302,13 +302,17 @@ def _rows(
         yield Column(ids.type, np.array([targets[x].id for x in ids.values.tolist()], ids.values.dtype)), keys
 
 
-def _load(store: Session, schema: TableSchema, job: str, rows: Iterable[Sequence[Column]]) -> None:
+def _load(
+    store: Session, schema: TableSchema, table: TableSchema, job: str, rows: Iterable[Sequence[Column]]
+) -> None:
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         with store.stage(load.ticket, 0, 0) as part:
             for columns in rows:
                 _retry_if_full(partial(part.write, arrow_table(schema.column_names, columns)))
             receipt = _retry_if_full(part.finish)
-        load.commit([receipt])
+        # The backup has the counters of its identity columns, which may be behind their keys after a restart.
+        saved = {table.column(x.name).id for x in schema.columns if x.identity}
+        load.commit([replace(receipt, supplied=tuple(x for x in receipt.supplied if x[0] not in saved))])
 
 
 def _retry_if_full(call: Callable[[], T]) -> T:

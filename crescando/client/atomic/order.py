@@ -6,6 +6,7 @@ Invariants:
 
 - Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
 - Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
+- Identity values are generated after the outcomes of all earlier writes that supply keys are known.
 - Only one thread at a time advances the queue, and it never waits.
 """
 
@@ -20,9 +21,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
-from crescando.client.atomic.write import WITHOUT_EFFECT, AtomicWrite, is_plain
+from crescando.client.atomic.write import WITHOUT_EFFECT, AtomicWrite, completed, is_plain
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.batches import rows_of, writes_of
+from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
 from crescando.client.execution.inserts import ROWS_MAX
@@ -52,8 +54,8 @@ class _Generating:
     """A write that waits for identity values."""
 
     generation: Generation
+    request: Request
     pending: Pending
-    is_large: bool
 
 
 _Entry = AtomicWrite | _Held | _Generating
@@ -69,20 +71,41 @@ class SessionOrder:
         self._sent: deque[AtomicWrite] = deque()
         self._is_running = self._is_advancing = self._is_due = False
         self._paused: Promise[None] | None = None
+        self._has_keys = False
+        """Whether a write has supplied identity keys since the queue was last empty."""
+        self._claiming: AtomicWrite | None = None
+        """The last write in `_sent` that may move an identity counter."""
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""
-        generation = Generation(self._backend, request)
-        if awaited := [each for each in generation.promises if not each.done() or each.exception()]:
-            self._enqueue(_Generating(generation, pending, sum(map(rows_of, writes_of(request))) > ROWS_MAX))
-            for each in awaited:
-                each.add_done_callback(self._advance)
-            return
-        request = generation.request()
-        if is_plain(self._session, request):
-            self._session.backend.submit_batch((request,), (pending,), may_defer=True)
+        generation = Generation(self._backend, writes_of(request))
+        if generation.is_needed:
+            awaited = [] if self._has_keys else generation.start()
+            if not generation.is_started or any(not each.done() or each.exception() for each in awaited):
+                self._enqueue(_Generating(generation, request, pending), has_keys=generation.has_keys)
+                for each in awaited:
+                    each.add_done_callback(self._advance)
+                return
+        planned = self._planned(generation, request, pending)
+        if isinstance(planned, Request):
+            self._session.backend.submit_batch((planned,), (pending,), may_defer=True)
         else:
-            self._enqueue(AtomicWrite(self._unordered, request, pending))
+            self._enqueue(planned, has_keys=planned.has_claims)
+
+    def _planned(self, generation: Generation, request: Request, pending: Pending) -> Request | AtomicWrite:
+        """Complete a write with its identity values; return its request if that only needs to be sent."""
+        try:
+            if generation.is_needed:
+                request = completed(request, generation.writes())
+            is_claiming = generation.has_keys and (
+                generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
+            )
+            if not is_claiming and is_plain(self._session, request):
+                return request
+            return AtomicWrite(self._unordered, request, pending, generation)
+        except Exception:
+            generation.settle()
+            raise
 
     def barrier(self) -> Future[None]:
         """Return a future that completes when the writes submitted so far are decided."""
@@ -137,8 +160,9 @@ class SessionOrder:
 
     # The queue.
 
-    def _enqueue(self, entry: _Entry) -> None:
+    def _enqueue(self, entry: _Entry, *, has_keys: bool = False) -> None:
         with self._lock:
+            self._has_keys |= has_keys
             self._waiting.append(entry)
             self._session.backend = cast("Backend", self)
         self._advance()
@@ -157,7 +181,7 @@ class SessionOrder:
                 with self._lock:
                     if not self._is_due:
                         if not (self._waiting or self._sent or self._is_running):
-                            self._session.backend = self._backend
+                            self._session.backend, self._has_keys = self._backend, False
                         self._is_advancing = False
                         return
         except BaseException:
@@ -169,6 +193,11 @@ class SessionOrder:
         sent = self._sent
         if sent and (first := cast("Pending", sent[0].sent)).done():
             if first.exception() is None:
+                for each in sent[0].settle_first_attempt():
+                    each.add_done_callback(self._advance)
+                    return False
+                if sent[0] is self._claiming:
+                    self._claiming = None
                 Pending.notify_all(Pending.fulfil_all([sent.popleft().pending], [first.result()]))
                 return True
             if cast("Pending", sent[-1].sent).done():
@@ -178,16 +207,17 @@ class SessionOrder:
             return False
         entry = self._waiting[0]
         if isinstance(entry, _Generating):
-            if not all(each.done() for each in entry.generation.promises):
+            if not self._has_values(entry.generation):
                 return False
-            if entry.is_large:  # This may be the store's thread, which must not plan so many rows.
+            # This may be the store's thread, which must not plan so many rows.
+            if sum(map(rows_of, writes_of(entry.request))) > ROWS_MAX:
                 self._is_running = True
                 self._session.spawn(self._complete_apart(entry), "crescando-write")
             else:
                 self._complete(entry)
             return True
-        if isinstance(entry, AtomicWrite) and entry.commit is not None and not entry.is_withdrawn:
-            self._send(entry, entry.commit)
+        if isinstance(entry, AtomicWrite) and (request := entry.first_attempt()) is not None:
+            self._send(entry, request)
         elif sent:
             return False
         elif isinstance(entry, AtomicWrite):
@@ -201,17 +231,25 @@ class SessionOrder:
         self._waiting.popleft()
         return True
 
+    def _has_values(self, generation: Generation) -> bool:
+        """Request the first entry's identity values when that is due; return whether they have arrived."""
+        if not generation.is_started:
+            if self._claiming is not None:
+                return False
+            for each in generation.start():
+                each.add_done_callback(self._advance)
+        return all(each.done() for each in generation.start())
+
     def _complete(self, entry: _Generating) -> None:
         """Replace the first entry, whose values have arrived, by its write."""
         pending = entry.pending
         try:
-            request = entry.generation.request()
-            if is_plain(self._session, request):
-                self._waiting[0] = _Held(
-                    partial(self._backend.submit_batch, (request,), (pending,)), (pending,)
-                )
-            else:
-                self._waiting[0] = AtomicWrite(self._unordered, request, pending)
+            planned = self._planned(entry.generation, entry.request, pending)
+            self._waiting[0] = (
+                _Held(partial(self._backend.submit_batch, (planned,), (pending,)), (pending,))
+                if isinstance(planned, Request)
+                else planned
+            )
         except Exception as error:  # noqa: BLE001  # The waiter receives it.
             self._waiting[0] = _Held(partial(pending.set_exception, _detached(error)), (pending,))
 
@@ -221,18 +259,20 @@ class SessionOrder:
         self._is_running = False
         self._advance()
 
-    def _send(self, write: AtomicWrite, commit: Request) -> None:
+    def _send(self, write: AtomicWrite, request: Request) -> None:
         write.sent = sent = Pending()
         self._sent.append(write)
+        if write.has_claims:
+            self._claiming = write
         try:
-            self._backend.submit_batch((commit,), (sent,))
+            self._backend.submit_batch((request,), (sent,), may_defer=write.is_plain)
         except ClosedError as error:
             sent.fail(error)
         write.pending.number = sent.number
         sent.add_done_callback(self._advance)
 
     def _start(self, writes: list[AtomicWrite]) -> None:
-        self._is_running = True
+        self._is_running, self._claiming = True, None
         self._sent.clear()
         self._session.spawn(self._run(writes), "crescando-write")
 

@@ -2,12 +2,15 @@
 
 A guarded write that aborts does not report why. Only then does the client look for the cause, and it sends
 the write again if there is none any longer.
+
+A plain write runs here too if it supplies identity keys, because its outcome decides whether they count.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import count, groupby
 from typing import cast
 
@@ -15,10 +18,12 @@ from msgspec.structs import replace
 
 from crescando.client.atomic.inserts import insert_guards
 from crescando.client.binder.sizes import checked_size
-from crescando.client.execution.batches import writes_of
+from crescando.client.execution.batches import combine_writes, rows_of, writes_of
+from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.conflicts import depends_on_rows
 from crescando.client.serializable.dispatcher import TransactionDispatcher
@@ -49,6 +54,9 @@ WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError
 _MODE = Mode("read committed")
 """Validates only the reads of the write itself, and takes no snapshot."""
 
+_VALIDATED_ROWS_MAX = 1_024
+"""Up to this size, a write is validated in a transaction before its keys move a counter in the catalog."""
+
 
 def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
     """Return whether a write satisfies the rules of its tables, and is atomic enough, if sent as it is."""
@@ -66,19 +74,30 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
 class AtomicWrite:
     """A write and the promise of its outcome. `dispatcher` must bypass the session's order.
 
+    `generation` has supplied the write's identity values, and is settled when the write ends.
+
     Attributes
     ----------
     commit : Request or None
-        Its form as a guarded write, if it has one.
+        Its form as a guarded write, if it needs and has one.
     sent : Pending or None
-        The first attempt, if the caller has sent `commit`.
+        The first attempt, if the caller has sent the result of `first_attempt`.
     """
 
-    def __init__(self, dispatcher: Dispatcher, request: Request, pending: Pending) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, request: Request, pending: Pending, generation: Generation
+    ) -> None:
         self.pending = pending
         self.sent: Pending | None = None
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
+        self._generation = generation
+        self._returns: list[Promise[None]] = []
         self._plan(request)
+
+    @property
+    def has_claims(self) -> bool:
+        """Whether the write may move an identity counter."""
+        return bool(self._claims.keys)
 
     @property
     def is_withdrawn(self) -> bool:
@@ -92,15 +111,44 @@ class AtomicWrite:
         for schema in map(_schema, self._writes):
             if schema.view:
                 raise StatementError(unwritable(schema))
+        dispatcher, writes = self._dispatcher, self._writes
+        self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
+        self.is_plain = is_plain(dispatcher, request)
+        if self.has_claims and (self.is_plain or self._skips_duplicates):
+            writes = self._claims.reporting(writes)
+        self._sent_writes = writes
+        if self.is_plain:
+            self._direct: Request | None = completed(request, writes)
+            return
         if (guards := self._guards()) is not None:
-            bytes_max = self._dispatcher.backend.request_bytes_max
-            self.commit = checked_size(guarded_write(guards, self._writes), bytes_max)
+            self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
+        self._direct = self.commit
+
+    @property
+    def _skips_duplicates(self) -> bool:
+        return getattr(self._source, "skips_duplicates", False)
+
+    def first_attempt(self) -> Request | None:
+        """Return the request with which the write can begin at once, if there is one."""
+        is_ready = self._direct is not None and not self.is_withdrawn
+        return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
+
+    def settle_first_attempt(self) -> list[Promise[None]]:
+        """End a write whose first attempt has succeeded; return what its caller must still wait for."""
+        assert self.sent is not None
+        self._returns += [*self._settle(self.sent), *self._generation.settle()]
+        return [each for each in self._returns if not each.done()]
+
+    def _settle(self, sent: Pending) -> list[Promise[None]]:
+        if (error := sent.exception()) is not None:
+            return self._claims.settle(is_stored=may_have_applied(error))
+        return self._claims.settle_each(partial(stored_key, self._sent_writes, sent.result()))
 
     def _guards(self) -> list[Guard] | None:
         """Return guards that fail exactly if the write would, or None if only a transaction can decide."""
         dispatcher, writes, schema = self._dispatcher, self._writes, _schema(self._request)
         inserts = [each for each in writes if each.shape.columns]
-        skips_duplicates = getattr(self._source, "skips_duplicates", False)
+        skips_duplicates = self._skips_duplicates
         is_insert = not skips_duplicates and all(each.shape.kind is Kind.INSERT for each in writes)
         if (
             schema.locked_by
@@ -129,6 +177,19 @@ class AtomicWrite:
 
         If `is_overtaken`, a later write of the session has taken effect, so this one no longer may.
         """
+        try:
+            outcome = yield from self._attempts(pause, is_overtaken)
+        except Exception:
+            yield from self._release()
+            raise
+        yield from self._release()
+        return outcome
+
+    def _release(self) -> list[Promise[None]]:
+        """Return the identity values that are still claimed; those that were stored have been settled."""
+        return [*self._claims.settle(is_stored=False), *self._generation.settle()]
+
+    def _attempts(self, pause: Callable[[float], Steps[None]], is_overtaken: bool) -> Steps[WriteOutcome]:
         dispatcher, sent = self._dispatcher, self.sent
         end_s, reason = time.monotonic() + dispatcher.timeout_s, ""
         for n_failures in count():
@@ -139,7 +200,7 @@ class AtomicWrite:
                     break
                 if sent is None and self.is_withdrawn:
                     raise ReadCancelledError("the statement was cancelled and had no effect")
-                return (yield from self._attempt() if sent is None else _outcome(sent))
+                return (yield from self._attempt() if sent is None else self._outcome(sent))
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
                 if reason != CONFLICT_MESSAGE or self.commit is None:
@@ -161,13 +222,37 @@ class AtomicWrite:
         for schema in map(_schema, self._writes):
             if schema.locked_by:
                 raise ConflictError(unwritable(schema))
-        request = self._request if is_plain(self._dispatcher, self._request) else self.commit
-        if request is None:
+        request = self._direct
+        if request is None or self._needs_validation():
             return (yield from self._in_transaction(commits=True))
+        yield from self._claims.take_steps()
         sent = Pending()
         self._dispatcher.backend.submit_batch((request,), (sent,))
         self.pending.number = sent.number
-        return (yield from _outcome(sent))
+        return (yield from self._outcome(sent))
+
+    def _needs_validation(self) -> bool:
+        """Return whether to find out if the rows are accepted before claiming their keys.
+
+        Another process that generates a value during the claim would prevent its return.
+        """
+        if self._claims.are_reserved:
+            return False
+        n_rows = sum(map(rows_of, self._writes))
+        if self.is_plain:  # A transaction cannot report rejected rows in its result.
+            return self._skips_duplicates and n_rows == len(self._writes) == 1
+        return n_rows <= _VALIDATED_ROWS_MAX
+
+    def _outcome(self, sent: Pending) -> Steps[WriteOutcome]:
+        yield sent
+        yield from self._settle(sent)
+        try:
+            return cast("WriteOutcome", sent.result())
+        except CountUnknownError as error:
+            if self.is_plain:
+                raise
+            # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
+            raise OperationError(f"it is unknown whether the statement took effect: {error}") from None
 
     def _follow_schema(self) -> Steps[bool]:
         """Refresh the catalog and plan again; return whether a table has changed."""
@@ -176,10 +261,13 @@ class AtomicWrite:
         catalog = refreshed.result()
         if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
             rebound, _ = self._source.rebind(self._inputs, catalog)
-            self._plan((yield from Generation(self._dispatcher.backend, rebound).steps()))
+            yield from self._release()
+            self._generation = Generation(self._dispatcher.backend, writes_of(rebound))
+            self._plan(completed(rebound, (yield from self._generation.steps())))
             return True
         planned = [each.schema for each in self.commit.steps] if self.commit else list(before.values())
         if any(each is not None and catalog.get(each.name) != each for each in planned):
+            yield from self._claims.settle(is_stored=False)
             self._plan(self._request)
             return True
         return False
@@ -208,13 +296,9 @@ def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOu
     return WriteOutcome(outcomes[-1].position if position is None else Position(position), counts)
 
 
-def _outcome(sent: Pending) -> Steps[WriteOutcome]:
-    yield sent
-    try:
-        return cast("WriteOutcome", sent.result())
-    except CountUnknownError as error:
-        # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
-        raise OperationError(f"it is unknown whether the statement took effect: {error}") from None
+def completed(request: Request, writes: Sequence[Request]) -> Request:
+    """Return a request with its writes replaced by those that `Generation` has completed."""
+    return combine_writes(writes) if request.steps else writes[0]
 
 
 def _schema(request: Request) -> TableSchema:

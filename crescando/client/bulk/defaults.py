@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import numpy as np
 
 from crescando.client.bulk.rows import Rows, stored_rows
 from crescando.client.bulk.validation import EXISTED, LoadPlan
 from crescando.client.data.columns import concatenate, take
 from crescando.client.data.intake import TypedRows
-from crescando.client.execution.defaults import with_defaults, with_identity
+from crescando.client.execution.claims import furthest_in, furthest_keys
+from crescando.client.execution.defaults import generated_after, with_defaults
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.shape import Column
@@ -16,8 +19,19 @@ from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 
 
-def completed_rows(dispatcher: Dispatcher, plan: LoadPlan, rows: TypedRows) -> Steps[dict[str, Column]]:
+def supplied_by(plan: LoadPlan, rows: TypedRows, earlier: Mapping[int, int]) -> dict[int, int]:
+    """Return the furthest of the rows' identity keys and of `earlier` ones, by column id."""
+    pairs = zip(rows.definitions, rows.columns, strict=True)
+    keys = {x.id: furthest_in(x, values) for x, values in pairs if x.identity and x.name in plan.defaulted}
+    return furthest_keys(plan.table, earlier, keys)
+
+
+def completed_rows(
+    dispatcher: Dispatcher, plan: LoadPlan, rows: TypedRows, supplied: Mapping[int, int]
+) -> Steps[dict[str, Column]]:
     """Return the rows' columns by name, with the generated ones and, if the plan needs it, `EXISTED`.
+
+    Generated values follow the `supplied` keys, by column id; the commit moves the counters past those.
 
     An upsert stages the same columns for all rows. Where a row exists, it therefore stages the stored value
     in place of the default; the commit verifies that this has not changed.
@@ -41,9 +55,13 @@ def completed_rows(dispatcher: Dispatcher, plan: LoadPlan, rows: TypedRows) -> S
         for name in plan.preserved:
             columns[name] = take(concatenate([columns[name], old.columns[name]]), source)
         columns[EXISTED] = Column(DataType.BOOL, found >= 0)
+    backend = dispatcher.backend
     for column in map(table.column, plan.defaulted):
-        if column.identity and column.name in columns:
-            columns[column.name] = yield from with_identity(
-                dispatcher.backend, table, column, columns[column.name]
+        values = columns.get(column.name)
+        if column.identity and values is not None and values.valid is not None:
+            columns[column.name] = (
+                Column(values.type, values.values)
+                if values.valid.all()
+                else (yield from generated_after(backend, table, column, values, supplied.get(column.id)))
             )
     return columns

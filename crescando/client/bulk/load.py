@@ -5,14 +5,15 @@ commit names one receipt per partition and discards all other attempts, so faile
 cannot publish partial or repeated data. This module is the client side of that protocol.
 
 If the load can violate a constraint, the commit locks the tables involved and validates first. It then runs
-in the background, so that a caller who stops waiting does not leave them locked.
+in the background, so that a caller who stops waiting does not leave them locked. So does a commit that has
+to settle its claims on identity counters.
 """
 
 from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -20,12 +21,14 @@ from types import TracebackType
 from typing import Literal, Self
 
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
-from crescando.client.bulk.defaults import completed_rows
+from crescando.client.bulk.counters import LoadCounters
+from crescando.client.bulk.defaults import completed_rows, supplied_by
 from crescando.client.bulk.pin import TABLE_DROPPED
 from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.bulk.validation import EXISTED, Evidence, LoadPlan, Validation, check_size
 from crescando.client.data.intake import convert_rows
+from crescando.client.execution.claims import furthest_keys, may_have_applied
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.locks import Locked, lock_steps, pauses, unlock_steps
@@ -72,6 +75,9 @@ _NO_SUCH_LOCK = -1
 """A table version that never exists."""
 
 Winners = tuple[tuple[int, int, int, int], ...]
+
+_Commit = Callable[[int], Steps[LoadOutcome]]
+"""Commits a load, given the version of its table if that is locked, or else 0."""
 
 
 class Load:
@@ -160,9 +166,15 @@ class Load:
         winners, staged_at = self._winners(given)
         evidence = self._evidence(given)
         self._dispatcher.check_usable()
-        steps = partial(self._commit_steps, winners, staged_at, self._held)
+        counters = LoadCounters(
+            self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
+        )
+        commit = partial(self._commit_steps, winners, staged_at, counters=counters)
+        steps = partial(commit, self._held)
         if self._plan.needs_lock and not self._held and not self.ticket.is_committed:
-            steps = partial(_result_of, self._start(self._validated_steps(winners, staged_at, evidence)))
+            steps = partial(_result_of, self._start(self._validated_steps(commit, staged_at, evidence)))
+        elif counters.are_needed:
+            steps = partial(_result_of, self._start(steps()))
         handle = StepsHandle(self._dispatcher, steps, self._label("commit"))
         # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
@@ -313,7 +325,7 @@ class Load:
         return done
 
     def _validated_steps(
-        self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
+        self, commit: _Commit, staged_at: int, evidence: Sequence[tuple[bytes, ...]]
     ) -> Steps[LoadOutcome]:
         """Lock the tables, validate, commit and unlock; start over if the lock is lost."""
         # Follow the session's earlier writes, but overtake later ones, which may be waiting for this lock.
@@ -324,7 +336,7 @@ class Load:
             dispatcher.backend.renew_load(self.ticket.load)
             tables = yield from lock_steps(dispatcher, lambda known: [x for x in names if x in known])
             try:
-                outcome = yield from self._locked_steps(winners, staged_at, evidence, tables)
+                outcome = yield from self._locked_steps(commit, staged_at, evidence, tables)
             except Exception as error:
                 yield from unlock_steps(dispatcher, tables)
                 if not _needs_lock(error):
@@ -334,7 +346,7 @@ class Load:
                 return outcome
 
     def _locked_steps(
-        self, winners: Winners, staged_at: int, evidence: Sequence[tuple[bytes, ...]], tables: Locked
+        self, commit: _Commit, staged_at: int, evidence: Sequence[tuple[bytes, ...]], tables: Locked
     ) -> Steps[LoadOutcome]:
         # A step that cannot take effect reveals whether the load is still open. If it was committed before,
         # validation would find its own rows and report them as duplicates.
@@ -355,9 +367,11 @@ class Load:
                 # If the abort fails, the lease will end the load.
                 yield from self._abort_steps()
             raise
-        return (yield from self._commit_steps(winners, staged_at, table.version))
+        return (yield from commit(table.version))
 
-    def _commit_steps(self, winners: Winners, staged_at: int, lock: int) -> Steps[LoadOutcome]:
+    def _commit_steps(
+        self, winners: Winners, staged_at: int, lock: int, counters: LoadCounters | None = None
+    ) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
             return REPEAT
@@ -377,12 +391,28 @@ class Load:
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
                 raise _conflict_error(self._schema, sealed, n_staged - n_reserved)
-            published = yield from self._run_step("publish", (), staged_at, lock)
+            publish = self._run_step("publish", (), staged_at, lock)
         else:
-            published = yield from self._run_step("commit", winners, staged_at, lock)
+            publish = self._run_step("commit", winners, staged_at, lock)
+        is_sent, counters = (
+            False,
+            counters or LoadCounters(self._dispatcher, self._schema, (), may_skip=False),
+        )
+        try:
+            yield from counters.claim()
+            is_sent = True
+            published = yield from publish
+        except Exception as error:
+            yield from counters.abandon(may_be_stored=is_sent and may_have_applied(error))
+            raise
         if published is None:
+            yield from counters.abandon(may_be_stored=False)
             return self._set_outcome(REPEAT)
-        outcome = self._set_outcome(_outcome_of(published))
+        outcome = _outcome_of(published)
+        yield from counters.settle(
+            is_complete=not (outcome.kept or any(x.rejected for x in published.counts))
+        )
+        self._set_outcome(outcome)
         self._rejected = _rejection_error(published, outcome, ticket, n_staged, self._schema)
         if self._rejected is not None:
             raise self._rejected
@@ -485,6 +515,8 @@ class StagedPart:
         self._n_rows = 0
         self._position = -1  # The latest log position of a staged chunk.
         self._receipt: PartReceipt | None = None
+        self._supplied: dict[int, int] = {}
+        """The furthest key in each identity column, by its id."""
 
     def write(self, rows: object, timeout_s: float | None = None, *, nan_is_null: bool | None = None) -> None:
         """Stage rows, first blocking while too much data is in flight.
@@ -535,10 +567,14 @@ class StagedPart:
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         plan = self._plan
         typed = convert_rows(plan.table, rows, fills_missing=plan.is_whole_rows, nan_is_null=nan_is_null)
+        # Generated values also follow the keys of the other parts that this session has staged.
+        root, load = self._dispatcher.root, ("supplied keys", self.ticket.load)
+        supplied = supplied_by(plan, typed, self._supplied)
+        if of_load := furthest_keys(plan.table, supplied, root.statements.get(load, {})):
+            root.cache(load, of_load)
         try:
-            named = wait(
-                completed_rows(self._dispatcher, plan, typed), seconds, what=f"the defaults of {self!r}"
-            )
+            steps = completed_rows(self._dispatcher, plan, typed, of_load)
+            named = wait(steps, seconds, what=f"the defaults of {self!r}")
         except SchemaChanged:
             raise LoadGoneError(f"table {plan.table.name!r} was altered or dropped") from None
         columns = self._buffer.arrange({x: each for x, each in named.items() if x != EXISTED}, typed.n_rows)
@@ -549,6 +585,7 @@ class StagedPart:
         except CrescandoError as error:
             self._failure = str(error)
             raise
+        self._supplied = supplied
         return columns
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
@@ -582,6 +619,7 @@ class StagedPart:
             self._writer,
             self._position,
             None if self._evidence is None else self._evidence.encode(),
+            tuple(self._supplied.items()),
         )
         self._evidence = None
         return self._receipt

@@ -111,6 +111,8 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
         The log position of the last chunk.
     evidence : tuple of bytes or None
         For a table with constraints or defaults, the keys and constrained values that the commit validates.
+    supplied : tuple of (int, int)
+        The id of each identity column in which the rows have keys, with the furthest of them.
     """
 
     load: LoadId
@@ -121,6 +123,7 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     writer: int
     position: int
     evidence: tuple[bytes, ...] | None = None
+    supplied: tuple[tuple[int, int], ...] = ()
 
     def __repr__(self) -> str:
         return f"<receipt of partition {self.partition} of load {self.load}, attempt {self.attempt}>"

@@ -14,6 +14,7 @@ from crescando.client.data.constant import INTEGER_RANGE
 from crescando.client.data.intake import TypedRows
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
+from crescando.client.execution.claims import furthest_in
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.expressions.expression import (
     Call,
@@ -26,7 +27,6 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.parser import parse_where
-from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.python_values import python_values
@@ -155,18 +155,8 @@ def _evaluated(expression: Expr, kind: DataType, now: dt.datetime | None) -> Col
     return coerced_column(computed, ColumnDef("default", kind))
 
 
-def reserve(
-    backend: Backend, schema: TableSchema, column: ColumnDef, values: Column, *, is_exact: bool = False
-) -> Promise[range]:
-    """Reserve a value for each NULL in an identity column, beyond the others; see `Backend.take_values`."""
-    assert column.identity is not None
-    supplied = values.values if values.valid is None else values.values[values.valid]
-    beyond = int(supplied.max() if column.identity.step > 0 else supplied.min()) if len(supplied) else None
-    return backend.take_values(schema, column, len(values) - len(supplied), beyond, is_exact=is_exact)
-
-
 def filled(values: Column, new: range) -> Column:
-    """Return a column with the result of `reserve` in place of its NULLs."""
+    """Return a column with new identity values in place of its NULLs."""
     if values.valid is None:
         return values
     numbers = values.values.copy()
@@ -176,16 +166,19 @@ def filled(values: Column, new: range) -> Column:
 
 
 def with_identity(backend: Backend, schema: TableSchema, column: ColumnDef, values: Column) -> Steps[Column]:
-    """Return an identity column with a new value for each NULL; the counter passes the others."""
+    """Return an identity column with a new value for each NULL; the counter passes the others for good."""
     if not len(values):
         return values
-    yield (reserved := reserve(backend, schema, column, values))
+    return (yield from generated_after(backend, schema, column, values, furthest_in(column, values)))
+
+
+def generated_after(
+    backend: Backend, schema: TableSchema, column: ColumnDef, values: Column, beyond: int | None
+) -> Steps[Column]:
+    """Return an identity column with a new value, which follows `beyond`, for each NULL."""
+    n = 0 if values.valid is None else len(values) - int(np.count_nonzero(values.valid))
+    yield (reserved := backend.take_values(schema, column, n, beyond, is_exact=False))
     return filled(values, reserved.result())
-
-
-def generated_column(backend: Backend, schema: TableSchema, column: ColumnDef, n: int) -> Steps[Column]:
-    """Return `n` new values of an identity column."""
-    return with_identity(backend, schema, column, placeholders(column, n))
 
 
 def placeholders(column: ColumnDef, n: int) -> Column:

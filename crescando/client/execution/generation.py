@@ -2,68 +2,108 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import cast
+
+import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.batches import combine_writes, writes_of
-from crescando.client.execution.defaults import filled, reserve
+from crescando.client.execution.claims import (
+    Claim,
+    ClaimingBackend,
+    furthest,
+    furthest_of,
+    identities_of,
+    values_of,
+)
+from crescando.client.execution.defaults import filled
+from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.partition import ring_positions, with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.protocol.requests import BatchStep, Request
-from crescando.schema import ColumnDef
-
-
-def identities_of(write: Request | BatchStep) -> list[ColumnDef]:
-    """Return the identity columns of an insert or upsert."""
-    schema, ids = write.schema, write.shape.columns
-    if schema is None or not (schema.has_rules and ids):
-        return []
-    return [each for each in schema.columns if each.identity and each.id in ids]
+from crescando.engine.statement.shape import Row
+from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, TableSchema
 
 
 class Generation:
-    """Reserves a value for each NULL in a write's identity columns, and moves the counters past the others.
+    """Reserves a value for each NULL in the identity columns of some writes.
 
-    It starts at once, so a session's writes get their values in order.
+    The values follow the keys that the writes have supplied so far, and the `earlier` ones of their
+    transaction, by column id. Such values are only claimed (see `claims`), and the caller must `settle` them.
 
     Attributes
     ----------
-    promises : list of Promise
-        One per identity column of each step. They are already done if the store's reserve suffices.
+    is_needed : bool
+        Whether there is any NULL to replace.
+    has_keys : bool
+        Whether there is any supplied key.
     """
 
-    def __init__(self, backend: Backend, request: Request) -> None:
-        self._request = request
-        self._wanted = [
-            (step, write.shape.columns.index(column.id), column, write)
-            for step, write in enumerate(writes_of(request))
-            for column in identities_of(write)
-        ]
-        self.promises = [
-            reserve(backend, write.schema, column, write.parameters[index], is_exact=True)
-            for _, index, column, write in self._wanted
-            if write.schema is not None
-        ]
+    def __init__(
+        self, backend: Backend, writes: Sequence[Request], earlier: Mapping[int, int] | None = None
+    ) -> None:
+        self._backend, self._writes = cast("ClaimingBackend", backend), writes
+        self._wanted: list[tuple[int, TableSchema, ColumnDef, int, int | None]] = []
+        self._promises: list[Promise[range]] | None = None
+        self._claims: list[tuple[ColumnDef, Claim]] = []
+        self.has_keys = False
+        keys: dict[tuple[int, int], int | None] = {}
+        for step, write in enumerate(writes):
+            for column in identities_of(write):
+                assert write.schema is not None
+                key, at = furthest_of(write, column), (write.schema.id, column.id)
+                keys[at] = key = furthest(column, (key, keys.get(at), (earlier or {}).get(column.id)))
+                self.has_keys |= key is not None
+                if n := _n_missing(write, column):
+                    self._wanted.append((step, write.schema, column, n, key))
+        self.is_needed = bool(self._wanted)
 
-    def request(self) -> Request:
-        """Return the complete write, once the promises are done. Raises `SchemaChanged` if it is stale."""
-        values = [each.result() for each in self.promises]
-        if not any(values):
-            return self._request
-        writes = writes_of(self._request)
-        for (step, index, column, _), new in zip(self._wanted, values, strict=True):
+    @property
+    def is_started(self) -> bool:
+        """Whether the values have been requested."""
+        return self._promises is not None
+
+    def start(self) -> list[Promise[range]]:
+        """Request the values, once. The promises are already done if the store's reserve suffices."""
+        if self._promises is None:
+            self._promises = []
+            for _, schema, column, n, beyond in self._wanted:
+                if beyond is None:
+                    self._promises.append(self._backend.take_values(schema, column, n, None, is_exact=True))
+                else:
+                    self._claims.append((column, self._backend.claim_values(schema, column, n, beyond)))
+                    self._promises.append(self._claims[-1][1].values)
+        return self._promises
+
+    def writes(self) -> list[Request]:
+        """Return the complete writes, once the promises are done. Raises `SchemaChanged` if one is stale."""
+        writes = list(self._writes)
+        for (step, schema, column, _, _), promise in zip(self._wanted, self.start(), strict=True):
             write = writes[step]
-            schema, columns, ranges = write.schema, list(write.parameters), write.ranges
-            columns[index] = filled(columns[index], new)
-            if schema is not None and column.name == schema.partition_key:
+            index, columns, ranges = write.shape.columns.index(column.id), [*write.parameters], write.ranges
+            columns[index] = filled(columns[index], promise.result())
+            if column.name == schema.partition_key:
                 positions = ring_positions(schema, columns[index])
                 columns = list(with_positions(schema, tuple(columns[: len(write.shape.columns)]), positions))
                 ranges = ranges_of_positions(positions)
             writes[step] = replace(write, parameters=tuple(columns), ranges=ranges)
-        return combine_writes(writes) if self._request.steps else writes[0]
+        return writes
 
-    def steps(self) -> Steps[Request]:
-        """Wait for the values and return the complete write."""
-        yield from self.promises
-        return self.request()
+    def steps(self) -> Steps[list[Request]]:
+        """Wait for the values and return the complete writes."""
+        yield from self.start()
+        return self.writes()
+
+    def settle(self, used: Mapping[int, int] | None = None) -> list[Promise[None]]:
+        """Settle the claims: keep the values up to those `used`, by column id, and return the others."""
+        claims, self._claims = self._claims, []
+        return [claim.settle((used or {}).get(column.id)) for column, claim in claims]
+
+
+def _n_missing(write: Request, column: ColumnDef) -> int:
+    if type(write.parameters) is Row:
+        return int(furthest_of(write, column) is None)
+    valid = values_of(write, column).valid
+    return 0 if valid is None else len(valid) - int(np.count_nonzero(valid))

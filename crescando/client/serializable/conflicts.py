@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from crescando.client.data.columns import take
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
-from crescando.client.execution.defaults import default_column, generated_column
+from crescando.client.execution.defaults import default_column, generated_after, placeholders
 from crescando.client.expressions.parameters import current_time
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import TableLayout, Values, excluding, projector
@@ -154,7 +154,9 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
         if column.identity is None:
             generated = default_column(column, len(new), now)
         else:
-            generated = yield from generated_column(backend, layout.schema, column, len(new))
+            generated, beyond = placeholders(column, len(new)), overlay.supplied_keys.get(column.id)
+            if new:
+                generated = yield from generated_after(backend, layout.schema, column, generated, beyond)
         values = {key: row[layout.indices[column.id]] for key, row in existing.items()}
         values.update(zip(new, generated.to_list(), strict=True))
         added[column.id] = (

@@ -17,8 +17,9 @@ from typing import Any, TypeVar
 
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import writes_of
+from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
-from crescando.client.execution.generation import Generation, identities_of
+from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
@@ -159,6 +160,8 @@ class TransactionDispatcher(Dispatcher):
         self._n_writing = 0
         self._blind = BlindUpdates()
         self._enforcement: Enforcement | None = None
+        self._generation_in_progress: Generation | None = None
+        self._claims: Claims | None = None
 
     @property
     def home(self) -> Dispatcher:
@@ -470,7 +473,7 @@ class TransactionDispatcher(Dispatcher):
                 self._blind.clear()
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
             if _has_identities(parts):
-                parts = yield from self._generated(parts)
+                return (yield from self._run_generating(parts, source))
             overlay = self._prefetch(parts)
         first = parts[0][0]
         if first.arbiters is not None:
@@ -481,10 +484,29 @@ class TransactionDispatcher(Dispatcher):
             steps = _run_statement(overlay, parts, source, overlay.write)
         return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
 
-    def _generated(self, parts: list[list[Request]]) -> Steps[list[list[Request]]]:
-        generations = [[Generation(self.backend, each) for each in writes] for writes in parts]
-        yield from (promise for each in chain.from_iterable(generations) for promise in each.promises)
-        return [[each.request() for each in writes] for writes in generations]
+    def _run_generating(self, parts: list[list[Request]], source: Rebindable) -> Steps[list[Any]]:
+        """Run a statement with identity columns. Its own keys move no counter until the commit."""
+        home, writes = self._home, list(chain.from_iterable(parts))
+        generation = Generation(self.backend, writes, self._overlay(writes[0]).supplied_keys)
+        if generation.is_needed and home.backend is not home.unordered.backend:
+            yield home.order.barrier()  # The session's undecided writes may supply keys.
+        self._generation_in_progress = generation
+        try:
+            writes = yield from generation.steps()
+            complete = iter(writes)
+            parts = [[next(complete) for _ in each] for each in parts]
+            overlay = self._prefetch(parts)
+            n_logged = len(overlay.log)
+            outcomes = yield from self._run(overlay, parts, source, True)
+        except Exception:
+            yield from generation.settle()
+            raise
+        if generation.has_keys and (keys := logged_keys(writes, overlay.log[n_logged:])):
+            overlay.add_supplied_keys(keys)
+            # The application may have seen the generated values, so even a rollback does not return them.
+            generation.settle(keys)
+        generation.settle()
+        return outcomes
 
     def _run_arbitrated(
         self, overlay: Overlay, parts: list[list[Request]], source: Rebindable
@@ -620,7 +642,7 @@ class TransactionDispatcher(Dispatcher):
                 return None
             if writes:
                 self._blind.relax_checks()
-            return (yield from commit(self._sender, overlays, writes, self._mark_sent))
+            return (yield from self._commit(overlays, writes))
         except (SchemaChanged, RefusedError) as error:
             self._is_commit_sent = False
             yield (refreshed := self.backend.refresh_catalog())
@@ -632,6 +654,20 @@ class TransactionDispatcher(Dispatcher):
             ) from None
         except (ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
+
+    def _commit(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
+        """Commit, and move the identity counters past the supplied keys if that succeeds."""
+        supplying = [each for each in overlays if writes and each.supplied_keys]
+        keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
+        claims = self._claims = Claims(self.backend, keys)
+        try:
+            yield from claims.take_steps()
+            position = yield from commit(self._sender, overlays, writes, self._mark_sent)
+        except Exception as error:
+            yield from claims.settle(is_stored=self._is_commit_sent and may_have_applied(error))
+            raise
+        claims.settle(is_stored=True)
+        return position
 
     def _mark_sent(self) -> None:
         self._is_commit_sent = True
@@ -654,6 +690,11 @@ class TransactionDispatcher(Dispatcher):
             self._read_point.close()
             for handle in self._worker_handles:
                 handle.cancel()
+            # These are still unsettled if the caller has stopped waiting.
+            if self._generation_in_progress is not None:
+                self._generation_in_progress.settle()
+            if self._claims is not None:
+                self._claims.settle(is_stored=self._is_commit_sent)
 
 
 def _has_identities(parts: list[list[Request]]) -> bool:

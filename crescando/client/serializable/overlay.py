@@ -9,7 +9,7 @@ those that the transaction wrote and, in a table without a key, also those that 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain, count, groupby
 from typing import Any
 
@@ -17,6 +17,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from crescando.client.execution.batches import rows_of
+from crescando.client.execution.claims import furthest_keys
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import FEW, Predicate, TableLayout, Values, excluding, projector
@@ -78,6 +79,8 @@ class Overlay:
         self._rows: dict[Any, Values | None] = {}
         self._undo: list[tuple[Any, Values | None]] = []
         self._n_expanded = 0
+        self._supplied: list[tuple[int, dict[int, int]]] = []
+        """The successive values of `supplied_keys`, each with the length of the log at that time."""
         self.changes: list[RowChange] | None = None
         self.probes: dict[tuple[str, ...], Any] = {}
         self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
@@ -86,6 +89,15 @@ class Overlay:
     def is_small(self) -> bool:
         """Whether there are so few reads and writes that a commit sends them as they are."""
         return len(self.log) <= FEW and len(self.reads.completed) <= FEW
+
+    @property
+    def supplied_keys(self) -> Mapping[int, int]:
+        """The furthest key that the logged inserts have supplied, by the id of its identity column."""
+        return self._supplied[-1][1] if self._supplied else {}
+
+    def add_supplied_keys(self, keys: Mapping[int, int]) -> None:
+        """Record the keys of the latest statement, which must have added to the log."""
+        self._supplied.append((len(self.log), furthest_keys(self.layout.schema, self.supplied_keys, keys)))
 
     def mark(self) -> Mark:
         """Return the current state, for `revert`."""
@@ -100,6 +112,8 @@ class Overlay:
             if row is _ABSENT:
                 del self._rows[key]
         del self.log[n_logged:], self._undo[n_undo:]
+        while self._supplied and self._supplied[-1][0] > n_logged:
+            self._supplied.pop()
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Start the reads of a statement that do not depend on earlier statements."""
