@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.changes import _listed, _require_table
 from crescando.client.alteration.copies import create_copy, on_copy, with_identities
-from crescando.client.binder.arguments import delete_template
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import table_of
-from crescando.client.prepared import ResolvedStatement, submit_once
-from crescando.errors import RefusedError, StatementError
+from crescando.client.execution.together import TableChangedError
+from crescando.client.serializable.dispatcher import TransactionDispatcher
+from crescando.errors import DeadlineError, RefusedError, StatementError
 from crescando.schema import TableSchema
 
 
@@ -28,12 +29,8 @@ def truncate_tables(
     """
     names = list(names)
     statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {_listed(names)}")
-    if dispatcher is not dispatcher.home:
-        tables = _truncated(statement.result(statement.backend.refresh_catalog()), names, cascade)
-        if restart_identity and any(column.identity for table in tables for column in table.columns):
-            raise StatementError("RESTART IDENTITY cannot be rolled back; run it outside a transaction")
-        for table in tables:
-            submit_once(dispatcher, table.name, (), _delete_all, None, None).result(statement.left_s)
+    if isinstance(dispatcher, TransactionDispatcher):
+        _delete_rows(dispatcher, statement, names, cascade, restart_identity)
         return
     statement.announce(names)
 
@@ -45,26 +42,42 @@ def truncate_tables(
     statement.run(attempt)
 
 
+def _delete_rows(
+    transaction: TransactionDispatcher,
+    statement: SchemaChange,
+    names: Sequence[str],
+    cascade: bool,
+    restart_identity: bool,
+) -> None:
+    while True:
+        statement.result(statement.backend.refresh_catalog())
+        tables = _truncated(transaction.catalog(), names, cascade)
+        if restart_identity and any(column.identity for table in tables for column in table.columns):
+            raise StatementError("RESTART IDENTITY cannot be rolled back; run it outside a transaction")
+        queued = transaction.truncate(tables)
+        try:
+            with suppress(TableChangedError):
+                statement.wait(queued.outcome_steps())
+                return
+        except DeadlineError:
+            queued.withdraw(is_abandoned=True)
+            raise
+
+
 def _truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[TableSchema]:
-    """Return the tables to empty, each after those that reference it, unless they form a cycle."""
-    ordered: list[TableSchema] = []
-    seen: set[str] = set()
-    pending = [(_require_table(table_of(catalog, name)), False) for name in names]
-    while pending:
-        table, is_expanded = pending.pop()
-        if is_expanded:
-            ordered.append(table)
-        elif table.name not in seen:
-            seen.add(table.name)
-            pending.append((table, True))
-            for each in table.referenced_by:
-                if not cascade and each.table not in names:
-                    raise RefusedError(
-                        f"table {table.name!r} cannot be truncated, because foreign key {each.key.name!r} of "
-                        f"table {each.table!r} references it; truncate both, or use TRUNCATE ... CASCADE"
-                    )
-                pending.append((catalog[each.table], False))
-    return ordered
+    """Return the tables to empty."""
+    tables = [_require_table(table_of(catalog, name)) for name in dict.fromkeys(names)]
+    seen = set(names)
+    for table in tables:
+        for each in (each for each in table.referenced_by if each.table not in seen):
+            if not cascade:
+                raise RefusedError(
+                    f"table {table.name!r} cannot be truncated, because foreign key {each.key.name!r} of "
+                    f"table {each.table!r} references it; truncate both, or use TRUNCATE ... CASCADE"
+                )
+            seen.add(each.table)
+            tables.append(catalog[each.table])
+    return tables
 
 
 def _empty_copy(statement: SchemaChange, table: TableSchema, restart_identity: bool) -> TableSchema:
@@ -77,7 +90,3 @@ def _empty_copy(statement: SchemaChange, table: TableSchema, restart_identity: b
             if column.identity:
                 statement.wait(restart(statement.backend, copy, column))
     return on_copy(table, copy)
-
-
-def _delete_all(_where: None, _assignments: None, schema: TableSchema) -> ResolvedStatement:
-    return ResolvedStatement(delete_template(None, (), schema.column_names))

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.serializable.enforcement import verify_inserted
 from crescando.client.serializable.guarded import Guard
 from crescando.client.serializable.infallible import has_invalid_values
-from crescando.client.serializable.layout import FEW, TableLayout, hashable, layout_of
+from crescando.client.serializable.layout import TableLayout, hashable, layout_of
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.statement.ranges import key_ranges
-from crescando.engine.statement.shape import Column, Kind, Row
+from crescando.engine.statement.shape import Kind, Row
 from crescando.errors import ConstraintError
 from crescando.protocol.requests import Request
 from crescando.types import FULL_RING
@@ -53,16 +54,7 @@ class _Inserted:
         layout = self._layout
         try:
             for insert in self._inserts if layout.checks else ():
-                n_rows = 1 if type(insert.parameters) is Row else len(insert.parameters[0])
-                columns: dict[int, Column] = {}
-                if n_rows > FEW:
-                    columns.update(zip(insert.shape.columns, insert.parameters, strict=False))
-                for check in layout.checks:
-                    if columns and all(layout.ids[index] in columns for index in check.indices):
-                        check.verify_columns(columns, n_rows)
-                    else:
-                        for row in layout.inserted_rows(insert):
-                            check.verify_row(row)
+                verify_inserted(layout, insert)
         except ConstraintError:
             return False
         return True

@@ -18,7 +18,14 @@ from msgspec.structs import replace
 
 from crescando.client.atomic.inserts import insert_guards
 from crescando.client.binder.sizes import checked_size
-from crescando.client.execution.batches import combine_writes, rows_of, writes_of
+from crescando.client.execution.batches import (
+    BatchSource,
+    Rebindable,
+    combine_writes,
+    rows_of,
+    statements_of,
+    writes_of,
+)
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.generation import Generation
@@ -32,6 +39,7 @@ from crescando.client.serializable.infallible import is_all_or_nothing, may_reje
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import Mode
 from crescando.client.serializable.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.client.serializable.units import references_itself
 from crescando.client.serializable.update_guards import UpdateGuard, satisfies_checks
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -144,6 +152,15 @@ class AtomicWrite:
             return self._claims.settle(is_stored=may_have_applied(error))
         return self._claims.settle_each(partial(stored_key, self._sent_writes, sent.result()))
 
+    def _parts(self) -> tuple[list[list[Request]], Sequence[Rebindable]]:
+        """Return the writes of each request that this one combines, and their sources."""
+        source = self._source
+        while hasattr(source, "origin"):  # It was resent.
+            source = source.origin
+        if isinstance(source, BatchSource):
+            return [[each] for each in self._writes], source.sources
+        return [self._writes], [source]
+
     def _guards(self) -> list[Guard] | None:
         """Return guards that fail exactly if the write would, or None if only a transaction can decide."""
         dispatcher, writes, schema = self._dispatcher, self._writes, _schema(self._request)
@@ -158,6 +175,8 @@ class AtomicWrite:
             return None
         if len(writes) > 1 and not (is_insert or self._request.is_atomic):
             return None  # In a write batch, a write sees the earlier ones, but a guard does not.
+        if len(writes) > 1 and references_itself(schema) and len(statements_of(*self._parts())) > 1:
+            return None
         layout = layout_of(dispatcher, schema)
         for index, write in enumerate(writes):
             if write.shape.columns:
@@ -283,8 +302,9 @@ class AtomicWrite:
         transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
         try:
             outcomes: list[WriteOutcome] = []
-            for _, group in groupby(self._writes, lambda each: each.shape.table):
-                outcomes += yield from transaction.write_steps(list(group), self._source)
+            for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
+                parts, sources = zip(*group, strict=True)
+                outcomes += yield from transaction.write_steps(list(parts), sources)
             position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
         finally:
             transaction.rollback()
@@ -292,7 +312,9 @@ class AtomicWrite:
 
 
 def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOutcome:
-    counts = tuple(replace(each.counts[0], step=step) for step, each in enumerate(outcomes))
+    counts = tuple(
+        replace(x, step=step) for step, x in enumerate(y for each in outcomes for y in each.counts)
+    )
     return WriteOutcome(outcomes[-1].position if position is None else Position(position), counts)
 
 

@@ -62,6 +62,19 @@ def writes_of(request: Request) -> list[Request]:
     return [replace(request, steps=()), *others]
 
 
+def statements_of(parts: Sequence[Sequence[Request]], sources: Sequence[Rebindable]) -> list[list[Request]]:
+    """Group the writes of several requests by statement, which only a large insert spreads over requests."""
+    statements: list[list[Request]] = []
+    for index, (writes, source) in enumerate(zip(parts, sources, strict=True)):
+        # Inserts of single rows share their source too.
+        is_part = getattr(source, "may_be_split", False) and type(writes[0].parameters) is not Row
+        if is_part and index and source is sources[index - 1]:
+            statements[-1] += writes
+        else:
+            statements.append(list(writes))
+    return statements
+
+
 def rows_of(request: Request) -> int:
     """Return the number of rows that a request supplies."""
     if type(request.parameters) is Row:

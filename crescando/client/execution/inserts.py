@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 from msgspec.structs import replace
@@ -286,6 +286,8 @@ def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[A
 @dataclass(frozen=True, slots=True)
 class _InsertSource:
     """The `Rebindable` of inserts and upserts."""
+
+    may_be_split: ClassVar[bool] = True
 
     kind: Kind
     schemas: tuple[TableSchema]

@@ -8,7 +8,7 @@ never evaluates a row for a transaction.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +16,7 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from crescando.client.execution.backend import OperationFuture
-from crescando.client.execution.batches import writes_of
+from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
 from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
 from crescando.client.execution.generation import Generation
@@ -32,12 +32,13 @@ from crescando.client.serializable.conflicts import depends_on_rows, write_resol
 from crescando.client.serializable.enforcement import Enforcement, Write
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import DEFAULT_MODE, Mode
-from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
+from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay
 from crescando.client.serializable.read_point import ReadPoint, Repeats
 from crescando.client.serializable.reads import ReadSet
 from crescando.client.serializable.savepoints import Savepoints
 from crescando.client.serializable.sender import Sender
 from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
 from crescando.errors import (
     ConflictError,
     DeadlineError,
@@ -352,13 +353,17 @@ class TransactionDispatcher(Dispatcher):
             reads += [(self._overlay(each), each) for each in requests]
             outcomes = yield from self._read(reads, is_recorded)
         except (SchemaChanged, RefusedError) as error:
-            catalog = yield from self._refreshed_catalog()
-            changed = [x for x, _ in reads if catalog.get(x.layout.schema.name) != x.layout.schema]
-            if isinstance(error, RefusedError) and not changed:
-                raise
+            yield from self._raise_change(error, [overlay for overlay, _ in reads])
+            raise
+        return [outcomes]
+
+    def _raise_change(self, error: Exception, overlays: Iterable[Overlay]) -> Steps[None]:
+        """Raise the error of a statement on several tables, if a schema change has caused its refusal."""
+        catalog = yield from self._refreshed_catalog()
+        changed = [x for x in overlays if catalog.get(x.layout.schema.name) != x.layout.schema]
+        if changed or not isinstance(error, RefusedError):
             is_conflict = any(each.is_used for each in changed)
             raise (ConflictError(_ALTERED) if is_conflict else TableChangedError()) from None
-        return [outcomes]
 
     def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
         is_recorded &= not (self.mode.is_read_only and self._sender.snapshot)
@@ -450,7 +455,7 @@ class TransactionDispatcher(Dispatcher):
         try:
             if overlay is not None and self._overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
-            return (yield from self._run(overlay, parts, sources[0], is_recorded))
+            return (yield from self._run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
             catalog = yield from self._refreshed_catalog()
             if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
@@ -461,11 +466,15 @@ class TransactionDispatcher(Dispatcher):
         # The statement was planned for another version of the table than the transaction sees.
         rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
         parts = [writes_of(request) for request, _ in rebound]
-        outcomes = yield from self._run(None, parts, sources[0], is_recorded)
+        outcomes = yield from self._run(None, parts, sources, is_recorded)
         return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
 
     def _run(
-        self, overlay: Overlay | None, parts: list[list[Request]], source: Rebindable, is_recorded: bool
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        is_recorded: bool,
     ) -> Steps[list[Any]]:
         if overlay is None:
             self._check_schema(parts[0][0])
@@ -473,18 +482,15 @@ class TransactionDispatcher(Dispatcher):
                 self._blind.clear()
                 return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
             if _has_identities(parts):
-                return (yield from self._run_generating(parts, source))
+                return (yield from self._run_generating(parts, sources))
             overlay = self._prefetch(parts)
-        first = parts[0][0]
-        if first.arbiters is not None:
-            steps = self._run_arbitrated(overlay, parts, source)
-        elif first.shape.kind is not Kind.READ and overlay.layout.schema.has_rules:
-            steps = _run_statement(overlay, parts, source, self._writer(overlay, parts))
+        if parts[0][0].arbiters is not None:
+            steps = self._run_arbitrated(overlay, parts, sources)
         else:
-            steps = _run_statement(overlay, parts, source, overlay.write)
+            steps = self._run_statement(overlay, parts, sources)
         return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
 
-    def _run_generating(self, parts: list[list[Request]], source: Rebindable) -> Steps[list[Any]]:
+    def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
         """Run a statement with identity columns. Its own keys move no counter until the commit."""
         home, writes = self._home, list(chain.from_iterable(parts))
         generation = Generation(self.backend, writes, self._overlay(writes[0]).supplied_keys)
@@ -497,7 +503,7 @@ class TransactionDispatcher(Dispatcher):
             parts = [[next(complete) for _ in each] for each in parts]
             overlay = self._prefetch(parts)
             n_logged = len(overlay.log)
-            outcomes = yield from self._run(overlay, parts, source, True)
+            outcomes = yield from self._run(overlay, parts, sources, True)
         except Exception:
             yield from generation.settle()
             raise
@@ -509,14 +515,14 @@ class TransactionDispatcher(Dispatcher):
         return outcomes
 
     def _run_arbitrated(
-        self, overlay: Overlay, parts: list[list[Request]], source: Rebindable
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
     ) -> Steps[list[Any]]:
         """Run an ON CONFLICT statement, whose reads can disagree after a race.
 
         That is a conflict, rather than a violation or an update without effect, which no commit would expose.
         """
         try:
-            outcomes = yield from _run_statement(overlay, parts, source, self._writer(overlay, parts))
+            outcomes = yield from self._run_statement(overlay, parts, sources)
         except RowsRejectedError:
             if self._sender.snapshot is None:
                 yield from validate_read_only(self._sender, [overlay])
@@ -525,27 +531,90 @@ class TransactionDispatcher(Dispatcher):
             yield from validate_read_only(self._sender, [overlay])
         return outcomes
 
-    def _writer(self, overlay: Overlay, parts: list[list[Request]]) -> Write:
-        """Return the function that executes writes on a table with rules."""
-        schema = overlay.layout.schema
+    def _run_statement(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Any]]:
+        outcomes: list[Any] = []
+        try:
+            if parts[0][0].shape.kind is Kind.READ:
+                for (request,) in parts:
+                    outcomes.append((yield from overlay.read(request)))
+            else:
+                counts = iter((yield from self._write(overlay, parts, sources)))
+                position = overlay.reads.position
+                outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
+        except _RECOVERABLE:
+            overlay.is_used = True
+            raise
+        overlay.is_used = True
+        return outcomes
+
+    def _write(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Count]]:
+        """Return the steps that execute writes under the rules of their table."""
+        schema, writes = overlay.layout.schema, list(chain.from_iterable(parts))
+        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
         if schema.view:
             raise StatementError(unwritable(schema))
         write: Write = overlay.write
-        if any(map(depends_on_rows, chain.from_iterable(parts))):
+        if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
             write = partial(write_resolving, overlay, self.backend)
         if not schema.is_constrained:
-            return write
+            return write(writes, skips_duplicates)
         if self._enforcement is None:
             self._enforcement = Enforcement(self._overlay_of, self.catalog, self._refreshed_catalog)
-        return partial(self._enforcement.write, overlay, write)
+        return self._enforcement.write(
+            overlay,
+            write,
+            statements_of(parts, sources),
+            skips_duplicates=skips_duplicates,
+            checks_skipped_rows=getattr(sources[0], "checks_skipped_rows", True),
+        )
 
-    def write_steps(self, writes: list[Request], source: Rebindable) -> Steps[list[WriteOutcome]]:
-        """Execute writes on one table as a statement, for a caller that has this transaction to itself.
+    def write_steps(
+        self, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[WriteOutcome]]:
+        """Execute the writes of requests on one table, for a caller that has this transaction to itself.
 
         Unlike `send`, this raises `SchemaChanged` instead of rebinding.
         """
         self.has_written = True
-        return (yield from self._run(None, [[each] for each in writes], source, True))
+        return (yield from self._run(None, parts, sources, True))
+
+    def truncate(self, tables: Sequence[TableSchema]) -> _StatementFlight:
+        """Queue one statement that empties tables, which must include all that reference one of them.
+
+        No foreign key can then be violated, so none is checked. It may fail with `TableChangedError`.
+        """
+        self.check_usable()
+        self._check_writable()
+        with self.lock:
+            self.has_written = True
+            steps = self._statement(self._truncate(tables), self._begin_statement(True)[1])
+            self._queue.append(statement := _QueuedStatement(steps, True))
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
+    def _truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
+        self._blind.clear()
+        marks: dict[Overlay, Mark] = {}
+        try:
+            for schema in tables:
+                delete = layout_of(self, schema).delete(None, ())
+                self._check_schema(delete)
+                overlay = self._overlay_of(schema)
+                marks[overlay] = overlay.mark()
+                yield from overlay.write([delete], False)
+        except Exception as error:
+            for overlay, mark in marks.items():
+                overlay.revert(mark)
+            if isinstance(error, SchemaChanged | RefusedError):
+                yield from self._raise_change(error, marks)
+            raise
+        for overlay in marks:
+            overlay.is_used = True
+        return [None]
 
     def advance(self) -> Waitable | None:
         """Run queued statements until one must wait; return what it waits for."""
@@ -700,23 +769,3 @@ class TransactionDispatcher(Dispatcher):
 def _has_identities(parts: list[list[Request]]) -> bool:
     schema = parts[0][0].schema
     return schema is not None and schema.has_rules and any(map(identities_of, chain.from_iterable(parts)))
-
-
-def _run_statement(
-    overlay: Overlay, parts: list[list[Request]], source: Rebindable, write: Write
-) -> Steps[list[Any]]:
-    outcomes: list[Any] = []
-    try:
-        if parts[0][0].shape.kind is Kind.READ:
-            for (request,) in parts:
-                outcomes.append((yield from overlay.read(request)))
-        else:
-            requests = list(chain.from_iterable(parts))
-            counts = iter((yield from write(requests, getattr(source, "skips_duplicates", False))))
-            position = overlay.reads.position
-            outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
-    except _RECOVERABLE:
-        overlay.is_used = True
-        raise
-    overlay.is_used = True
-    return outcomes

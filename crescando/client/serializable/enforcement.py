@@ -8,21 +8,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import groupby
+from contextlib import suppress
 from typing import Any, TypeVar
 
+from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
-from crescando.client.serializable.layout import Values, projector
+from crescando.client.serializable.conflicts import depends_on_rows
+from crescando.client.serializable.layout import FEW, TableLayout, Values, projector
 from crescando.client.serializable.overlay import Mark, Overlay, RowChange
 from crescando.client.serializable.probes import probe_of
+from crescando.client.serializable.units import units_of
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
+from crescando.protocol.commits import needs_commit
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
@@ -59,16 +63,30 @@ class Enforcement:
         self._marks: dict[Overlay, Mark] = {}
 
     def write(
-        self, overlay: Overlay, write: Write, requests: Sequence[Request], skips_duplicates: bool
+        self,
+        overlay: Overlay,
+        write: Write,
+        statements: Sequence[Sequence[Request]],
+        *,
+        skips_duplicates: bool,
+        checks_skipped_rows: bool,
     ) -> Steps[list[Count]]:
-        """Execute the writes of one statement with their cascades; undo everything if that fails."""
+        """Execute the writes of some statements with their cascades; undo everything if one fails."""
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
         if self._catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
             try:
                 counts: list[Count] = []
-                for unit in _units(schema, requests):
+                units = units_of(schema, self._catalog(), statements)
+                if len(units) > FEW:
+                    yield from self._read_ahead(
+                        overlay, [x for unit in units for x in unit], skips_duplicates
+                    )
+                for unit in units:
+                    for each in unit if checks_skipped_rows and overlay.layout.checks else ():
+                        if each.shape.columns and (each.shape.kind is Kind.INSERT or each.arbiters):
+                            verify_inserted(overlay.layout, each)
                     more, changes = yield from _collecting(overlay, write(unit, skips_duplicates))
                     yield from self._verify((yield from self._cascade(overlay, changes)))
                     counts += more
@@ -78,13 +96,43 @@ class Enforcement:
                     raise SchemaChanged from None
                 raise
         except Exception as error:
-            for each, mark in self._marks.items():
-                each.revert(mark)
-                each.is_used |= isinstance(error, RowsRejectedError)
+            for table, mark in self._marks.items():
+                table.revert(mark)
+                table.is_used |= isinstance(error, RowsRejectedError)
             raise
-        for each in self._marks:
-            each.is_used = True
+        for table in self._marks:
+            table.is_used = True
         return counts
+
+    def _read_ahead(self, overlay: Overlay, writes: Sequence[Request], skips_duplicates: bool) -> Steps[None]:
+        """Run writes by key on trial, to fetch in one scan what their separate checks will look for."""
+        layout, schema, mark = overlay.layout, overlay.layout.schema, overlay.mark()
+        keys = [each for each in schema.enforced if isinstance(each, Unique | ForeignKey)]
+        if not (
+            (keys or schema.referenced_by)
+            and any(needs_commit(each.shape, schema) for each in writes)
+            and not any(map(depends_on_rows, writes))
+            and all(each.shape.columns or layout.named_keys(each)[0] is not None for each in writes)
+        ):
+            return
+        changes: list[_NetChange] = []
+        with suppress(RowsRejectedError):
+            _, rows = yield from _collecting(overlay, overlay.write(writes, skips_duplicates))
+            changes = [(before, after) for _, before, after in rows]
+        overlay.revert(mark)
+        overlay.prefetch(writes)
+        wanted = [
+            (each.table, each.key.columns, list(_moved(overlay, each.key.references, changes)))
+            for each in schema.referenced_by
+        ]
+        for key in keys:
+            target = (
+                (key.table, key.references) if isinstance(key, ForeignKey) else (schema.name, key.columns)
+            )
+            wanted.append((*target, _new_values(overlay, key.columns, changes)))
+        for table, names, values in wanted:
+            if values and table in self._catalog():
+                yield from probe_of(self._table(table), names).counts(values)
 
     def verify_deferred(self) -> Steps[None]:
         """Verify the foreign keys that wait for the commit."""
@@ -167,7 +215,7 @@ class Enforcement:
         linked: dict[_Link, dict[Values, bool]] = {}
         for overlay, rows in changed.items():
             changes, schema = _net(rows), overlay.layout.schema
-            _verify_checks(overlay, changes)
+            _verify_checks(overlay, rows)
             for each in schema.enforced:
                 if isinstance(each, Unique):
                     unique.append((overlay, each, _new_values(overlay, each.columns, changes)))
@@ -215,12 +263,16 @@ class Enforcement:
             raise (dangling if values[each] else orphaned)(child.layout.schema, key, each)
 
 
-def _units(schema: TableSchema, requests: Sequence[Request]) -> list[Sequence[Request]]:
-    """Separate deletes from other writes, if their cascades could otherwise reach the wrong rows."""
-    if all(each.key.on_delete == "no action" for each in schema.referenced_by):
-        return [requests]
-    runs = groupby(requests, lambda each: each.shape.kind is Kind.DELETE)
-    return [list(run) for _, run in runs]
+def verify_inserted(layout: TableLayout, insert: Request) -> None:
+    """Raise `ConstraintError` if a row of an insert violates a CHECK constraint."""
+    n_rows = rows_of(insert)
+    columns = dict(zip(insert.shape.columns, insert.parameters, strict=False)) if n_rows > FEW else {}
+    for check in layout.checks:
+        if columns and all(layout.ids[index] in columns for index in check.indices):
+            check.verify_columns(columns, n_rows)
+        else:
+            for row in layout.inserted_rows(insert):
+                check.verify_row(row)
 
 
 def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowChange]]]:
@@ -266,9 +318,10 @@ def _new_values(overlay: Overlay, names: Sequence[str], changes: Iterable[_NetCh
     return list(Counter(new for old, new in pairs if old != new and None not in new))
 
 
-def _verify_checks(overlay: Overlay, changes: Sequence[_NetChange]) -> None:
+def _verify_checks(overlay: Overlay, changes: Sequence[RowChange]) -> None:
+    """Verify every version of a row, even one that the statement has overwritten."""
     for check in overlay.layout.checks:
-        for before, after in changes:
+        for _, before, after in changes:
             if after is not None and (
                 before is None or any(before[x] is not after[x] for x in check.indices)
             ):

@@ -558,6 +558,10 @@ class _BatchSource:
         return self.plan.skips_duplicates
 
     @property
+    def checks_skipped_rows(self) -> bool:
+        return self.plan.checks_skipped_rows
+
+    @property
     def schemas(self) -> Sequence[TableSchema]:
         return self.plan.schemas
 

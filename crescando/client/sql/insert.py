@@ -12,6 +12,7 @@ import numpy as np
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import Params, Template
 from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.rows import Rows
 from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.arrow import arrow_table
@@ -31,12 +32,14 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.translate import Node
+from crescando.client.serializable.units import references_itself
 from crescando.client.sql.conflict import ConflictScope, ConflictUpdate, Excluded
 from crescando.client.sql.plans import ParamValues, PlanContext, constant
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.translate import check_args
 from crescando.client.sql.writes import WritePlan, WriteScope
 from crescando.client.write_batch import BATCH_ROWS_MAX
+from crescando.constraints import ForeignKey, Unique
 from crescando.engine.statement.shape import Kind
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
@@ -96,7 +99,8 @@ class InsertPlan(WritePlan):
         self._indexes = [indexes.get(column.name) for column in self._columns]
         self._has_default = False
         self._source(WriteScope(context, None, self.subqueries), node)
-        self._identities(node.meta.get("overriding"))
+        self._overriding = node.meta.get("overriding")
+        self._identities(self._overriding)
         self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
@@ -142,7 +146,7 @@ class InsertPlan(WritePlan):
                 raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
         if not action:
             return
-        keys = scope.arbiters(clause)
+        keys, self.checks_skipped_rows = scope.arbiters(clause), action != "IGNORE"  # As in SQLite.
         if keys and keys != (primary,):
             self._arbiters = Arbiters(keys, replaces=action == "REPLACE")
         if action == "REPLACE" and primary:
@@ -244,10 +248,28 @@ class InsertPlan(WritePlan):
         sets, now = list(map(self.values, params_list)), current_time()
         for values in sets:
             values.setdefault(NOW.key, now)
-        parts = load_requests(
-            self._kind, self.schema, self._intake(*sets), (), self._bytes_max, by_position=True
-        )
-        return [msgspec.structs.replace(each, shape=self._shape, arbiters=self._arbiters) for each in parts]
+        intake = self._intake(*sets)
+        if not self._may_merge(intake):
+            return super().requests(params_list)
+        parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+        writes = [msgspec.structs.replace(each, shape=self._shape, arbiters=self._arbiters) for each in parts]
+        return [combine_writes(writes)]
+
+    def _may_merge(self, intake: TypedRows) -> bool:
+        """Return whether one statement with all rows observes the constraints as separate ones would."""
+        schema = self.schema
+        # The rows of a dump may reference each other in any order.
+        if references_itself(schema) and self._overriding != "system":
+            return False
+        is_linked = bool(schema.referenced_by) or any(isinstance(x, ForeignKey) for x in schema.enforced)
+        if self._arbiters is not None and self._arbiters.replaces:
+            return not is_linked
+        if self._kind is Kind.INSERT:
+            return True
+        if any(isinstance(each, Unique) for each in schema.enforced):
+            return False
+        columns = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
+        return not is_linked or len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = None if self._query is None else sets[0][self._query.key]

@@ -234,6 +234,8 @@ class WritePlan(RequestPlan):
 
     is_write = True
     skips_duplicates = False
+    checks_skipped_rows = True
+    """Whether a row must satisfy the CHECK constraints even if a conflict keeps it from being inserted."""
 
     def __init__(self, context: PlanContext, node: Node, results: ParamValues | None = None) -> None:
         super().__init__(context, node)
@@ -487,6 +489,10 @@ class _AtomicSource:
     @property
     def skips_duplicates(self) -> bool:
         return self.plan.skips_duplicates
+
+    @property
+    def checks_skipped_rows(self) -> bool:
+        return self.plan.checks_skipped_rows
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
         return msgspec.structs.replace(self.plan.rebind(inputs, catalog)[0], is_atomic=True), None
