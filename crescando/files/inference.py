@@ -72,6 +72,10 @@ class _Profile:
                 self.families[_FAMILIES[name]] += len(indices)
             if name in numbers.FORMS:
                 self._measure(fields, name, indices)
+            if name in numbers.AMBIGUOUS:
+                self._add("quoted ambiguous", fields, indices[fields.cells.quoted[indices]])
+            if name in _DOTTED:
+                self._add("unquoted fraction", fields, indices[~fields.cells.quoted[indices]])
         if "zoned" in fields.forms and "offset" not in self.facts and not self.is_declared:
             zoned = fields.forms["zoned"]
             for fact, found in dates.offset_shapes(fields.trimmed.take(zoned)).items():
@@ -328,8 +332,9 @@ class StringInput:
     def _number_rule(self, profile: _Profile, file_marks: set[str]) -> ColumnRule:
         """Choose the separator and the first type that loses no digit: int64, float64, decimal, string."""
         marks, facts, kind = profile.marks(), profile.facts, profile.declared
-        # JSON's own numbers always have a decimal point.
-        mark = "." if not self._layout and "unquoted" in facts else self._options.decimal
+        mark = (
+            self._native_mark(profile) if not self._layout and "unquoted" in facts else self._options.decimal
+        )
         if len(marks) > 1 and not kind and not mark:
             return self._fall_back(
                 profile, list(marks.values())[1], "has another decimal separator than before"
@@ -376,6 +381,23 @@ class StringInput:
         if "exponent" not in facts and profile.whole + profile.scale <= DIGITS_MAX:
             return ColumnRule(DataType.decimal(DIGITS_MAX, profile.scale), mark)
         return self._fall_back(profile, "inexact", "does not fit float64 exactly")
+
+    def _native_mark(self, profile: _Profile) -> str:
+        """Choose the decimal separator of a JSON or workbook column that has numbers, and perhaps strings.
+
+        The format's own numbers always have a decimal point, which proves nothing about the strings.
+        """
+        facts, given = profile.facts, self._options.decimal
+        mark = given if given and "quoted" in facts and "unquoted fraction" not in facts else "."
+        if "quoted ambiguous" in facts and not given:
+            problem = "is a string among numbers and was read with the decimal separator '.'"
+            self._warn(
+                profile.message("quoted ambiguous", f"{problem}; specify --decimal to confirm or change it")
+            )
+        elif "quoted ambiguous" in facts and given != mark:
+            problem = f"is a string among fractional numbers, where --decimal {given!r} cannot apply"
+            raise profile.message("quoted ambiguous", f"{problem}; store it as a number")
+        return mark
 
     def _check_separators(self, profile: _Profile, mark: str) -> None:
         """Warn about numbers that may be lists or versions."""

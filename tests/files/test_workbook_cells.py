@@ -149,3 +149,18 @@ def test_dates_load_as_dates(files, cell, options, expected):
 def test_rows_stored_out_of_order_are_not_lost(files):
     files.load(workbook([inline("a"), inline("b"), inline("c")], order=-1), "in.xlsx")
     assert values(files) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("name", ["in.xlsx", "in.jsonl"])
+def test_an_ambiguous_string_among_numbers_is_not_guessed_silently(files, name):
+    def content(number):
+        if name == "in.xlsx":
+            return workbook([f"<c><v>{number}</v></c>", inline("1.200")])
+        return f'{{"id": 1, "v": {number}}}\n{{"id": 2, "v": "1.200"}}\n'
+
+    assert "'1.200' is a string among fractional numbers" in str(files.error(content(2.5), name, decimal=","))
+    for decimal, expected in ((None, 1.2), (".", 1.2), (",", 1200)):
+        warnings = files.load(content(3), name, decimal=decimal).warnings
+        assert values(files) == [3, expected]
+        assert ["specify --decimal" in each for each in warnings] == ([] if decimal else [True])
+        files.store.drop_table("t")
