@@ -111,6 +111,15 @@ class UnknownColumnError(StatementError):
         return f"table {self.table!r} has no column {self.column!r}{hint}"
 
 
+class TableChangedError(StatementError):
+    """A table was altered or dropped after the statement was planned. It had no effect; run it again."""
+
+    def __init__(
+        self, message: str = "a table of the statement has changed; nothing was written, retry"
+    ) -> None:
+        super().__init__(message)
+
+
 class TypeMismatchError(StatementError):
     """A value, operator or function is used with an incompatible type."""
 
@@ -236,6 +245,9 @@ class RefusedError(OperationError):
 OUTDATED = "a table was altered or dropped by another statement; retry"
 """The refusal of a redefinition that was prepared for other versions; part of the wire protocol."""
 
+DROPPED = "table was dropped"
+"""Prefix of the refusal of a request for a table that was dropped or rewritten; part of the wire protocol."""
+
 LOCKED = "a table is locked by a schema change or a bulk load"
 """Prefix of the refusal of a write or DDL that has to wait for a lock; part of the wire protocol."""
 
@@ -268,6 +280,11 @@ class MemoryFullError(RefusedError):
 
 class PluginRefusedError(RefusedError, PluginError):
     """The routing plug-in failed on the operation or cannot perform it. Nothing was applied."""
+
+
+def is_contention(error: BaseException | None) -> bool:
+    """Return whether a request was refused only because of a lock or a concurrent schema change."""
+    return isinstance(error, RefusedError) and error.reason.startswith((LOCKED, OUTDATED, DROPPED))
 
 
 def refusal_error(reason: str) -> RefusedError:

@@ -35,6 +35,7 @@ from crescando.errors import (
     KeyUpdateError,
     PredicateError,
     StatementError,
+    TableChangedError,
     TypeMismatchError,
     UnknownColumnError,
     UnknownTableError,
@@ -89,7 +90,7 @@ class _Origin(msgspec.Struct, frozen=True):
         template = new.statement.template
         # The write's handle already holds the names of the returned columns.
         if template.returning != self.statement.template.returning:
-            raise StatementError(
+            raise TableChangedError(
                 f"table {name!r} now has different returning columns; nothing was written, retry"
             )
         return new.prepare(template).request(params), new.statement.finish

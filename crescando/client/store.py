@@ -217,13 +217,19 @@ class Session:
         result: SqlResult = (self._executor or self._new_executor()).run(text, params, timeout_s)
         return result
 
-    def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
+    def sql_nowait(
+        self, text: str, params: Params = (), *, planned_for: Mapping[str, TableSchema | None] | None = None
+    ) -> SqlHandle:
         """Like `sql`, but return an `SqlHandle` immediately.
 
         Later SQL statements of this session see the statement's changes. An invalid statement raises its
         error either here or from the handle.
+
+        A program that generates a statement from `schemas` passes the definitions that it used as
+        `planned_for`. The statement then runs only on exactly those. Otherwise it has no effect and raises
+        `TableChangedError`, after which `schemas` has the new definitions.
         """
-        handle: SqlHandle = (self._executor or self._new_executor()).submit(text, params)
+        handle: SqlHandle = (self._executor or self._new_executor()).submit(text, params, planned_for)
         return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
@@ -554,7 +560,7 @@ class Session:
 
         self._dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
-        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only))
+        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only), replans=True)
 
     async def run_transaction_async(
         self,

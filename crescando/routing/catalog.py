@@ -20,7 +20,7 @@ from itertools import count, pairwise
 import msgspec
 from msgspec.structs import replace
 
-from crescando.errors import LOCKED, OUTDATED, CrescandoError, RefusedError, UnknownTableError
+from crescando.errors import DROPPED, LOCKED, OUTDATED, CrescandoError, RefusedError, UnknownTableError
 from crescando.references import has_same_layout, linked, retargeted, with_names
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
@@ -64,7 +64,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
     def missing(self, table_id: int) -> Refusal:
         """Return the refusal for a table id that `by_id` does not find."""
         if 0 <= table_id < self.next_table:
-            return Refusal(f"table was dropped (id {table_id})")
+            return Refusal(f"{DROPPED} (id {table_id})")
         return Refusal(f"no table has the id {table_id}")
 
     def original(self, table: TableSchema) -> TableSchema:

@@ -6,15 +6,28 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import TypeVar
 
+from crescando.client.alteration.turns import QUIET_S, LockTurns
 from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
-from crescando.client.execution.locks import Locked, holding, is_contention, pauses, try_lock_steps
+from crescando.client.execution.locks import Locked, holding, pauses, try_lock_steps
 from crescando.client.expressions.expression import Expr
+from crescando.client.futures.promise import resolve
 from crescando.client.futures.waiting import Steps, checked_timeout, timeout_error, wait
 from crescando.engine.statement.shape import Column
-from crescando.errors import DeadlineError, RefusedError, SnapshotExpiredError
+from crescando.errors import (
+    LOCKED,
+    OUTDATED,
+    ClosedError,
+    CrescandoError,
+    DeadlineError,
+    NoQuorumError,
+    RefusedError,
+    SnapshotExpiredError,
+    is_contention,
+)
 from crescando.schema import TableSchema
 
 T = TypeVar("T")
@@ -30,7 +43,7 @@ class SchemaChange:
         dispatcher.check_usable()
         self.dispatcher = dispatcher.unordered
         self.backend, self._what = self.dispatcher.backend, what
-        self._before_ddl = dispatcher.before_ddl
+        self._before_ddl, self._turns = dispatcher.before_ddl, LockTurns.of(dispatcher)
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._end_s = time.monotonic() + self._timeout_s
         self._is_submitted = False
@@ -53,7 +66,10 @@ class SchemaChange:
                 except RefusedError as error:
                     if not is_contention(error):
                         raise
-                    self._is_submitted, obstacle = False, f" ({error.reason})"
+                    self._is_submitted, obstacle = (
+                        False,
+                        f" ({LOCKED if error.reason.startswith(LOCKED) else OUTDATED})",
+                    )
                 self.result(next(waits))
         except (DeadlineError, SnapshotExpiredError) as error:
             # A pin reports a read that runs out of time as a replica that does not respond.
@@ -97,9 +113,35 @@ class SchemaChange:
 
     @contextmanager
     def locking(self, schemas: Iterable[TableSchema]) -> Iterator[Locked]:
-        """Lock these versions of tables for a ``with`` block."""
-        with holding(self.dispatcher, self.wait(try_lock_steps(self.dispatcher, schemas))) as held:
-            yield held
+        """Lock these versions of tables for a ``with`` block. Losing the lock counts as contention."""
+        tables, turns = list(schemas), self._turns
+        is_due = turns.is_due(tables)
+        before = {each.name: 0.0 if is_due else turns.held_s(each) for each in tables}
+        if is_due:
+            # A random pause lets another session that waits for the table win at times.
+            over = Future[None]()
+            pause_s = QUIET_S * (1 + self.dispatcher.nonce()[0] / 255)
+            self.backend.call_later(pause_s, partial(resolve, over, None))
+            self.result(over)
+        held, start_s = self.wait(try_lock_steps(self.dispatcher, tables)), time.monotonic()
+        try:
+            with holding(self.dispatcher, held):
+                try:
+                    yield held
+                except CrescandoError as error:
+                    if self._has_lost(held, error):
+                        raise RefusedError(OUTDATED) from None
+                    raise
+        finally:
+            held_s = time.monotonic() - start_s
+            turns.record({name: each + held_s for name, each in before.items()}, self.backend.catalog())
+
+    def _has_lost(self, held: Locked, error: CrescandoError) -> bool:
+        """Return whether an attempt failed without effect after its lock ended, as a pause can cause."""
+        if self._is_submitted or isinstance(error, DeadlineError | ClosedError | NoQuorumError):
+            return False
+        catalog = self.result(self.backend.refresh_catalog())
+        return any(catalog.get(name) != each for name, each in held.items())
 
     def pin(self, names: Iterable[str]) -> Pinned:
         """Pin locked tables, in order to read them in pages."""

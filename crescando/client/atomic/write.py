@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count, groupby
 from typing import cast
@@ -49,6 +50,7 @@ from crescando.errors import (
     ReadCancelledError,
     ReadLostError,
     RefusedError,
+    RowsRejectedError,
     StatementError,
 )
 from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, unwritable
@@ -58,6 +60,8 @@ from crescando.types import Position
 
 WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError
 """The failures of an attempt after which the write may run again."""
+
+_ALTERED = "a table that it uses was altered"
 
 _MODE = Mode("read committed")
 """Validates only the reads of the write itself, and takes no snapshot."""
@@ -228,7 +232,15 @@ class AtomicWrite:
                 if not (yield from self._follow_schema()) and isinstance(error, RefusedError):
                     raise
                 # As for any write, a schema change may cost it its place in the order.
-                reason, is_overtaken = "a table that it uses was altered", False
+                reason, is_overtaken = _ALTERED, False
+            except RowsRejectedError:
+                # The client evaluates checks, which another session may have dropped.
+                planned = list(map(_schema, self._writes))
+                with suppress(OperationError):
+                    yield from self._follow_schema()
+                if list(map(_schema, self._writes)) == planned:
+                    raise
+                reason, is_overtaken = _ALTERED, False
             sent = None
             if n_failures:
                 ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(n_failures, 16))

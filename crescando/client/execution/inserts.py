@@ -38,7 +38,7 @@ from crescando.engine.statement.partition import (
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Row, Shape
 from crescando.engine.validate import with_name_check
-from crescando.errors import StatementError, TypeMismatchError, UnknownTableError
+from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
 from crescando.types import KeyRange
@@ -308,7 +308,7 @@ class _InsertSource:
         is_star = len({each.column.column for each in returned}) == len(before.columns)
         if is_altered and is_star and schema.column_names != before.column_names:
             # The write's handle already holds the names of the returned columns.
-            raise StatementError(
+            raise TableChangedError(
                 f"table {table!r} now has different returning columns; nothing was written, retry"
             )
         columns = tuple(inputs)  # They may end with ring positions.
@@ -329,7 +329,7 @@ class _InsertSource:
                 )
             if old.name in self.omitted and (old.default, old.identity) != (new.default, new.identity):
                 if new.identity or len(self.omitted[old.name]) != n_rows:
-                    raise StatementError(f"the default of column {old.name!r} has changed; retry")
+                    raise TableChangedError(f"the default of column {old.name!r} has changed; retry")
                 omitted[old.name] = self.omitted[old.name]
         intake = _completed(self.kind, schema, TypedRows(n_rows, definitions, tuple(given.values()), omitted))
         if not intake.columns:

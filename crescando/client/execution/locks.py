@@ -27,6 +27,7 @@ from crescando.errors import (
     DeadlineError,
     RefusedError,
     UnknownTableError,
+    is_contention,
 )
 from crescando.schema import TableSchema
 from crescando.types import ProcessId
@@ -41,11 +42,6 @@ _SENDER = ProcessId("", "")
 """The catalog substitutes the process that sent the request."""
 
 Locked = dict[str, TableSchema]
-
-
-def is_contention(error: BaseException | None) -> bool:
-    """Return whether DDL was refused only because of a lock or a concurrent change."""
-    return isinstance(error, RefusedError) and error.reason.startswith((LOCKED, OUTDATED))
 
 
 def table_of(catalog: Catalog, name: str) -> TableSchema:

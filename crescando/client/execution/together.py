@@ -12,7 +12,12 @@ from collections.abc import Sequence
 from crescando.client.execution.backend import Backend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ConflictError, ReadCancelledError, RefusedError, StatementError
+from crescando.errors import (
+    ConflictError,
+    ReadCancelledError,
+    RefusedError,
+    TableChangedError,
+)
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 
 ATTEMPTS = 16
@@ -22,13 +27,6 @@ SCATTERED = (
     "the reads of the statement were too large to run at one log position while other sessions were active; "
     "pass fewer values, or run it again"
 )
-
-
-class TableChangedError(StatementError, SchemaChanged):
-    """A table was altered or dropped after its statement was planned."""
-
-    def __init__(self) -> None:
-        super().__init__("a table of the statement has changed; nothing was written, retry")
 
 
 def are_consecutive(positions: Sequence[int]) -> bool:

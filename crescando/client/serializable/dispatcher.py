@@ -23,7 +23,6 @@ from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
-from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.blind_updates import BlindUpdates
@@ -50,7 +49,9 @@ from crescando.errors import (
     RowsRejectedError,
     SnapshotExpiredError,
     StatementError,
+    TableChangedError,
     TransactionTooLargeError,
+    is_contention,
 )
 from crescando.protocol.commits import unwritable
 from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
@@ -455,6 +456,8 @@ class TransactionDispatcher(Dispatcher):
         try:
             if overlay is not None and self._overlays.get(schema.name) is not overlay:
                 raise SchemaChanged
+            if parts[0][0].shape.columns and not schema.primary_key:
+                yield from self._confirm(schema)
             return (yield from self._run(overlay, parts, sources, is_recorded))
         except (SchemaChanged, RefusedError) as error:
             catalog = yield from self._refreshed_catalog()
@@ -468,6 +471,12 @@ class TransactionDispatcher(Dispatcher):
         parts = [writes_of(request) for request, _ in rebound]
         outcomes = yield from self._run(None, parts, sources, is_recorded)
         return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+
+    def _confirm(self, schema: TableSchema) -> Steps[None]:
+        """Raise `SchemaChanged` if the first statement on a table is outdated, although it reads no row."""
+        overlay = self._overlays.get(schema.name)
+        if self._sender.snapshot is None and not (overlay and overlay.is_used):
+            yield from ReadSet.run_unrecorded(self._sender, [layout_of(self, schema).read_nothing()])
 
     def _run(
         self,
@@ -648,7 +657,8 @@ class TransactionDispatcher(Dispatcher):
             return SnapshotExpiredError(str(error), in_transaction=True)
         if isinstance(error, ReadLostError):
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
-        return ConflictError(_ALTERED) if isinstance(error, SchemaChanged) else error
+        is_altered = isinstance(error, SchemaChanged) or is_contention(error)
+        return ConflictError(_ALTERED) if is_altered else error
 
     def expire(self, error: DeadlineError) -> None:
         """End the waits of a transaction whose deadline has passed; any thread may call this."""
@@ -689,7 +699,7 @@ class TransactionDispatcher(Dispatcher):
         """Verify the constraints that wait for the commit."""
         try:
             yield from self._enforcement.verify_deferred() if self._enforcement else ()
-        except (SchemaChanged, ReadLostError, ReadCancelledError) as error:
+        except (SchemaChanged, RefusedError, ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
 
     def verify_steps(self) -> Steps[None]:

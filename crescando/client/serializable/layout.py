@@ -78,6 +78,11 @@ class TableLayout:
         """Return a shape that is valid for this version of the table only."""
         return Shape(kind, self.schema.id, self.schema.version, where, names=-1, **clauses)
 
+    def read_nothing(self) -> Request:
+        """Return a read that matches no row, and fails unless this is the current version of the table."""
+        shape = self.shared_shape(Kind.READ, Parameter(0, DataType.BOOL), projections=self._all_columns[:1])
+        return Request(shape, (False,), (KeyRange(0, 0),), schema=self.schema)
+
     def shared_shape(self, kind: Kind, where: Term | None, **clauses: Any) -> Shape:
         """Like `shape`, but return the same object again, by which its encoding and its check are cached."""
         key = kind, where, *clauses.items()

@@ -14,15 +14,22 @@ from functools import partial
 from typing import TypeVar
 
 from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import PAUSE_S_MAX
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.client.serializable.dispatcher import TransactionDispatcher
 from crescando.client.serializable.mode import DEFAULT_MODE, Mode
-from crescando.errors import ClosedError, ConflictError, DeadlineError, SnapshotExpiredError
+from crescando.errors import (
+    ClosedError,
+    ConflictError,
+    DeadlineError,
+    SnapshotExpiredError,
+    TableChangedError,
+)
 
 T = TypeVar("T")
 
-BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
+BACKOFF_S, BACKOFF_MAX_S = 0.002, PAUSE_S_MAX
 """Upper bound of the random backoff after the first conflict, and the limit up to which it doubles."""
 
 WATCH_S = 0.02
@@ -35,8 +42,9 @@ _ADVICE = "read fewer rows, or raise timeout_s"
 class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
-    def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode) -> None:
+    def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode, replans: bool) -> None:
         self._home, self._timeout_s = home, timeout_s
+        self._also_after = (TableChangedError,) if replans else ()
         self._mode = self._next_mode = mode
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
@@ -92,7 +100,9 @@ class RetryPolicy:
         try:
             self.left_s()
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
-        except (ConflictError, SnapshotExpiredError) as failure:
+            if isinstance(error, self._also_after):
+                raise error
+        except (ConflictError, SnapshotExpiredError, *self._also_after) as failure:
             is_query = self._mode.level is None and not dispatcher.has_written
             self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode
             self._advice = str(failure) if isinstance(failure, SnapshotExpiredError) else _ADVICE
@@ -130,9 +140,14 @@ def retrying(
     function: Callable[[TransactionDispatcher], T],
     timeout_s: float,
     mode: Mode = DEFAULT_MODE,
+    *,
+    replans: bool = False,
 ) -> T:
-    """Call `function` until its transaction commits, and return its value."""
-    attempts = RetryPolicy(home, timeout_s, mode)
+    """Call `function` until its transaction commits, and return its value.
+
+    If each call `replans` its statements, it is also repeated after `TableChangedError`.
+    """
+    attempts = RetryPolicy(home, timeout_s, mode, replans)
     while True:
         dispatcher = attempts.begin()
         try:
@@ -153,8 +168,8 @@ async def retrying_async(
     timeout_s: float,
     mode: Mode = DEFAULT_MODE,
 ) -> T:
-    """Like `retrying`, but awaitable."""
-    attempts = RetryPolicy(home, timeout_s, mode)
+    """Like `retrying`, but awaitable, for a function that plans its statements at each call."""
+    attempts = RetryPolicy(home, timeout_s, mode, True)
     while True:
         dispatcher = attempts.begin()
         try:

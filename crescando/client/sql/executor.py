@@ -10,12 +10,13 @@ dispatcher. A dispatcher belongs to a transaction if it is not its own `home`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from html import escape
+from itertools import count
 from typing import Any, NoReturn
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
@@ -23,7 +24,7 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import string_column
 from crescando.client.description import Description
-from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
@@ -43,7 +44,7 @@ from crescando.client.sql.literals import lift
 from crescando.client.sql.one_position import run_at_one_position
 from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.plans import PlanContext, RequestPlan, SqlPlan
-from crescando.client.sql.running import StatementHandle, StatementRun
+from crescando.client.sql.running import PlannedFor, StatementHandle, StatementRun, verified
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.writes import WritePlan
 from crescando.errors import (
@@ -53,6 +54,7 @@ from crescando.errors import (
     OperationError,
     PredicateError,
     StatementError,
+    TableChangedError,
 )
 from crescando.protocol.requests import ReadInterruptedError
 from crescando.protocol.result_block import ResultPage
@@ -147,11 +149,12 @@ class _LiftedPlan(SqlPlan):
     is_immediate = True
 
     def __init__(self, plan: SqlPlan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
-        self.catalog, self.keys, self.is_write = catalog, (), plan.is_write
+        self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
         self._plan, self._text, self._literals = plan, text, literals
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
-        return plan_statement(PlanContext(dispatcher.home, parse(self._text), self.catalog)).guard_names()
+        context = PlanContext(dispatcher.home, parse(self._text), self.catalog, self.is_exact)
+        return plan_statement(context).guard_names()
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
         if not params:
@@ -337,28 +340,30 @@ class Executor:
             self._dispatcher, self._queue, self._queued, lambda _: finish(transaction, rest(), timeout_s)
         )
 
-    def submit(self, text: str, params: Params) -> Any:
+    def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
         dispatcher = self._transaction or self._dispatcher
         if type(params) is not tuple:
             params = _copied(params)
-        is_cached = isinstance(text, str) and text in dispatcher.statements
+        is_exact = planned_for is not None
+        is_cached = isinstance(text, str) and _key(text, is_exact) in dispatcher.statements
         if not is_cached and (control := parse_control(text)) is not None:
             return self._submit_control(control, params)
         if not self._queued and not (isinstance(text, str) and len(text) > CACHED_LENGTH_MAX):
-            catalog = dispatcher.catalog()
-            found = self._lookup(text, catalog)
+            catalog = verified(dispatcher.catalog(), planned_for)
+            found = self._lookup(text, catalog, is_exact)
             try:
-                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog)
+                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
                 if plan.is_immediate and not dispatcher.atomic_statements:
                     return plan.submit(dispatcher, params)
                 if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
                     return handle
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and dispatcher.home is dispatcher:
-                    return self._query(dispatcher, text, detached(params), plan)
+                    return self._query(dispatcher, text, detached(params), plan, planned_for)
                 if isinstance(plan, SharedJoin) and dispatcher.may_bypass():
-                    return dispatcher.track(self._query(dispatcher.home, text, detached(params), plan))
+                    handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
+                    return dispatcher.track(handle)
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
@@ -368,6 +373,7 @@ class Executor:
             self._queue,
             self._queued,
             lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
+            planned_for,
         )
 
     def catalog(self) -> Catalog:
@@ -382,7 +388,7 @@ class Executor:
         parsed, catalog = parse(text), self.catalog()
         keys = parameter_keys(parsed)
         if parsed.ddl is None and parsed.tree.key in ("insert", "update", "delete"):
-            self._plan(parse(text), catalog)  # Planning may change the tree.
+            self._plan(parse(text), catalog, False)  # Planning may change the tree.
         types = infer(parsed, catalog, given_types(keys, given))
         return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
 
@@ -402,19 +408,20 @@ class Executor:
         if self._transaction is not None:
             self._transaction.rollback()
 
-    def _lookup(self, text: str, catalog: Catalog) -> SqlPlan | Parsed:
+    def _lookup(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
-        plan: SqlPlan | None = self._dispatcher.statements.get(text) if isinstance(text, str) else None
+        cache = self._dispatcher.statements
+        plan: SqlPlan | None = cache.get(_key(text, is_exact)) if isinstance(text, str) else None
         if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
-            return self._lifted(text, catalog) or parse(text)
+            return self._lifted(text, catalog, is_exact) or parse(text)
         plan.catalog = catalog
         return plan
 
-    def _lifted(self, text: str, catalog: Catalog) -> SqlPlan | None:
+    def _lifted(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
         """Return the plan that a statement shares with an earlier one that had other literals."""
         if not isinstance(text, str) or (lifted := lift(text)) is None:
             return None
-        key = "lifted", lifted[0]
+        key = "lifted", lifted[0], is_exact
         entry: _SharedEntry | None = self._dispatcher.statements.get(key)
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
             # The first statement runs as written, so one whose constants never change is parsed only once.
@@ -424,7 +431,7 @@ class Executor:
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
                 shared = plan_statement(
-                    PlanContext(self._dispatcher.home, parse(lifted[0]), catalog)
+                    PlanContext(self._dispatcher.home, parse(lifted[0]), catalog, is_exact)
                 ).guard_names()
                 if isinstance(shared, SharedJoin) or (
                     isinstance(shared, RequestPlan) and shared.is_immediate
@@ -439,37 +446,41 @@ class Executor:
         else:
             plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
         if hash(text) in entry.recent.copy():
-            self._dispatcher.cache(text, plan)
+            self._dispatcher.cache(_key(text, is_exact), plan)
         entry.recent.append(hash(text))
         return plan
 
-    def _plan(self, parsed: Parsed, catalog: Catalog) -> SqlPlan:
-        context = PlanContext(self._dispatcher.home, parsed, catalog)
+    def _plan(self, parsed: Parsed, catalog: Catalog, is_exact: bool) -> SqlPlan:
+        context = PlanContext(self._dispatcher.home, parsed, catalog, is_exact)
         try:
             plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it") from None
         # A long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
-            self._dispatcher.cache(parsed.text, plan)
+            self._dispatcher.cache(_key(parsed.text, is_exact), plan)
         return plan
 
     def _retrying(self, text: str, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
-        """Apply `action` to the plan; once more if it failed without effect and may now succeed."""
-        catalog = run.dispatcher.catalog()
-        found = self._lookup(text, catalog)
-        try:
-            return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog))
-        except ReadInterruptedError:
-            pass
-        except StatementError as error:
-            if not _may_be_stale(error):
-                raise
-            with suppress(OperationError):  # The statement's own error is the more useful one.
-                run.catalog()
-            if run.dispatcher.catalog() == catalog:
-                raise
-        return action(self._plan(parse(text), run.dispatcher.catalog()))
+        """Apply `action` to the plan, and again if it failed without effect and may now succeed."""
+        is_exact, attempts = run.planned_for is not None, count()
+        while True:
+            attempt = next(attempts)
+            catalog = verified(run.dispatcher.catalog(), run.planned_for)
+            found = self._lookup(text, catalog, is_exact)
+            try:
+                return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact))
+            except ReadInterruptedError:
+                if attempt:
+                    raise
+            except StatementError as error:
+                is_repeatable = isinstance(error, TableChangedError) and attempt < RESENDS_MAX
+                if not (is_repeatable or (_may_be_stale(error) and not attempt)):
+                    raise
+                with suppress(OperationError):  # The statement's own error is the more useful one.
+                    run.catalog()
+                if run.dispatcher.catalog() == catalog:
+                    raise
 
     def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
@@ -479,7 +490,7 @@ class Executor:
             return run.track(handle)
         if plan.is_write or run.dispatcher.home is not run.dispatcher:
             return self._execute(run, params, plan)
-        return run.track(self._query(run.dispatcher, text, params, plan))
+        return run.track(self._query(run.dispatcher, text, params, plan, run.planned_for))
 
     def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
         if plan.is_immediate:
@@ -487,23 +498,29 @@ class Executor:
         if isinstance(plan, SharedJoin):
             return self._joins.run(plan, run, params)
         run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
+        if run.is_ddl and run.planned_for:
+            verified(run.catalog(), run.planned_for)
         subqueries = plan.subplans()
         with _writing(run.dispatcher) if plan.is_write else nullcontext():
             if len(subqueries) > 1:
                 return run_at_one_position(plan, subqueries, run, params)
             return plan.run(run, params)
 
-    def _query(self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan) -> Any:
-        if isinstance(plan, SharedJoin):
-            return self._joins.submit(dispatcher, plan, params, partial(self._read, dispatcher, text, params))
-        return self._read(dispatcher, text, params)
+    def _query(
+        self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan, planned_for: PlannedFor | None
+    ) -> Any:
+        read = partial(self._read, dispatcher, text, params, planned_for)
+        return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
 
-    def _read(self, dispatcher: Dispatcher, text: str, params: Params) -> StatementHandle:
+    def _read(
+        self, dispatcher: Dispatcher, text: str, params: Params, planned_for: PlannedFor | None
+    ) -> StatementHandle:
         return self._defer(
             dispatcher,
             self._readers,
             self._reading,
             lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
+            planned_for,
         )
 
     def _defer(
@@ -512,12 +529,13 @@ class Executor:
         pool: WorkerPool,
         pending: dict[Future[Any], StatementRun],
         action: Callable[[StatementRun], Any],
+        planned_for: PlannedFor | None = None,
     ) -> StatementHandle:
         dispatcher.check_usable()
         if self._is_closed and pool is self._queue:  # A queued query may still move on to a reader.
             raise ClosedError("the session is closed; open a new one")
         # As with every handle, a timeout ends the wait and not the statement.
-        run, future = StatementRun(dispatcher, TIMEOUT_S_MAX - 1), Future[Any]()
+        run, future = StatementRun(dispatcher, TIMEOUT_S_MAX - 1, planned_for), Future[Any]()
         handle = dispatcher.track(StatementHandle(run, future))
         pending[future] = run
         future.add_done_callback(pending.pop)
@@ -567,7 +585,12 @@ class _BatchSource:
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         # `Executor._retrying` plans the statement again.
-        raise StatementError(f"table {self.plan.schema.name!r} has changed; nothing was written, retry")
+        raise TableChangedError
+
+
+def _key(text: str, is_exact: bool) -> Hashable:
+    """Return the key of a plan in the statement cache."""
+    return ("exact", text) if is_exact else text
 
 
 def _may_be_stale(error: StatementError) -> bool:

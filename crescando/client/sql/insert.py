@@ -45,7 +45,7 @@ from crescando.engine.validate import with_name_check
 from crescando.errors import (
     NotSupportedError,
     SqlError,
-    StatementError,
+    TableChangedError,
     TransactionTooLargeError,
     TypeMismatchError,
     counted,
@@ -106,7 +106,7 @@ class InsertPlan(WritePlan):
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
         # Any schema change alters a statement that refers to columns without naming them.
         names_all = len(listed) == len(self._columns) and not node.args.get("alternative")
-        names_all &= not self.schema.has_rules
+        names_all &= not (self.schema.has_rules or self.is_exact)
         self._shape = (
             with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
         )
@@ -323,7 +323,7 @@ class InsertPlan(WritePlan):
         # A load is bound to one schema version and is not resent. A lock changes only the version.
         current = run.catalog().get(self.schema.name)
         if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
-            raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
+            raise TableChangedError
         return self._load(run, values)
 
     def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:

@@ -54,7 +54,13 @@ from crescando.engine.statement.functions import LOOKUP
 from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
-from crescando.errors import ReadFailedError, SqlError, StatementError, TransactionTooLargeError, counted
+from crescando.errors import (
+    ReadFailedError,
+    SqlError,
+    TableChangedError,
+    TransactionTooLargeError,
+    counted,
+)
 from crescando.protocol.requests import Request
 from crescando.schema import DataType
 from crescando.types import FULL_RING
@@ -440,7 +446,7 @@ class JoinedWrite(WritePlan):
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
         """Refuse, since the query must run again too; the executor then plans the statement anew."""
-        raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
+        raise TableChangedError
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write and its query."""

@@ -17,7 +17,7 @@ from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOp
 from crescando.client.execution.handles import read_together
 from crescando.client.sql.plans import SqlPlan
 from crescando.client.sql.running import StatementRun
-from crescando.errors import ReadFailedError, ReadLostError, StatementError
+from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
 
 
@@ -100,7 +100,7 @@ class _Replayer(_ReadInterceptor):
         found = []
         for request in requests:
             if not self._remaining or self._remaining[0][0].shape != request.shape:
-                raise StatementError("a table of a subquery has changed; nothing was written, retry")
+                raise TableChangedError
             found.append(self._remaining.popleft()[1])
         if not self._remaining:
             self._run.dispatcher = self._dispatcher

@@ -22,7 +22,7 @@ from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.running import StatementRun
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Shape
-from crescando.errors import StatementError
+from crescando.errors import StatementError, TableChangedError
 from crescando.protocol.requests import Explanations, Request
 from crescando.schema import DataType, TableSchema
 
@@ -32,11 +32,15 @@ ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 
 @dataclass(frozen=True, slots=True)
 class PlanContext:
-    """What a statement is planned with."""
+    """What a statement is planned with.
+
+    A plan that `is_exact` runs only on these versions of its tables, and is not planned again in flight.
+    """
 
     dispatcher: Dispatcher
     parsed: Parsed
     catalog: Catalog
+    is_exact: bool = False
 
 
 class ParamValues(dict[int | str, Any]):
@@ -61,7 +65,7 @@ class SqlPlan:
     needs_duckdb = False
 
     def __init__(self, context: PlanContext) -> None:
-        self.catalog = context.catalog
+        self.catalog, self.is_exact = context.catalog, context.is_exact
         self.keys = context.parsed.keys
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
@@ -118,8 +122,17 @@ class RequestPlan(SqlPlan):
 
     def replanned(self, catalog: Catalog) -> Self:
         """Return the plan for another catalog."""
+        if self.is_exact:
+            raise TableChangedError
         parsed = parse(self._text)
         return type(self)(PlanContext(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
+
+    def bound(self, template: Template) -> Binding:
+        """Return the binding of a template on the plan's table."""
+        binding = Binding(self._home, template, self.schema)
+        # A write may contain the defaults of this version.
+        binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
+        return binding
 
     def guard_names(self) -> Self:
         """See `SqlPlan.guard_names`."""

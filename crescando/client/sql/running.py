@@ -4,17 +4,31 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle, WriteHandle, _Handle
 from crescando.client.futures.waiting import Steps
-from crescando.errors import DeadlineError, ReadCancelledError
+from crescando.errors import DeadlineError, ReadCancelledError, TableChangedError
+from crescando.schema import TableSchema
+
+PlannedFor = Mapping[str, TableSchema | None]
+"""The definitions that a caller has written a statement for; None for a name that must be unused."""
 
 _CANCELLED = "the statement was cancelled"
 
 _log = logging.getLogger(__name__)
+
+
+def verified(catalog: Catalog, planned_for: PlannedFor | None) -> Catalog:
+    """Return a catalog, or raise `TableChangedError` if it differs from what the caller relies on."""
+    if planned_for:
+        for name, schema in planned_for.items():
+            if (current := catalog.get(name)) is not schema and current != schema:
+                raise TableChangedError
+    return catalog
 
 
 class StatementRun:
@@ -29,11 +43,14 @@ class StatementRun:
         "is_atomic",
         "is_ddl",
         "may_change",
+        "planned_for",
         "timeout_s",
     )
 
-    def __init__(self, dispatcher: Dispatcher, timeout_s: float) -> None:
-        self.dispatcher, self.timeout_s = dispatcher, timeout_s
+    def __init__(
+        self, dispatcher: Dispatcher, timeout_s: float, planned_for: PlannedFor | None = None
+    ) -> None:
+        self.dispatcher, self.timeout_s, self.planned_for = dispatcher, timeout_s, planned_for
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self.is_atomic = dispatcher.atomic_statements

@@ -26,7 +26,6 @@ from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_an
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
-from crescando.client.execution.together import TableChangedError
 from crescando.client.expressions.expression import (
     Call,
     ColumnName,
@@ -46,7 +45,6 @@ from crescando.client.sql.expansion import opened
 from crescando.client.sql.information_schema import is_system_table, system_columns
 from crescando.client.sql.plans import (
     ONE_ROW,
-    Binding,
     ParamValues,
     PlanContext,
     RequestPlan,
@@ -58,7 +56,7 @@ from crescando.client.sql.running import StatementHandle, StatementRun
 from crescando.client.sql.translate import AGGREGATES, COMPARISONS, TableScope, name_of
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
-from crescando.errors import PredicateError
+from crescando.errors import PredicateError, TableChangedError
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType, TableSchema
 from crescando.types import Position
@@ -114,7 +112,8 @@ class _AnalyticPlan(SqlPlan):
         self._query = analytic.AnalyticQuery(context.parsed, node)
 
     def run(self, run: StatementRun, params: Params) -> Answer:
-        return self._query.run(run.dispatcher, params, run.left_s, run.track(analytic.Cancellation()))
+        cancellation = run.track(analytic.Cancellation())
+        return self._query.run(run.dispatcher, params, run.left_s, cancellation, run.planned_for)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         return self._query.explain(run.dispatcher, params)
@@ -492,9 +491,9 @@ class _TableQuery(RequestPlan):
                 group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
             )
             is_fixed = is_fixed and not placeholders(groups.terms())
-        self._binding = Binding(context.dispatcher, template, self.schema)
+        self._binding = self.bound(template)
         # Replacing or dropping a view gives its tables a new version.
-        self._binding.is_for_one_version = select.view is not None
+        self._binding.is_for_one_version |= select.view is not None
         # Usually all parameters belong to the request, and one function builds every result.
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None

@@ -36,7 +36,6 @@ from crescando.client.serializable.infallible import is_total
 from crescando.client.serializable.retry import retrying
 from crescando.client.sql.correlation import outer_column
 from crescando.client.sql.plans import (
-    Binding,
     ParamValues,
     PlanContext,
     RequestPlan,
@@ -54,7 +53,7 @@ from crescando.errors import (
     OperationError,
     ReadFailedError,
     RowsRejectedError,
-    StatementError,
+    TableChangedError,
     TypeMismatchError,
 )
 from crescando.protocol.requests import Request, WriteOutcome
@@ -388,7 +387,7 @@ class WritePlan(RequestPlan):
         new = self.replanned(catalog)
         # The handle already holds the returned columns and the conflict rule.
         if new._result_form() != self._result_form():
-            raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
+            raise TableChangedError
         return new.request(inputs), None
 
     def _result_form(self) -> object:
@@ -508,9 +507,7 @@ class UpdateOrDelete(WritePlan):
         scope, self._kind = WriteScope(context, table, self.subqueries), Kind(node.key)
         assignments = scope.assignments(node) if self._kind is Kind.UPDATE else {}
         template = partial(Template, self._kind, scope.clause(node, "where"), returning=self.returning)
-        self._binding = Binding(
-            context.dispatcher, template(assignments=tuple(assignments.items())), self.schema
-        )
+        self._binding = self.bound(template(assignments=tuple(assignments.items())))
         self._is_direct = set(self._binding.keys) == set(self.keys)
         self._coercing = template(assignments=self.coercing(assignments))
 
@@ -521,7 +518,7 @@ class UpdateOrDelete(WritePlan):
         except TypeMismatchError:
             if not self._stored:
                 raise
-        return Binding(self._home, self._coercing, self.schema).request(self.with_coerced(params))
+        return self.bound(self._coercing).request(self.with_coerced(params))
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
         """Describe the write."""

@@ -12,6 +12,8 @@ from crescando.schema import TableSchema
 
 _log = logging.getLogger(__name__)
 
+_RETRY = "The transaction might succeed if retried."
+
 
 class PgError(Exception):
     """An error or notice with the fields of an ErrorResponse.
@@ -42,6 +44,11 @@ class PgError(Exception):
 
     def __str__(self) -> str:
         return self.message
+
+
+def concurrent_ddl() -> PgError:
+    """Return the error of a statement that has lost a race with DDL."""
+    return PgError("40001", "could not serialize access due to a concurrent schema change", hint=_RETRY)
 
 
 @contextmanager
@@ -84,8 +91,6 @@ _DEFINITION: _Patterns = (
     (r"cannot link column", "42804"),
     (r"is a view, not a table|is a table, not a view", "42809"),
     (r"GENERATED ALWAYS", "428C9"),
-    (r"has changed; nothing was written, retry|altered or dropped by another statement", "40001"),
-    (r"^a table is locked", "55P03"),
     (r"SET TRANSACTION must precede|by a transaction that has used it|outside a transaction", "25001"),
     (r"does not exist|no table named", "42P01"),
 )
@@ -144,6 +149,8 @@ def from_exception(error: BaseException, written: TableSchema | None = None) -> 
         return error
     if isinstance(error, errors.ConstraintError):
         return _violation(error)
+    if isinstance(error, errors.TableChangedError) or errors.is_contention(error):
+        return concurrent_ddl()
     for kind, patterns, default in _BY_CLASS:
         if isinstance(error, kind):
             report = _store_error(error, patterns, default)
@@ -172,7 +179,7 @@ def _store_error(error: Exception, patterns: _Patterns, default: str) -> PgError
         return PgError("40003", message, detail=_OUTCOMES[error.applied])
     shape = _QUOTED.sub("''", message)  # Names and values must not select the code.
     sqlstate = next((code for pattern, code in patterns if re.search(pattern, shape)), default)
-    hint = "The transaction might succeed if retried." if sqlstate == "40001" else ""
+    hint = _RETRY if sqlstate == "40001" else ""
     if message == "invalid conversion":
         message = "a value is not valid for the type that it is converted to"
         hint = "Check the casts and assignments. A date in a stored or computed string must be YYYY-MM-DD."

@@ -89,10 +89,13 @@ class ExtractFetch:
 
     def requests(self, home: Dispatcher) -> list[Request]:
         """Return the read of each extract."""
-        return [
-            Binding(home, read_template(x.columns, x.where, x.schema.column_names), x.schema).request(())
+        bindings = [
+            Binding(home, read_template(x.columns, x.where, x.schema.column_names), x.schema)
             for x in self.extracts
         ]
+        for each in bindings:
+            each.is_for_one_version = True
+        return [each.request(()) for each in bindings]
 
     @staticmethod
     def pages(outcomes: Sequence[ReadOutcome]) -> list[Pages]:

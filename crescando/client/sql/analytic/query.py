@@ -28,7 +28,14 @@ from crescando.client.sql.analytic.database import database
 from crescando.client.sql.analytic.extracts import ExtractFetch
 from crescando.client.sql.information_schema import is_system_table, system_columns
 from crescando.client.sql.parsing import Parsed
-from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError, SnapshotExpiredError
+from crescando.client.sql.running import PlannedFor, verified
+from crescando.errors import (
+    DeadlineError,
+    ReadCancelledError,
+    ReadFailedError,
+    SnapshotExpiredError,
+    TableChangedError,
+)
 from crescando.protocol.requests import SchemaChanged
 from crescando.types import Position
 
@@ -85,6 +92,7 @@ class AnalyticQuery:
         params: Params,
         timeout_s: float | None,
         cancellation: Cancellation | None = None,
+        planned_for: PlannedFor | None = None,
     ) -> Answer:
         """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
         dispatcher.check_usable()
@@ -113,7 +121,7 @@ class AnalyticQuery:
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
         try:
             outcome = _threads.start(
-                lambda: self._compiled(dispatcher, params, worker, seconds, execute), worker
+                lambda: self._compiled(dispatcher, params, worker, seconds, execute, planned_for), worker
             )
             outcome.add_done_callback(lambda _: woken.set())
             with cancellation.calling(woken.set):
@@ -150,6 +158,7 @@ class AnalyticQuery:
         cancellation: Cancellation,
         seconds: float,
         use: Callable[[Program], T],
+        planned_for: PlannedFor | None = None,
     ) -> T:
         """Compile and use the query; start again if a table changes in between."""
         values = bindings(self._parsed.keys, params)
@@ -158,7 +167,7 @@ class AnalyticQuery:
             ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog").result(
                 seconds
             )
-            return dispatcher.catalog()
+            return verified(dispatcher.catalog(), planned_for)
 
         # Reading would not reveal an added column, which can change what a name or ``*`` means.
         catalog = current()
@@ -166,7 +175,7 @@ class AnalyticQuery:
             program = QueryCompiler(self._parsed, catalog, values, cancellation).program(self._node)
             try:
                 return use(program)
-            except (*SCHEMA_ERRORS, SchemaChanged) as error:
+            except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
                 known, catalog = catalog, current()
-                if catalog == known and not isinstance(error, SchemaChanged):
+                if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):
                     raise

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from crescando.schema import ColumnDef
+from crescando.schema import ColumnDef, TableSchema
 from crescando_postgres.dialect.cursor import spaced
 from crescando_postgres.dialect.ddl import Definitions
 from crescando_postgres.dialect.lexer import tokens
@@ -59,6 +59,15 @@ class Translated:
     """The literals of a write that has no parameters."""
     faster_sql: str = ""
     """`sql` without the ESCAPE clauses of `patterns`, or with parameters for `constants`."""
+    used: Mapping[str, TableSchema | None] = field(default_factory=dict)
+    """The definitions that the translation depends on; None for a name that was unused."""
+
+    def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
+        """Return whether the translation holds for these definitions."""
+        for name, schema in self.used.items():
+            if (current := schemas.get(name)) is not schema and current != schema:
+                return False
+        return True
 
     @property
     def n_parameters(self) -> int:
@@ -117,7 +126,9 @@ class Parser(Definitions):
                 return catalog
             raise
         fields = tuple(each.type.field(each.name, each.origin) for each in outputs)
-        return Translated(kind, tag, sql, self._oids(), fields, self.inputs.checks, self.inputs.patterns)
+        return Translated(
+            kind, tag, sql, self._oids(), fields, self.inputs.checks, self.inputs.patterns, used=self.used
+        )
 
     def _translated(self, verb: str) -> tuple[str, str, str, list[Value]]:
         if verb in _DEFINITIONS:

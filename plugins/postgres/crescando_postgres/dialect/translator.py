@@ -25,14 +25,11 @@ CACHED_LENGTH_MAX = 32_768
 _LITERAL = re.compile(rf"(?=['.0-9])({STRING}|(?<![\w$]){NUMBER})")
 _CLAUSE = re.compile(rf'{STRING}|"[^"]*"|\b(WHERE|GROUP|HAVING|WINDOW|ORDER|LIMIT|OFFSET)\b')
 
-_Used = tuple[tuple[str, TableSchema | None], ...]
-
 
 class _Template(NamedTuple):
     """A translation in which `slots` gives the literal and its function for every other one of `parts`."""
 
     translated: Translated
-    used: _Used
     parts: list[str]
     slots: list[tuple[int, int, Render]]
     lifted_sql: str
@@ -42,7 +39,7 @@ class Translator:
     """Translates statements. One instance can serve all connections."""
 
     def __init__(self) -> None:
-        self._exact: OrderedDict[Hashable, tuple[Translated, _Used]] = OrderedDict()
+        self._exact: OrderedDict[Hashable, Translated] = OrderedDict()
         self._pinned: OrderedDict[Hashable, tuple[int, ...]] = OrderedDict()
         """For each shape, which literals decide the translation."""
         self._templates: OrderedDict[Hashable, _Template] = OrderedDict()
@@ -57,14 +54,14 @@ class Translator:
         oids = tuple(parameter_oids)
         if len(text) <= CACHED_LENGTH_MAX:
             found = self._exact.get((text, oids))
-            if found and _is_current(found[1], schemas):
-                return found[0]
+            if found and found.is_current(schemas):
+                return found
         fragments = _LITERAL.split(text) if len(text) <= TEMPLATE_LENGTH_MAX else [text]
         sources = fragments[1::2]
         shape = (oids, *fragments[::2], *map(_class_of, sources)) if sources else None
         if (pinned := self._pinned.get(shape)) is not None:
             template = self._templates.get((shape, pinned, *[sources[n] for n in pinned]))
-            if template and _is_current(template.used, schemas):
+            if template and template.translated.is_current(schemas):
                 return _filled(template, sources)
         if "\0" in text:
             raise PgError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
@@ -79,7 +76,7 @@ class Translator:
             parser.inputs.has_escapes = False
             translated.faster_sql = parser.inputs.resolved(marked.sql)
         if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
-            _keep(self._exact, (text, oids), (translated, tuple(parser.used.items())))
+            _keep(self._exact, (text, oids), translated)
         return translated
 
     def _new_template(
@@ -106,7 +103,7 @@ class Translator:
         for number, (place, _, _) in enumerate(slots, 1):
             lifted[place] = f"${number}"
         is_lifted = not marked.parameter_oids and _takes_parameters(marked, parts, [x[0] for x in slots])
-        template = _Template(marked, tuple(parser.used.items()), parts, slots, "".join(lifted) * is_lifted)
+        template = _Template(marked, parts, slots, "".join(lifted) * is_lifted)
         _keep(self._templates, (shape, pinned, *[fragments[2 * n + 1] for n in pinned]), template)
         return template
 
@@ -133,20 +130,19 @@ def _class_of(source: str) -> str | bool:
     return "\\" in source if source[0] == "'" else number_type(source)
 
 
-def _is_current(used: _Used, schemas: Mapping[str, TableSchema]) -> bool:
-    for name, schema in used:
-        if (current := schemas.get(name)) is not schema and current != schema:
-            return False
-    return True
-
-
 def _filled(template: _Template, sources: list[str]) -> Translated:
     parts, marked = template.parts.copy(), template.translated
     for place, index, render in template.slots:
         source = sources[index]
         parts[place] = render(source[1:-1].replace("''", "'") if source[0] == "'" else source)
     filled = Translated(
-        marked.kind, marked.tag, "".join(parts), marked.parameter_oids, marked.outputs, marked.checks
+        marked.kind,
+        marked.tag,
+        "".join(parts),
+        marked.parameter_oids,
+        marked.outputs,
+        marked.checks,
+        used=marked.used,
     )
     if template.lifted_sql:
         written = [parts[place] for place, _, _ in template.slots]

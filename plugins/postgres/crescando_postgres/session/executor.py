@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 
 import crescando
-from crescando.errors import RowsRejectedError, StatementError
+from crescando.errors import CrescandoError, StatementError, TableChangedError
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
 from crescando_postgres.dialect.lexer import scan
 from crescando_postgres.dialect.literals import quoted_name
-from crescando_postgres.errors import PgError, from_exception, within
+from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
 from crescando_postgres.session.interrupts import Interrupts
@@ -21,12 +21,16 @@ from crescando_postgres.session.statements import (
     Fields,
     Plan,
     Portal,
+    Replan,
     Result,
     portal_registry,
     statement_registry,
 )
 from crescando_postgres.session.transactions import Transaction
 from crescando_postgres.types import Field, oids, type_name
+
+ATTEMPTS_MAX = 64
+"""Consecutive schema changes that one statement survives."""
 
 _WRITES = ("insert", "update", "delete")
 _SCHEMA_CHANGES = ("CREATE", "ALTER", "DROP", "SELECT")
@@ -101,9 +105,9 @@ class Executor:
     # Statements
 
     async def run(
-        self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, is_described: bool = True
+        self, plan: Plan, parameters: tuple[Any, ...], is_last: bool, replan: Replan | None = None
     ) -> Result:
-        """Execute any statement but COPY. Unless `is_described`, the client does not know its fields yet."""
+        """Execute any statement but COPY. After DDL, it keeps its types unless `replan` is given."""
         translated, transaction = plan.translated, self.transaction
         if self.interrupts.reason:
             self.interrupts.check()
@@ -124,48 +128,49 @@ class Executor:
             and self.needs_transaction(plan)
         ):
             await transaction.open()
+        if translated.kind == "ddl" and await self.planner.refresh() is not plan.schemas:
+            plan, parameters = await self._renewed(plan, parameters, replan)
+        # The store may find out about another server's DDL only while it runs the statement.
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await self._attempt(plan, parameters)
+            except TableChangedError:
+                pass
+            except (CrescandoError, PgError) as error:
+                report = from_exception(
+                    error, plan.schemas.get(_target(plan)) if translated.is_write else None
+                )
+                if not await self.planner.may_be_outdated(plan, report):
+                    raise report from None
+            plan, parameters = await self._renewed(plan, parameters, replan)
+        raise concurrent_ddl()
+
+    async def _renewed(
+        self, plan: Plan, parameters: tuple[Any, ...], replan: Replan | None
+    ) -> tuple[Plan, tuple[Any, ...]]:
+        self.interrupts.check()
+        return await replan() if replan else (await self.planner.renew(plan), parameters)
+
+    async def _attempt(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
+        translated = plan.translated
         if translated.kind == "ddl":
             return await self._change_schema(plan)
-
-        # The store may find out about another server's DDL only while it runs the statement.
-        try:
-            outcome = await self.interrupts.wait(self._submit(plan, parameters))
-            is_stale = translated.kind == "query" and self._store.schemas() is not plan.schemas
-        except (StatementError, RowsRejectedError) as error:
-            is_stale = isinstance(error, StatementError) and self._store.schemas() is not plan.schemas
-            if not is_stale:
-                written = plan.schemas.get(_target(plan)) if translated.is_write else None
-                raise from_exception(error, written) from None
-        if is_stale:
-            plan = await self.planner.renew(plan, is_described)
-            outcome = await self.interrupts.wait(self._submit(plan, parameters))
+        outcome = await self.interrupts.wait(self._submit(plan, parameters))
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
-        if outcome.returned is None:
-            return Result(tag)
-        if self._store.schemas() is not plan.schemas:  # RETURNING * may have had other columns.
-            plan = await self._renew_after_write(plan)
-        return Result(tag, plan.fields, outcome.returned)
-
-    async def _renew_after_write(self, plan: Plan) -> Plan:
-        try:
-            return await self.planner.renew(plan)
-        except PgError as error:
-            if self.transaction.is_open:
-                raise
-            raise PgError("40003", error.message, detail="The statement has taken effect.") from None
+        return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
 
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated
         values = translated.bind(parameters[: len(translated.parameter_oids)])
-        return self._store.sql_nowait(translated.sql_for(parameters), values)
+        return self._store.sql_nowait(translated.sql_for(parameters), values, planned_for=translated.used)
 
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction
         before = self._store.schemas()
         try:
-            await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+            await self.interrupts.wait(self._submit(plan, ()))
         except StatementError as error:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
             if not (transaction.is_open and "has uncommitted writes" in from_exception(error).message):

@@ -7,7 +7,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 from itertools import zip_longest
 
+from msgspec.structs import replace
+
 import crescando
+from crescando.errors import CrescandoError
 from crescando_postgres.catalog import Catalog, Context
 from crescando_postgres.dialect import Translator
 from crescando_postgres.errors import PgError, within
@@ -22,6 +25,9 @@ SHORT_LENGTH = 4096
 """A longer statement is translated in a thread and not cached."""
 
 PARAMETERS_MAX = 65_535
+
+_SCHEMA_DEPENDENT = ("0A", "21", "22", "23", "2B", "42", "55")
+"""The classes of errors that leave no effect, and that another definition of a table could avoid."""
 
 
 class Shared:
@@ -91,15 +97,35 @@ class Planner:
                 cache.popitem(last=False)
         return plan
 
-    async def renew(self, plan: Plan, is_described: bool = True) -> Plan:
-        """Return the plan for the current schemas. If it `is_described`, its fields must not change."""
+    async def may_be_outdated(self, plan: Plan, error: PgError) -> bool:
+        """Return whether a definition that has changed since planning may have caused an error."""
+        if not plan.translated.used or not error.sqlstate.startswith(_SCHEMA_DEPENDENT):
+            return False
+        try:
+            schemas = await self.refresh()
+        except CrescandoError:  # The statement's own error is the more useful one.
+            return False
+        used = plan.translated.used
+        return any(_definition(schemas.get(name)) != _definition(each) for name, each in used.items())
+
+    async def renew(self, plan: Plan) -> Plan:
+        """Return the plan for the current schemas. The types of a prepared statement must not change."""
         if not plan.is_prepared:
             return await self.translate(plan.text)
         new = await self.prepare(plan.text, plan.parameter_oids)
-        if is_described and new.fields != plan.fields:
+        if _result_type(new) != _result_type(plan):
             # Drivers recognize the routine, and prepare the statement again.
             raise PgError("0A000", "cached plan must not change result type", routine="RevalidateCachedQuery")
         return new
+
+
+def _definition(schema: crescando.TableSchema | None) -> crescando.TableSchema | None:
+    """Omit what a lock changes, even that of DDL which failed."""
+    return schema and replace(schema, version=0, locked_by=None)
+
+
+def _result_type(plan: Plan) -> list[tuple[str, int, int]]:
+    return [(each.name, each.oid, each.typmod) for each in plan.fields]
 
 
 def _merged(first: tuple[int, ...], second: tuple[int, ...]) -> tuple[int, ...]:

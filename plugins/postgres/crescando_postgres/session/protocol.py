@@ -3,6 +3,9 @@
 The statements of one Query message, or before one Sync, form an implicit transaction. The store runs a lone
 write much faster than a transaction, and retries it after a conflict. So the Execute of a write is deferred
 until the next message shows whether it is the last before Sync.
+
+The unnamed statement is planned for the cached schemas, and only running it reveals another server's DDL. So
+the Describe of its portal is answered after the Execute that follows, which saves a lookup of the schemas.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any
 
 import crescando
@@ -63,6 +67,10 @@ class Session:
         self._reported_state: State | None = None
         self._is_handling = self._is_extended = self._is_skipping = False
         self._deferred: tuple[Portal, int] | None = None
+        self._undescribed: Portal | None = None
+        """The portal whose Describe is not answered yet."""
+        self._declared: tuple[int, ...] | None = None
+        """The types that Parse declared for the unnamed statement, until the client has seen the others."""
         self._source, self._script = "", deque[str]()
         """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
@@ -98,6 +106,8 @@ class Session:
             if self._deferred is not None:
                 deferred, self._deferred = self._deferred, None
                 await self._run_portal(*deferred, kind == messages.SYNC)
+            if self._undescribed is not None and not self._executes(kind, body, self._undescribed):
+                await self._describe_without_running(self._undescribed)
             if kind == messages.QUERY:
                 self._is_extended = False
                 await self._query(body)
@@ -113,8 +123,13 @@ class Session:
                 if self._transaction.is_failed:
                     self._executor.check_not_failed(plan.text)
                 if plan.schemas is not self._store.schemas():
-                    plan = await self._executor.statement(bind.statement)
-                self._bind(bind, plan, len(body))
+                    plan = await self._statement(bind.statement)
+                try:
+                    self._bind(bind, plan, len(body))
+                except PgError as error:
+                    if not await self._executor.planner.may_be_outdated(plan, error):
+                        raise
+                    self._bind(bind, await self._statement(bind.statement), len(body))
             elif kind == messages.EXECUTE:
                 self._is_extended = True
                 name, n_rows = messages.parse_execute(body)
@@ -156,6 +171,8 @@ class Session:
                 start = self._source.rfind(statement, 0, start)
             report.position += start
         self._script.clear()
+        with suppress(PgError):
+            self._answer_describe()
         self._interrupts.clear()
         await self._abort_copy()
         if self._transaction.is_explicit:
@@ -278,41 +295,75 @@ class Session:
         except PgError as error:
             error.position += source.find(text) if error.position else 0
             raise
+        if not name:
+            self._declared = declared
         self._output.write(messages.PARSE_COMPLETE)
 
+    async def _statement(self, name: str) -> Plan:
+        """Return a statement's plan for the known schemas."""
+        executor = self._executor
+        if not name and self._declared is not None:
+            text = executor.statements.get(name).text
+            executor.statements.add(name, await executor.planner.prepare(text, self._declared))
+        return await executor.statement(name)
+
     def _bind(self, bind: messages.Bind, plan: Plan, size: int) -> None:
-        name, statement, formats, values, result_formats = bind
-        if len(values) != len(plan.parameter_oids):
-            raise PgError(
-                "08P01",
-                f"bind message supplies {len(values)} parameters, "
-                f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
-            )
-        decoders = (_cached_decoders if len(values) <= 100 else _new_decoders)(plan.parameter_oids, formats)
-        parameters = tuple(
-            [None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)]
-        )
+        name, statement, _, _, result_formats = bind
+        parameters = _parameters(bind, plan)
         if len(result_formats) > 1 and (fields := self._executor.fields(plan)):
             messages.expand_formats(result_formats, len(fields))
-        self._executor.portals.add(name, Portal(plan, parameters, result_formats, size + len(plan.text)))
+        portal = Portal(plan, parameters, result_formats, size + len(plan.text))
+        if not statement and self._declared is not None and plan.translated.used:
+            portal.source = self._declared, bind
+        self._executor.portals.add(name, portal)
         self._output.write(messages.BIND_COMPLETE)
+
+    async def _replan(self, portal: Portal) -> tuple[Plan, tuple[Any, ...]]:
+        """Repeat the Parse and Bind of a portal."""
+        assert portal.source is not None
+        (declared, bind), statements = portal.source, self._executor.statements.items
+        plan = await self._executor.planner.prepare(portal.plan.text, declared)
+        if statements.get("") is portal.plan:
+            statements[""] = plan
+        portal.plan, portal.parameters = plan, _parameters(bind, plan)
+        return plan, portal.parameters
 
     async def _describe(self, target: int, name: str) -> None:
         executor = self._executor
         if target == messages.STATEMENT:
-            plan = await executor.statement(name)
+            if not name and executor.statements.get(name).translated.used:
+                await executor.planner.refresh()
+            plan = await self._statement(name)
+            if not name:
+                self._declared = None
             self._output.write(messages.parameter_description(plan.parameter_oids))
             self._write_description(executor.fields(plan), ())
             return
         portal = executor.portals.get(name)
-        plan = portal.plan
-        is_unnamed_query = plan.translated.kind == "query" and plan is executor.statements.items.get("")
-        if is_unnamed_query and portal.result is None and not self._transaction.is_failed:
-            # Running it first reveals another server's DDL, without a lookup for every statement.
-            self._start_timer()
-            portal.result = await executor.run(plan, portal.parameters, False, is_described=False)
-            self._interrupts.stop_timer()
-        fields = executor.fields(plan) if portal.result is None else portal.result.fields
+        self._undescribed = portal
+        if portal.source is None or portal.result is not None or not portal.plan.fields:
+            self._answer_describe()
+
+    def _executes(self, kind: int, body: bytes, portal: Portal) -> bool:
+        """Return whether a message is the Execute of a portal."""
+        portals = self._executor.portals.items
+        return kind == messages.EXECUTE and portals.get(messages.parse_execute(body)[0]) is portal
+
+    async def _describe_without_running(self, portal: Portal) -> None:
+        if portal.source and not portal.plan.translated.is_current(await self._executor.planner.refresh()):
+            await self._replan(portal)
+        self._answer_describe()
+
+    def _answer_describe(self) -> None:
+        """Describe the portal that awaits it, if any. Its fields are then fixed."""
+        portal, self._undescribed = self._undescribed, None
+        if portal is None:
+            return
+        fields = self._executor.fields(portal.plan) if portal.result is None else portal.result.fields
+        if fields and portal.source is not None:
+            portal.source = None
+            if self._executor.statements.items.get("") is portal.plan:
+                self._declared = None
         self._write_description(fields, portal.formats)
 
     def _write_description(self, fields: Fields, formats: tuple[int, ...]) -> None:
@@ -345,7 +396,10 @@ class Session:
             if self._copy is not None:
                 return
         elif result is None:
-            result = portal.result = await self._executor.run(plan, portal.parameters, is_last)
+            replan = None if portal.source is None else partial(self._replan, portal)
+            result = portal.result = await self._executor.run(plan, portal.parameters, is_last, replan)
+        if self._undescribed is not None:
+            self._answer_describe()
         indexes = result.indexes[portal.position : portal.position + n_rows if n_rows else None]
         portal.position += len(indexes)
         if rest := self._write_rows(result, indexes, portal.formats):
@@ -419,6 +473,18 @@ class Session:
         copy, self._copy = self._copy, None
         if copy is not None:
             await copy.abort()
+
+
+def _parameters(bind: messages.Bind, plan: Plan) -> tuple[Any, ...]:
+    _, statement, formats, values, _ = bind
+    if len(values) != len(plan.parameter_oids):
+        raise PgError(
+            "08P01",
+            f"bind message supplies {len(values)} parameters, "
+            f'but prepared statement "{statement:.100}" requires {len(plan.parameter_oids)}',
+        )
+    decoders = (_cached_decoders if len(values) <= 100 else _new_decoders)(plan.parameter_oids, formats)
+    return tuple([None if x is None else decode(x) for decode, x in zip(decoders, values, strict=True)])
 
 
 def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, ...]) -> bytes:

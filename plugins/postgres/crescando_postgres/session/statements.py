@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
 import crescando
 from crescando_postgres.dialect import Translated
 from crescando_postgres.errors import PgError
+from crescando_postgres.messages import Bind
 from crescando_postgres.session.commands import Command, Fetch
 from crescando_postgres.types import Field
 
@@ -51,6 +52,10 @@ class Plan:
         )
 
 
+Replan = Callable[[], Awaitable[tuple[Plan, tuple[Any, ...]]]]
+"""Plans a statement again and decodes its parameters again, with whatever types they now have."""
+
+
 class Result:
     """The outcome of a statement. `tag` gets the number of rows sent if `is_counted`.
 
@@ -82,11 +87,14 @@ class Portal:
         "position",
         "result",
         "size",
+        "source",
     )
 
     def __init__(self, plan: Plan, parameters: tuple[Any, ...], formats: tuple[int, ...], size: int) -> None:
         self.plan, self.parameters, self.formats, self.size = plan, parameters, formats, size
         self.result: Result | None = None
+        self.source: tuple[tuple[int, ...], Bind] | None = None
+        """The declared types and the Bind message, while the client has seen no type that was inferred."""
         self.position = 0
         self.is_holdable = self.is_held = self.can_scroll = False
 
