@@ -176,7 +176,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
         Generates the values of rows that omit the column.
     declared : str
         The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
-        recorded.
+        recorded. For ``DEFAULT nextval('name')``, it is ``"nextval name"``.
     """
 
     name: str
@@ -186,6 +186,12 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     default: str = ""
     identity: Identity | None = None
     declared: str = ""
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether it has an identity that SQL declared with SERIAL or ``nextval``."""
+        declared = self.declared.lower()
+        return self.identity is not None and ("serial" in declared or declared.startswith("nextval "))
 
 
 def check_column_name(name: object) -> None:

@@ -2,11 +2,11 @@
 
 `changes` has the entry points. Each takes effect in one `Redefine`, which `attempts` prepares again after a
 race. Before it, under a lock, `validation` checks existing rows and `copies` fills the hidden table that
-replaces a rewritten one. `definitions` works on schemas alone.
+replaces a rewritten one. `definitions` and `dependents` work on schemas alone.
 """
 
-from crescando.client.alteration.changes import alter_table, drop_tables
+from crescando.client.alteration.changes import alter_table, apply_alteration, drop_tables
 from crescando.client.alteration.definitions import prepared_schema
 from crescando.client.alteration.truncation import truncate_tables
 
-__all__ = ["alter_table", "drop_tables", "prepared_schema", "truncate_tables"]
+__all__ = ["alter_table", "apply_alteration", "drop_tables", "prepared_schema", "truncate_tables"]

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace as with_fields
 
 import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill, on_copy, with_identities
-from crescando.client.alteration.definitions import Requirements, dependents, prepared_schema, requirements
+from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
+from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
 from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -49,64 +51,79 @@ def alter_table(
     RefusedError
         If a name is taken, or a foreign key or view would be left without its target.
     """
+
+    def plan(old: TableSchema, catalog: Catalog) -> Alteration:
+        alteration = Alteration(replace(change(old), id=old.id, version=old.version), using or {})
+        return cascaded(dispatcher, catalog, old, alteration) if cascade else alteration
+
+    apply_alteration(dispatcher, name, plan, timeout_s)
+
+
+def apply_alteration(
+    dispatcher: Dispatcher,
+    name: str,
+    plan: Callable[[TableSchema, Catalog], Alteration],
+    timeout_s: float | None,
+) -> None:
+    """Like `alter_table`, for a function that returns the whole `Alteration`."""
+    from crescando.client.execution.defaults import restart
+
     statement = SchemaChange(dispatcher, timeout_s, f"the change of table {name!r}")
     statement.announce([name])
+    restarts: list[tuple[TableSchema, str, int]] = []
 
     def attempt(catalog: Catalog) -> None:
         old = table_of(catalog, name)
         require_unlocked([old])
-        new = with_names(prepared_schema(replace(change(old), id=old.id, version=old.version)))
-        if new == old and not using:
+        alteration = plan(old, catalog)
+        new = with_names(prepared_schema(alteration.table))
+        changes_others = bool(alteration.referrers or alteration.views)
+        if new == old and not (alteration.using or changes_others) and len(alteration.restarts) < 2:
+            restarts.extend((old, *each) for each in alteration.restarts.items())  # Atomic without a copy.
             return
         if new != replace(old, name=new.name):
             _require_table(old)
         if new.name != old.name and new.primary_key:
             new = replace(new, primary_key_name=new.primary_key_name or old.key_name)
-        referrers, views = dependents(catalog, old, new) if cascade else ([], [])
-        changed = {each.id: each for each in (new, *referrers)}
-        new = changed.pop(old.id)
-        needed = requirements({**catalog, **{x.name: x for x in changed.values()}}, old, new, using or ())
-        statement.announce([*needed.relinked, *needed.other_tables, *(x.name for x in changed.values())])
+        alteration = with_fields(alteration, table=new)
+        require_readable_views(dispatcher, alteration.remaining(catalog), old, new)
+        needed = requirements(alteration.remaining(catalog), old, alteration)
+        others = [*needed.other_tables, *(each.name for each in alteration.referrers)]
+        statement.announce([*needed.relinked, *others])
         if not needed.needs_rows:
-            statement.commit([new, *changed.values()], views)
+            statement.commit([new, *alteration.referrers], alteration.views)
             return
-        others = [
-            catalog[x] for x in (*needed.other_tables, *(x.name for x in changed.values())) if x in catalog
-        ]
-        with statement.locking([old, *others]) as held:
-            unlocked = [
-                replace(changed.get(x.id, x), version=x.version, locked_by=None)
-                for x in held.values()
-                if x.id != old.id
-            ]
-            _alter_locked(statement, held, held[name], new, needed, using or {}, unlocked, views)
+        with statement.locking([old, *(catalog[each] for each in others if each in catalog)]) as held:
+            # A view may have been created before the lock, which does not change the table's version.
+            require_readable_views(dispatcher, alteration.remaining(statement.backend.catalog()), old, new)
+            _alter_locked(statement, held, held[name], alteration, needed)
 
     statement.run(attempt)
+    for table, column, value in restarts:
+        statement.wait(restart(statement.backend, table, table.column(column), value))
 
 
 def _alter_locked(
-    statement: SchemaChange,
-    held: Locked,
-    old: TableSchema,
-    new: TableSchema,
-    needed: Requirements,
-    using: Mapping[str, ExpressionLike],
-    others: Sequence[TableSchema],
-    views: Sequence[TableSchema],
+    statement: SchemaChange, held: Locked, old: TableSchema, alteration: Alteration, needed: Requirements
 ) -> None:
+    new, changed = alteration.table, {each.id: each for each in alteration.referrers}
+    others = [
+        replace(changed.get(x.id, x), version=x.version, locked_by=None)
+        for x in held.values()
+        if x.id != old.id
+    ]
     if not needed.is_rewritten:
-        extremes = _validate(statement, held, needed, old, needed.table)
-        catalog = statement.commit([replace(new, version=old.version), *others], views)
-        if new.name in catalog:
-            _pass_values(statement, catalog[new.name], extremes)
+        _validate(statement, held, needed, old, needed.table)
+        statement.commit([replace(new, version=old.version), *others], alteration.views)
         return
     copy = create_copy(statement, old, new)
     with statement.pin([old.name]) as pinned:
-        has_rows = fill(statement, pinned, old, new, copy, using)
-    if has_rows and (extremes := _validate(statement, held, needed, copy, on_copy(needed.table, copy))):
+        has_rows = fill(statement, pinned, old, alteration, copy)
+    extremes = _validate(statement, held, needed, copy, on_copy(needed.table, copy)) if has_rows else {}
+    if extremes or alteration.restarts:
         copy = with_identities(statement, new, copy)
-        _pass_values(statement, copy, extremes)
-    statement.commit([on_copy(new, copy), *others], [old, *views])
+        _set_counters(statement, copy, alteration, extremes)
+    statement.commit([on_copy(new, copy), *others], [old, *alteration.views])
 
 
 def _validate(
@@ -127,11 +144,18 @@ def _validate(
         return {x.name: value for x in needed.identities if (value := extreme(own, x)) is not None}
 
 
-def _pass_values(statement: SchemaChange, table: TableSchema, extremes: Mapping[str, int]) -> None:
-    """Advance the counters of new identity columns past their existing values."""
-    from crescando.client.execution.defaults import with_identity
+def _set_counters(
+    statement: SchemaChange, table: TableSchema, alteration: Alteration, extremes: Mapping[str, int]
+) -> None:
+    """Restart the counters of a copy, and advance those of new identity columns past their values."""
+    from crescando.client.execution.defaults import restart, with_identity
 
+    for name, value in alteration.restarts.items():
+        statement.wait(restart(statement.backend, table, table.column(name), value))
     for name, value in extremes.items():
+        # The values of an added column were generated after the restart.
+        if name in alteration.restarts and name not in alteration.added:
+            continue
         values = Column(DataType.INT64, np.array([value], np.int64))
         statement.wait(with_identity(statement.backend, table, table.column(name), values))
 

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import chain
 
 import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.definitions import Alteration
 from crescando.client.alteration.validation import DUPLICATED, verify_not_null
-from crescando.client.binder.arguments import ExpressionLike, expression_of
+from crescando.client.binder.arguments import expression_of
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.expressions.expression import Expr, col
+from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
 from crescando.errors import ConstraintError, LoadConflictError
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -45,18 +47,13 @@ def with_identities(change: SchemaChange, new: TableSchema, copy: TableSchema) -
 
 
 def fill(
-    change: SchemaChange,
-    pinned: Pinned,
-    old: TableSchema,
-    new: TableSchema,
-    copy: TableSchema,
-    using: Mapping[str, ExpressionLike],
+    change: SchemaChange, pinned: Pinned, old: TableSchema, alteration: Alteration, copy: TableSchema
 ) -> bool:
     """Load the rows of `old` into its copy, page by page; return whether there are any.
 
-    Raises `ConstraintError` if they violate the primary key or a NOT NULL of `new`.
+    Raises `ConstraintError` if they violate the primary key or a NOT NULL of the new definition.
     """
-    pages = _converted(change, pinned, old, new, using)
+    new, pages = alteration.table, _converted(change, pinned, old, alteration)
     if (first := next(pages, None)) is None:
         return False
     job = NAMELESS + change.dispatcher.nonce().hex()
@@ -80,16 +77,14 @@ def fill(
 
 
 def _converted(
-    change: SchemaChange,
-    pinned: Pinned,
-    old: TableSchema,
-    new: TableSchema,
-    using: Mapping[str, ExpressionLike],
+    change: SchemaChange, pinned: Pinned, old: TableSchema, alteration: Alteration
 ) -> Iterator[list[Column]]:
-    """Yield the rows of `old` as pages with the columns of `new`."""
+    """Yield the rows of `old` as pages with the new columns."""
     from crescando.client.execution.defaults import default_column
 
+    new, using = alteration.table, alteration.using
     sources: dict[str, Expr] = {}
+    identities: dict[str, Identity] = {}
     defaults: dict[str, Column] = {}
     for column in new.columns:
         if column.name in using:
@@ -97,16 +92,17 @@ def _converted(
         elif (stored := old.column_by_id(column.id)) is not None:
             value = col(stored.name)
             sources[column.name] = value if stored.type is column.type else value.cast(column.type)
-        elif column.identity is None:
-            defaults[column.name] = default_column(replace(column, nullable=True), 1)
+        elif (filler := alteration.filler(column)).identity is not None:
+            identities[column.name] = filler.identity
+        else:
+            defaults[column.name] = default_column(replace(filler, nullable=True), 1)
     n_before = 0
     for page in change.pages(pinned, old.name, list(sources.values()) or [col(old.columns[0].name)]):
         n, values = len(page[0]), dict(zip(sources, page, strict=False))
         values |= {name: take(value, np.zeros(n, np.int64)) for name, value in defaults.items()}
-        for column in new.columns:
-            if column.identity is not None and column.name not in values:
-                numbers = column.identity.start + column.identity.step * np.arange(n_before, n_before + n)
-                values[column.name] = Column(DataType.INT64, numbers)
+        for name, identity in identities.items():
+            numbers = identity.start + identity.step * np.arange(n_before, n_before + n)
+            values[name] = Column(DataType.INT64, numbers)
         columns = [values[name] for name in new.column_names]
         verify_not_null(new, new.columns, columns)
         n_before += n

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable
-from dataclasses import dataclass
+from collections.abc import Hashable, Mapping
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_columns_renamed
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import RefusedError, SpecError, StatementError
-from crescando.references import has_same_layout, is_unique_key, linked, retargeted
-from crescando.schema import ColumnDef, HashPartition, TableSchema, dependent_views
+from crescando.references import has_same_layout, linked, retargeted
+from crescando.schema import ColumnDef, HashPartition, TableSchema
 
 
 def prepared_schema(schema: TableSchema) -> TableSchema:
@@ -56,6 +57,44 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
 
 
 @dataclass(frozen=True, slots=True)
+class Alteration:
+    """Everything that one statement changes. The mappings are keyed by the new column names.
+
+    Attributes
+    ----------
+    table : TableSchema
+        The new definition. Columns are matched by id and keep their order; one with a negative id is new.
+    using : mapping
+        The expression on the old row that supplies a column's values.
+    added : mapping
+        The definition whose default or identity fills a new column, if it is not the one in `table`.
+    restarts : mapping
+        The value with which an identity column continues.
+    referrers : tuple of TableSchema
+        The other tables that lose foreign keys through CASCADE, in their new definitions.
+    views : tuple of TableSchema
+        The views that CASCADE drops.
+    """
+
+    table: TableSchema
+    using: Mapping[str, ExpressionLike] = field(default_factory=dict)
+    added: Mapping[str, ColumnDef] = field(default_factory=dict)
+    restarts: Mapping[str, int] = field(default_factory=dict)
+    referrers: tuple[TableSchema, ...] = ()
+    views: tuple[TableSchema, ...] = ()
+
+    def filler(self, column: ColumnDef) -> ColumnDef:
+        """Return the definition that supplies the values of a new column in the existing rows."""
+        return self.added.get(column.name, column)
+
+    def remaining(self, catalog: Catalog) -> Catalog:
+        """Return a catalog without what CASCADE removes."""
+        dropped = {each.name for each in self.views}
+        kept = {name: each for name, each in catalog.items() if name not in dropped}
+        return kept | {each.name: each for each in self.referrers}
+
+
+@dataclass(frozen=True, slots=True)
 class Requirements:
     """What must be done before a table can have a new definition.
 
@@ -64,7 +103,7 @@ class Requirements:
     table : TableSchema
         The new definition, with its foreign keys resolved.
     is_rewritten : bool
-        Whether the rows must be copied.
+        Whether the rows must be copied. Only a copy can take effect together with new identity counters.
     not_null : list of ColumnDef
         The existing columns that must be checked for NULL.
     constraints : list of (TableSchema, Constraint)
@@ -85,7 +124,7 @@ class Requirements:
     @property
     def needs_rows(self) -> bool:
         """Whether the table must be locked and read."""
-        return bool(self.is_rewritten or self.not_null or self.constraints or self.identities)
+        return bool(self.is_rewritten or self.not_null or self.constraints)
 
     @property
     def other_tables(self) -> list[str]:
@@ -99,13 +138,12 @@ class Requirements:
         return [name for name in dict.fromkeys(names) if name != self.table.name]
 
 
-def requirements(
-    catalog: Catalog, old: TableSchema, new: TableSchema, computed: Collection[str]
-) -> Requirements:
-    """Compare two definitions of a table; `computed` names the columns that get values from an expression.
+def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> Requirements:
+    """Compare a table's current definition with its new one.
 
     Raises `RefusedError` if the new name is taken or a foreign key would have no valid target.
     """
+    new, computed = alteration.table, alteration.using
     if new.name != old.name and new.name in catalog:
         raise RefusedError(f"a table named {new.name!r} already exists")
     replaced = retargeted(({**catalog, old.name: new}).values(), old, new)
@@ -114,7 +152,8 @@ def requirements(
     before = {x.name: previous for x in new.columns if (previous := old.column_by_id(x.id))}
     added = [each for each in new.columns if each.name not in before]
     converted = {*computed, *(x.name for x in new.columns if before.get(x.name, x).type is not x.type)}
-    filled = converted | {x.name for x in added if x.default or x.identity or not x.nullable}
+    fillers = ((x, alteration.filler(x)) for x in added)
+    filled = converted | {x.name for x, own in fillers if own.default or own.identity or not x.nullable}
     empty = {each.name for each in added} - filled
 
     known = {_meaning(x, old) for x in retargeted([old], old, new)[0].enforced if _is_valid(x)}
@@ -128,18 +167,19 @@ def requirements(
     constraints += [
         (after[each.table], each.key)
         for each in new.referenced_by
-        if each.key.is_valid and converted.intersection(each.key.references)
+        if each.key.is_valid and (filled | empty).intersection(each.key.references)
     ]
     # Only a copy has the added columns, which a CHECK may use and a foreign key may reference.
     used = [each.columns for table, each in constraints if table is new]
     used += [x.references for _, x in constraints if isinstance(x, ForeignKey) and x.table == new.name]
     checks_added = any(map(empty.intersection, used))
+    identities = [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)]
     return Requirements(
         new,
-        bool(filled) or checks_added or not has_same_layout(old, new),
+        bool(filled or identities or alteration.restarts) or checks_added or not has_same_layout(old, new),
         [x for x in new.columns if not x.nullable and before.get(x.name, x).nullable],
         constraints,
-        [x for x in new.columns if x.identity and not (x.name in before and before[x.name].identity)],
+        identities,
         [name for name, each in after.items() if name != new.name and each != catalog[name]],
     )
 
@@ -154,30 +194,3 @@ def _meaning(constraint: Constraint, table: TableSchema) -> Hashable:
     if isinstance(by_id, ForeignKey):
         return by_id.columns, by_id.table, by_id.references
     return by_id.expression if isinstance(by_id, Check) else frozenset(by_id.columns)
-
-
-def dependents(
-    catalog: Catalog, old: TableSchema, new: TableSchema | None
-) -> tuple[list[TableSchema], list[TableSchema]]:
-    """Return what CASCADE does when a table changes or is dropped: redefined tables, and dropped views.
-
-    The redefined tables, which may include `new`, lack the foreign keys that have lost their target.
-    """
-    names = {x.name: after.name for x in old.columns if new and (after := new.column_by_id(x.id))}
-
-    def is_lost(key: Constraint) -> bool:
-        if not isinstance(key, ForeignKey) or key.table != old.name:
-            return False
-        if new is None or not set(key.references) <= names.keys():
-            return new is None or set(key.references) <= set(old.column_names)
-        columns = [names[each] for each in key.references]
-        return is_unique_key(old, key.references) and not is_unique_key(new, columns)
-
-    tables = [each for each in catalog.values() if each.id != old.id] + ([new] if new else [])
-    changed = [
-        replace(table, constraints=tuple(each for each in table.constraints if not is_lost(each)))
-        for table in tables
-        if any(map(is_lost, table.constraints))
-    ]
-    gone = None if new is None else set(old.column_names) - names.keys()
-    return changed, dependent_views(catalog.values(), old.name, gone)

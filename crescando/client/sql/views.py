@@ -11,7 +11,7 @@ from dataclasses import replace as with_fields
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.sql.analytic import Cancellation
 from crescando.client.sql.analytic.compiler import QueryCompiler
@@ -111,10 +111,26 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ColumnName], sta
     view.validate()
     with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.
         program = QueryCompiler(inner, visible, {}, Cancellation()).program(inner.tree)
-    # The compiler leaves the rules of grouping to the native planners or to DuckDB.
-    if plan_join(context, parsed.tree) is None and plan_query(context, parsed.tree).needs_duckdb:
+    if _needs_duckdb(context):
         database().check(program)
     return view
+
+
+def _needs_duckdb(context: PlanContext) -> bool:
+    """Plan a query. The compiler leaves the rules of grouping to the native planners or to DuckDB."""
+    tree = context.parsed.tree
+    return plan_join(context, tree) is None and plan_query(context, tree).needs_duckdb
+
+
+def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:
+    """Return whether a view's query is valid on these tables."""
+    parsed = parse(f"SELECT * FROM {quote_name(view.name)}")
+    try:
+        if _needs_duckdb(PlanContext(dispatcher.home, parsed, catalog)):
+            database().check(QueryCompiler(parsed, catalog, {}, Cancellation()).program(parsed.tree))
+    except StatementError:
+        return False
+    return True
 
 
 def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:

@@ -2,39 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace as with_fields
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from crescando.client.alteration import alter_table
+from crescando.client.alteration import alter_table, apply_alteration
 from crescando.client.binder.template import Params
-from crescando.client.execution import defaults
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
-from crescando.client.futures.waiting import wait
+from crescando.client.expressions.parser import parse_where
 from crescando.client.sql.ddl import changes
 from crescando.client.sql.ddl.changes import Change
 from crescando.client.sql.ddl.columns import read_column, read_column_type, read_default, read_identity
 from crescando.client.sql.ddl.constraints import is_table_constraint, read_attributes, read_table_constraint
 from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.ddl.expressions import converted_default
+from crescando.client.sql.ddl.passes import Draft, Pass, Step, planned
+from crescando.client.sql.ddl.sequences import redeclared
 from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
 from crescando.constraints import Identity
 from crescando.errors import RefusedError
-from crescando.schema import COLUMNS_MAX, TableSchema
+from crescando.references import with_names
+from crescando.schema import COLUMNS_MAX, ColumnDef, TableSchema
 
 _ACTIONS = "ADD, DROP, ALTER, RENAME or VALIDATE"
 
 
-def apply_changes(
-    run: StatementRun,
-    table: str,
-    steps: Sequence[Change],
-    using: Mapping[str, str] | None = None,
-    *,
-    cascade: bool = False,
-) -> None:
+def apply_changes(run: StatementRun, table: str, steps: Sequence[Change]) -> None:
     """Change a table in one step; see `alter_table`."""
     run.check()
     alter_table(
@@ -42,27 +40,22 @@ def apply_changes(
         table,
         lambda schema: changes.applied(steps, schema, run.dispatcher.backend.catalog()),
         run.left_s,
-        using=using,
-        cascade=cascade,
     )
 
 
 class AlterTable(SqlPlan):
-    """ALTER TABLE. Counters are not part of a schema, so RESTART follows the other actions."""
-
     is_write = True
 
     def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
         super().__init__(context)
         self._may_be_missing = cursor.accept("if exists")
         self._table = cursor.table_name()
-        self._restarts: list[tuple[ColumnName, int | None]] = []
-        self._using: list[tuple[ColumnName, str]] = []
-        self._cascades = False
-        self._changes = cursor.listed(lambda: self._action(cursor))
-        if len(self._changes) > COLUMNS_MAX:
+        self._has_using = False
+        actions = cursor.listed(lambda: self._action(cursor))
+        if len(actions) > COLUMNS_MAX:
             raise cursor.unsupported(f"ALTER TABLE with more than {COLUMNS_MAX:,} actions", "split it")
-        if self._using and any(each.is_word("rename") for each in cursor.tokens):
+        self._steps = [step for action in actions for step in action]
+        if self._has_using and any(each.order is Pass.RENAME for each in self._steps):
             raise cursor.unsupported("USING together with RENAME", "send two statements")
 
     def run(self, run: StatementRun, params: Params) -> None:
@@ -70,89 +63,122 @@ class AlterTable(SqlPlan):
         catalog = run.catalog()
         if self._may_be_missing and resolve(self._table, tuple(catalog)) not in catalog:
             return
-        schema = changes.base_table(self._table, catalog)
-        using = {changes.find_column(schema, name).name: sql for name, sql in self._using}
-        apply_changes(run, schema.name, self._changes, using, cascade=self._cascades)
-        for name, value in self._restarts:
-            schema = changes.base_table(self._table, run.catalog())
-            steps = defaults.restart(run.dispatcher.backend, schema, changes.find_column(schema, name), value)
-            wait(steps, run.left_s, what="the statement", flush=run.dispatcher.backend.flush)
+        name = changes.base_table(self._table, catalog).name
+        run.check()
+        apply_alteration(run.dispatcher, name, partial(planned, self._steps, run.dispatcher), run.left_s)
 
-    def _action(self, cursor: DdlCursor) -> Change:
+    def _action(self, cursor: DdlCursor) -> list[Step]:
         if cursor.accept("add"):
-            return read_table_constraint(cursor) if is_table_constraint(cursor) else _add_column(cursor)
+            if is_table_constraint(cursor):
+                return [_step(Pass.CONSTRAINT, read_table_constraint(cursor))]
+            return _add_column(cursor)
         if cursor.accept("drop"):
-            change = _drop_constraint(cursor) if cursor.accept("constraint") else _drop_column(cursor)
-            self._cascades |= cursor.cascades()
-            return change
+            part, change = _drop_constraint(cursor) if cursor.accept("constraint") else _drop_column(cursor)
+            behavior = cursor.accept_any("cascade", "restrict")
+            return [Step(Pass.DROP, lambda draft: draft.drop(change, part, behavior))]
         if cursor.accept("rename"):
-            return _rename(cursor)
+            return [_step(Pass.RENAME, _rename(cursor))]
         if cursor.accept("validate constraint"):
-            return _set_attributes(cursor.name(), {"is_valid": True})
+            validate = _set_attributes(cursor.name(), {"is_valid": True})
+            return [_step(Pass.OTHER, lambda schema, catalog: validate(with_names(schema), catalog))]
         if cursor.accept("alter constraint"):
-            name = cursor.name()
-            return _set_attributes(
-                name, read_attributes(cursor, "a constraint", "is_enforced", "is_deferred")
+            name, fields = (
+                cursor.name(),
+                read_attributes(cursor, "a constraint", "is_enforced", "is_deferred"),
             )
+            return [_step(Pass.OTHER, _set_attributes(name, fields))]
         if cursor.accept("alter"):
             cursor.accept("column")
-            return self._alter_column(cursor, cursor.name())
+            return [self._alter_column(cursor, cursor.name())]
         if cursor.accept_any("owner to", "cluster on", "set tablespace"):
             cursor.take()
-            return lambda schema, _: schema
+            return [_step(Pass.OTHER, lambda schema, _: schema)]
         if cursor.peek().kind != "word":
             raise cursor.error(f"expected {_ACTIONS}")
         raise cursor.unsupported(f"ALTER TABLE ... {cursor.peek().text.upper():.80}", f"use {_ACTIONS}")
 
-    def _alter_column(self, cursor: DdlCursor, name: ColumnName) -> Change:
-        if phrase := cursor.accept_any("set not null", "drop not null"):
-            return lambda schema, _: changes.with_column_changed(schema, name, nullable=phrase[0] == "d")
+    def _alter_column(self, cursor: DdlCursor, name: ColumnName) -> Step:
+        if cursor.accept("set not null"):
+            return _step(Pass.ATTRIBUTE, _set_fields(name, nullable=False))
+        if cursor.accept("drop not null"):
+            return _step(Pass.DROP, _set_fields(name, nullable=True))
         if cursor.accept("set default"):
-            return _set_default(name, read_default(cursor))
+            return _step(Pass.ATTRIBUTE, _set_default(name, read_default(cursor)))
         if cursor.accept("drop default"):
-            return _set_default(name, "")
+            return _step(Pass.DROP, _set_default(name, {"default": ""}))
         if cursor.accept_any("set data type", "type"):
             fields = read_column_type(cursor)
             cursor.accept_collation()
-            if cursor.accept("using"):
-                self._using.append((name, cursor.sql(cursor.expression())))
-            return lambda schema, _: changes.with_column_changed(schema, name, **fields)
+            using = cursor.sql(cursor.expression()) if cursor.accept("using") else ""
+            self._has_using |= bool(using)
+            return Step(Pass.TYPE, partial(_change_type, name, fields, using))
         if cursor.accept("add generated"):
-            return _add_identity(name, read_identity(cursor))
+            return _step(Pass.ATTRIBUTE, _add_identity(name, read_identity(cursor)))
         if cursor.accept("drop identity if exists"):
-            return lambda schema, _: changes.with_column_changed(schema, name, identity=None)
+            return _step(Pass.DROP, _set_fields(name, identity=None))
         if cursor.accept("drop identity"):
-            return _change_identity(name, lambda _: None)
+            return _step(Pass.DROP, _change_identity(name, lambda _: None))
         if phrase := cursor.accept_any("set generated always", "set generated by default"):
-            return _change_identity(name, lambda old: replace(old, is_always=phrase.endswith("always")))
+            is_always = phrase.endswith("always")
+            return _step(Pass.OTHER, _change_identity(name, lambda old: replace(old, is_always=is_always)))
         if phrase := cursor.accept_any("set increment", "set start"):
             cursor.accept_any("by", "with")
             option = {"step" if phrase == "set increment" else "start": cursor.integer()}
-            return _change_identity(name, lambda old: replace(old, **option))
+            return _step(Pass.OTHER, _change_identity(name, lambda old: replace(old, **option)))
         if cursor.accept("restart"):
             has_value = cursor.accept("with") or cursor.peek().text not in (",", "")
-            self._restarts.append((name, cursor.integer() if has_value else None))
-            return _change_identity(name, lambda old: old)
+            return Step(Pass.OTHER, partial(_restart, name, cursor.integer() if has_value else None))
         if cursor.accept_any("set statistics", "set storage", "set compression"):
             cursor.expression()
-            return lambda schema, _: changes.with_column_changed(schema, name)
+            return _step(Pass.OTHER, _set_fields(name))
         raise cursor.error("expected TYPE, SET or DROP NOT NULL, SET or DROP DEFAULT, or an identity option")
 
 
-def _add_column(cursor: DdlCursor) -> Change:
+def _step(order: Pass, change: Change) -> Step:
+    return Step(order, lambda draft: draft.apply(change))
+
+
+def _add_column(cursor: DdlCursor) -> list[Step]:
     cursor.accept("column")
     may_exist, column = cursor.accept("if not exists"), read_column(cursor)
+    key = -2 - cursor.at  # Identifies the column until the catalog assigns its id.
+    column = with_fields(column, definition=replace(column.definition, id=key))
 
-    def change(schema: TableSchema, catalog: Catalog) -> TableSchema:
-        if may_exist and resolve(column.name, schema.column_names) in schema.column_names:
-            return schema
-        _unused(schema, column.name)
-        return changes.applied(column.constraints, column.added_to(schema), catalog)
+    def add(draft: Draft) -> None:
+        if may_exist and resolve(column.name, draft.table.column_names) in draft.table.column_names:
+            return
+        _unused(draft.table, column.name)
+        draft.table = column.added_to(draft.table)
+        draft.added[key] = draft.table.columns[-1]
 
-    return change
+    def constrain(draft: Draft) -> None:
+        if key in draft.added:
+            draft.apply(partial(changes.applied, column.constraints))
+
+    return [Step(Pass.COLUMN, add), Step(Pass.COLUMN_CONSTRAINT, constrain)]
 
 
-def _drop_column(cursor: DdlCursor) -> Change:
+def _change_type(name: ColumnName, fields: dict[str, Any], using: str, draft: Draft) -> None:
+    column, kind = changes.find_column(draft.table, name), fields["type"]
+    default, declared = converted_default(column, kind), redeclared(column, kind, fields["declared"])
+    draft.apply(_set_fields(name, type=kind, default=default, declared=declared))
+    if own := draft.added.get(column.id):
+        draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
+    if using:
+        draft.using[column.id] = parse_where(using)
+
+
+def _restart(name: ColumnName, value: int | None, draft: Draft) -> None:
+    column = changes.find_column(draft.table, name)
+    start = _identity_of(draft.table, column).start
+    draft.restarts[column.id] = start if value is None else value
+
+
+def _set_fields(name: ColumnName, **fields: Any) -> Change:
+    return lambda schema, _: changes.with_column_changed(schema, name, **fields)
+
+
+def _drop_column(cursor: DdlCursor) -> tuple[str, Change]:
     if cursor.peek().is_word("primary", "foreign") and cursor.peek(1).is_word("key"):
         raise cursor.unsupported(f"DROP {cursor.peek().text.upper()} KEY", "use DROP CONSTRAINT")
     cursor.accept("column")
@@ -177,10 +203,10 @@ def _drop_column(cursor: DdlCursor) -> Change:
             indexes=tuple(each for each in schema.indexes if dropped not in each.columns),
         )
 
-    return change
+    return f"column {name.name!r}", change
 
 
-def _drop_constraint(cursor: DdlCursor) -> Change:
+def _drop_constraint(cursor: DdlCursor) -> tuple[str, Change]:
     may_be_missing, name = cursor.accept("if exists"), cursor.name()
 
     def change(schema: TableSchema, _: Catalog) -> TableSchema:
@@ -188,7 +214,7 @@ def _drop_constraint(cursor: DdlCursor) -> Change:
             return schema
         return changes.without_constraint(schema, changes.constraint_name(schema, name))
 
-    return change
+    return f"constraint {name.name!r}", change
 
 
 def _rename(cursor: DdlCursor) -> Change:
@@ -227,16 +253,17 @@ def _set_attributes(name: ColumnName, fields: dict[str, Any]) -> Change:
     )
 
 
-def _set_default(name: ColumnName, default: str | Identity) -> Change:
+def _set_default(name: ColumnName, fields: dict[str, Any]) -> Change:
     """A default replaces an identity, since SERIAL declares one here and a default in PostgreSQL."""
 
     def change(schema: TableSchema, _: Catalog) -> TableSchema:
         identity = changes.find_column(schema, name).identity
         if identity is not None and identity.is_always:
             raise RefusedError(f"column {name.name!r} is GENERATED ALWAYS; use DROP IDENTITY first")
-        if isinstance(default, Identity):
-            return changes.with_identity(schema, name, identity or default)
-        return changes.with_column_changed(schema, name, default=default, identity=None)
+        if "identity" in fields:
+            schema = changes.with_column_changed(schema, name, declared=fields["declared"])
+            return changes.with_identity(schema, name, identity or fields["identity"])
+        return changes.with_column_changed(schema, name, identity=None, **fields)
 
     return change
 
@@ -246,6 +273,8 @@ def _add_identity(name: ColumnName, identity: Identity) -> Change:
         column = changes.find_column(schema, name)
         if column.identity or column.default:
             raise RefusedError(f"column {column.name!r} already has a default or an identity; drop it first")
+        if replace(column, identity=identity).is_serial:  # It was a serial column once.
+            schema = changes.with_column_changed(schema, name, declared="")
         return changes.with_identity(schema, name, identity)
 
     return change
@@ -253,9 +282,13 @@ def _add_identity(name: ColumnName, identity: Identity) -> Change:
 
 def _change_identity(name: ColumnName, function: Callable[[Identity], Identity | None]) -> Change:
     def change(schema: TableSchema, _: Catalog) -> TableSchema:
-        column = changes.find_column(schema, name)
-        if column.identity is None:
-            raise RefusedError(f"column {column.name!r} of table {schema.name!r} is not an identity column")
-        return changes.with_column_changed(schema, name, identity=function(column.identity))
+        identity = _identity_of(schema, changes.find_column(schema, name))
+        return changes.with_column_changed(schema, name, identity=function(identity))
 
     return change
+
+
+def _identity_of(schema: TableSchema, column: ColumnDef) -> Identity:
+    if column.identity is None:
+        raise RefusedError(f"column {column.name!r} of table {schema.name!r} is not an identity column")
+    return column.identity

@@ -43,7 +43,10 @@ class Column:
     def added_to(self, schema: TableSchema) -> TableSchema:
         """Append the column. A name that differs only in case becomes a duplicate, unless it is quoted."""
         column = replace(self.definition, name=resolve(self.name, schema.column_names))
-        return replace(schema, columns=(*schema.columns, column))
+        schema = replace(schema, columns=(*schema.columns, column))
+        if column.identity is None:
+            return schema
+        return changes.with_identity(schema, ColumnName(column.name), column.identity)
 
 
 def read_column(cursor: DdlCursor) -> Column:
@@ -64,16 +67,13 @@ def read_column(cursor: DdlCursor) -> Column:
         elif cursor.peek().is_word("default", "generated", "autoincrement", "auto_increment"):
             if "default" in fields or "identity" in fields:
                 raise cursor.error(f"column {name.name!r} can have only one default or identity")
-            source = _read_source(cursor)
-            fields["default" if isinstance(source, str) else "identity"] = source
+            fields |= _read_source(cursor)
         elif cursor.accept_any("comment", "character set"):
             cursor.take()
         elif not (cursor.accept("null") or cursor.accept_collation()):
             break
     if cursor.peek().is_word("as"):
         raise cursor.unsupported("a generated column", "compute it in a view")
-    if (identity := fields.get("identity")) is not None:
-        constraints.append(lambda schema, _: changes.with_identity(schema, name, identity))
     return Column(name, ColumnDef(name.name, **fields), constraints)
 
 
@@ -92,7 +92,7 @@ def read_column_type(cursor: DdlCursor) -> dict[str, Any]:
     return {"type": kind, "declared": declared}
 
 
-def read_default(cursor: DdlCursor) -> str | Identity:
+def read_default(cursor: DdlCursor) -> dict[str, Any]:
     """Consume what follows DEFAULT; see `default_of`."""
     return default_of(cursor, cursor.expression(*_AFTER_DEFAULT))
 
@@ -132,8 +132,8 @@ def read_sequence_options(cursor: DdlCursor) -> Identity:
     return Identity(numbers.get("start", first), step)
 
 
-def _read_source(cursor: DdlCursor) -> str | Identity:
+def _read_source(cursor: DdlCursor) -> dict[str, Any]:
     word = cursor.take().text.lower()
     if word == "default":
         return read_default(cursor)
-    return read_identity(cursor) if word == "generated" else Identity()
+    return {"identity": read_identity(cursor) if word == "generated" else Identity()}

@@ -20,6 +20,7 @@ from crescando.client.sql.ddl.alter import apply_changes
 from crescando.client.sql.ddl.columns import Column, read_column
 from crescando.client.sql.ddl.constraints import is_table_constraint, read_table_constraint
 from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.ddl.sequences import require_own_sequences
 from crescando.client.sql.insert import InsertPlan
 from crescando.client.sql.parsing import parse
 from crescando.client.sql.plans import ParamValues, PlanContext, SqlPlan
@@ -117,10 +118,15 @@ class CreateTable(SqlPlan):
                 partition=RangePartition(*bounds) if bounds else HashPartition(),
             )
         schema = changes.applied(self._changes, schema, catalog)
-        # As in PostgreSQL, UNIQUE on the primary key adds nothing; here it would slow every write.
-        implied = Unique(schema.primary_key)
-        constraints = tuple(each for each in schema.constraints if each != implied)
-        return prepared_schema(structs.replace(schema, constraints=constraints))
+        require_own_sequences(schema, catalog)
+        # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.
+        keys = [each for each in schema.enforced if isinstance(each, Unique)]
+        constraints = list(schema.constraints)
+        for at, key in enumerate(keys):
+            others = [schema.primary_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
+            if not key.name and key.columns in others:
+                constraints = [each for each in constraints if each is not key]
+        return prepared_schema(structs.replace(schema, constraints=tuple(constraints)))
 
     def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)

@@ -5,15 +5,22 @@ Dumps use spellings that have a standard equivalent, such as ``datetime('now')``
 
 from __future__ import annotations
 
+import datetime as dt
 import re
 from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any
 
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.client.expressions.lexer import NESTING_MAX, STRING, Token, unquoted
-from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.expressions.type_names import type_name
+from crescando.client.sql.ddl.cursor import DdlCursor, string_literal
+from crescando.client.sql.ddl.sequences import NEXTVAL
 from crescando.client.sql.tokens import Scanner
 from crescando.constraints import Identity, quoted
-from crescando.schema import TableSchema
+from crescando.engine.expressions.python_values import python_values
+from crescando.errors import CrescandoError
+from crescando.schema import ColumnDef, DataType, TableSchema
 
 _CAST = r"(?:::[a-z_ ]++(?:\([0-9, ]*+\))?)"
 _NOW = r"(?:now\(\)|current_timestamp)"
@@ -24,7 +31,8 @@ _CLOCKS = {
         rf"|datetime\('now'\)|timezone\('utc'{_CAST}?, ?{_NOW}\)|{_NOW} at time zone 'utc'{_CAST}?"
     ),
 }
-_NEXTVAL = re.compile(rf"(?:pg_catalog\.)?nextval\(\(?{STRING}{_CAST}?\)?{_CAST}?\)")
+_NEXTVAL = re.compile(rf"(?i)(?:pg_catalog\.)?nextval\(\(?({STRING}){_CAST}?\)?{_CAST}?\)")
+_LAST_NAME = re.compile(r"""(?:"((?:[^"]|"")+)"|([^."]*))\Z""")
 _NULL = re.compile(rf"null{_CAST}*")
 _LIKES = {"~~": "LIKE", "!~~": "NOT LIKE", "~~*": "ILIKE", "!~~*": "NOT ILIKE"}
 
@@ -36,15 +44,50 @@ class _Scanner(Scanner):
         return True
 
 
-def default_of(cursor: DdlCursor, tokens: list[Token]) -> str | Identity:
-    """Return the SQL of a default, which is empty for NULL; or the identity that replaces a sequence."""
+def default_of(cursor: DdlCursor, tokens: list[Token]) -> dict[str, Any]:
+    """Return the fields of `ColumnDef` that a default sets. NULL is empty, and a sequence is an identity."""
     sql = cursor.sql(_without_parentheses(tokens))
     folded = sql.lower()
-    if _NEXTVAL.fullmatch(folded):
-        return Identity()
+    if found := _NEXTVAL.fullmatch(sql):
+        name = _LAST_NAME.search(found[1][1:-1])
+        assert name is not None
+        return {"identity": Identity(), "declared": NEXTVAL + (name[1] or name[2].lower())}
     if _NULL.fullmatch(folded):
-        return ""
-    return next((name.upper() for name, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)
+        return {"default": ""}
+    return {"default": next((x.upper() for x, pattern in _CLOCKS.items() if pattern.fullmatch(folded)), sql)}
+
+
+def converted_default(column: ColumnDef, kind: DataType) -> str:
+    """Return the default that a column has after a change of its type, converted like the rows.
+
+    As in PostgreSQL, a number that stays fractional is converted from its expression, and so rounded once.
+    """
+    from crescando.client.execution.defaults import default_column
+
+    def value(default: str, of: DataType) -> object:
+        # Two distant times keep a default that reads the clock from passing for a constant.
+        times = (dt.datetime(year, 1, 2, 3, 4, 5, tzinfo=dt.UTC) for year in (2000, 2001))
+        try:
+            found = {
+                repr(x): x
+                for now in times
+                for x in python_values(default_column(ColumnDef("", of, default=default), 1, now))
+            }
+        except CrescandoError:
+            return None
+        return found.popitem()[1] if len(found) == 1 else None
+
+    stays_fractional = column.type.is_number and (kind.is_float or kind.scale)
+    if kind is column.type or stays_fractional or (old := value(column.default, column.type)) is None:
+        return column.default
+    literal = string_literal(f"\\x{old.hex()}" if isinstance(old, bytes) else _plain(old))
+    sql = f"CAST(CAST({literal} AS {type_name(column.type)}) AS {type_name(kind)})"
+    new = value(sql, kind)
+    return column.default if new is None or new == value(column.default, kind) else sql
+
+
+def _plain(value: object) -> str:
+    return format(value, "f") if isinstance(value, Decimal) else str(value)
 
 
 def standard_sql(cursor: DdlCursor, tokens: list[Token]) -> str:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.dependents import dependents
 from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Catalog
+from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.sql.ddl import changes
 from crescando.client.sql.ddl.alter import apply_changes
@@ -16,6 +19,7 @@ from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
 from crescando.constraints import Index, Unique, quoted
 from crescando.errors import RefusedError
+from crescando.references import linked
 from crescando.schema import TableSchema
 
 _AFTER_COLUMN = (",", ")", "asc", "desc", "nulls", "collate")
@@ -95,22 +99,32 @@ class DropIndex(SqlPlan):
         self._may_be_missing = cursor.accept("if exists")
         self._names = cursor.listed(cursor.object_name)
         self._table = cursor.object_name() if cursor.accept("on") else None
-        cursor.cascades()
+        self._cascades = cursor.cascades()
 
     def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
-        catalog = run.catalog()
+        run.check()
+        change = SchemaChange(run.dispatcher, run.left_s, f"the removal of index {self._names[0].name!r}")
+
+        def attempt(catalog: Catalog) -> None:
+            if changed := [each for name, each in self._without(catalog).items() if each != catalog[name]]:
+                require_unlocked(changed)
+                change.announce(each.name for each in changed)
+                change.commit(changed)
+
+        change.run(attempt)
+
+    def _without(self, catalog: Catalog) -> Catalog:
+        """Return the tables without the indexes and, with CASCADE, the foreign keys that need them."""
         tables = list(catalog.values()) if self._table is None else [changes.base_table(self._table, catalog)]
-        dropped: dict[str, list[changes.Change]] = {}
-        for each in self._names:
-            if found := _find(each, tables, may_be_missing=self._may_be_missing):
-                dropped.setdefault(found[0], []).append(_without(found[1]))
-        for table, steps in dropped.items():
-            apply_changes(run, table, steps)
-
-
-def _without(name: str) -> changes.Change:
-    return lambda schema, _: changes.without_constraint(schema, name)
+        found = [_find(each, tables, may_be_missing=self._may_be_missing) for each in self._names]
+        after = dict(catalog)
+        for table, index in dict.fromkeys(filter(None, found)):
+            old = after[table]
+            after[table] = changes.without_constraint(old, index)
+            if self._cascades:
+                after |= {each.name: each for each in dependents(after, old, after[table])[0]}
+        return {each.name: each for each in linked(list(after.values()), list(catalog.values()))}
 
 
 class RenameIndex(SqlPlan):

@@ -10,6 +10,7 @@ from typing import Any
 from crescando.client.expressions.lexer import STRING
 from crescando.client.expressions.type_names import type_name
 from crescando.client.sql.ddl.cursor import string_literal
+from crescando.client.sql.ddl.sequences import NEXTVAL
 from crescando.client.sql.parsing import quote_name
 from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
 from crescando.engine.expressions.python_values import python_value
@@ -48,7 +49,7 @@ def _names(names: Iterable[str]) -> str:
 
 
 def _column(column: ColumnDef) -> str:
-    declared = column.declared.upper()
+    declared = "" if column.declared.startswith(NEXTVAL) else column.declared.upper()
     if "SERIAL" in declared:
         if column.identity == Identity():
             return f"{quote_name(column.name)} {declared} NOT NULL"

@@ -1,0 +1,97 @@
+"""The foreign keys and views that depend on what a schema change removes."""
+
+from __future__ import annotations
+
+from dataclasses import replace as with_fields
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.definitions import Alteration
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.constraints import Constraint, ForeignKey
+from crescando.errors import RefusedError
+from crescando.references import is_unique_key
+from crescando.schema import TableSchema, dependent_views
+
+
+def dependents(
+    catalog: Catalog, old: TableSchema, new: TableSchema | None
+) -> tuple[list[TableSchema], list[TableSchema]]:
+    """Return what CASCADE does when a table changes or is dropped: redefined tables, and dropped views.
+
+    The redefined tables, which may include `new`, lack the foreign keys that have lost their target.
+    """
+    names = {x.name: after.name for x in old.columns if new and (after := new.column_by_id(x.id))}
+
+    def is_lost(key: Constraint) -> bool:
+        if not isinstance(key, ForeignKey) or key.table != old.name:
+            return False
+        if new is None or not set(key.references) <= names.keys():
+            return new is None or set(key.references) <= set(old.column_names)
+        columns = [names[each] for each in key.references]
+        return is_unique_key(old, key.references) and not is_unique_key(new, columns)
+
+    tables = [each for each in catalog.values() if each.id != old.id] + ([new] if new else [])
+    changed = [
+        replace(table, constraints=tuple(each for each in table.constraints if not is_lost(each)))
+        for table in tables
+        if any(map(is_lost, table.constraints))
+    ]
+    gone = None if new is None else set(old.column_names) - names.keys()
+    return changed, dependent_views(catalog.values(), old.name, gone)
+
+
+def cascaded(dispatcher: Dispatcher, catalog: Catalog, old: TableSchema, change: Alteration) -> Alteration:
+    """Return an alteration that also drops whatever depends on the columns and keys that it removes."""
+    catalog = change.remaining(catalog)
+    tables, views = dependents(catalog, old, change.table)
+    for view in _grouping_views(dispatcher, catalog, old, change.table):
+        views += [view, *dependent_views(catalog.values(), view.name)]
+    changed = {each.id: each for each in (change.table, *change.referrers, *tables)}
+    return with_fields(
+        change,
+        table=changed.pop(old.id),
+        referrers=tuple(changed.values()),
+        views=tuple({each.id: each for each in (*change.views, *views)}.values()),
+    )
+
+
+def require_readable_views(
+    dispatcher: Dispatcher, catalog: Catalog, old: TableSchema, new: TableSchema
+) -> None:
+    """Raise `RefusedError` if a change would break a view in a way that the catalog cannot detect.
+
+    The catalog compares only the names and types of a view's columns.
+    """
+    ids = {each.name: each.id for each in new.columns}
+    for column in old.columns:
+        if ids.get(column.name, column.id) != column.id:
+            for view in dependent_views(catalog.values(), old.name, [column.name])[:1]:
+                raise in_use(f"column {column.name!r}", old, f"view {view.name!r}")
+    for view in _grouping_views(dispatcher, catalog, old, new)[:1]:
+        raise in_use("the primary key", old, f"view {view.name!r}")
+
+
+def in_use(part: str, table: TableSchema, user: str) -> RefusedError:
+    """Return the error for the removal of a column or constraint on which another object depends."""
+    return RefusedError(
+        f"{part} of table {table.name!r} cannot be dropped, because {user} uses it; "
+        "drop that first, or use CASCADE"
+    )
+
+
+def _grouping_views(
+    dispatcher: Dispatcher, catalog: Catalog, old: TableSchema, new: TableSchema
+) -> list[TableSchema]:
+    """Return the views that group by the old primary key, and select columns that only it determines."""
+    names = {each.id: each.name for each in old.columns}
+    key = tuple(names.get(new.column(name).id, "") for name in new.primary_key)
+    if not old.primary_key or key == old.primary_key:
+        return []
+    views = [each for each in dependent_views(catalog.values(), old.name) if "group" in each.view.lower()]
+    if not views:
+        return []
+    from crescando.client.sql.views import is_readable
+
+    after = {**catalog, old.name: replace(old, primary_key=key if all(key) else ())}
+    return [x for x in views if not is_readable(dispatcher, after, x) and is_readable(dispatcher, catalog, x)]
