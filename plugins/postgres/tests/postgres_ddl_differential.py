@@ -71,6 +71,10 @@ class Report:
     counts: Counter = field(default_factory=Counter)
     differences: list = field(default_factory=list)
 
+    def __str__(self):
+        counts = ", ".join(f"{name} {n:,}" for name, n in sorted(self.counts.items()))
+        return f"{counts}; {len(self.differences):,} differences"
+
 
 def _connect(conninfo):
     return psycopg.connect(conninfo, autocommit=True, prepare_threshold=None, options="-c TimeZone=UTC")
@@ -281,6 +285,8 @@ def compare(referee, store, connections, seeds, log=lambda text: None):
         finally:
             sequence.clear()
         report.counts["sequences"] += 1
+        if report.counts["sequences"] % 50 == 0:
+            log(f"{report}\n")
     return report
 
 
@@ -295,8 +301,7 @@ def main():
     with postgres() as referee, servers(options.servers) as (store, connections):
         seeds = range(options.seed, options.seed + options.sequences)
         report = compare(referee, store, connections, seeds, lambda text: print(text, flush=True))
-    counts = ", ".join(f"{name} {n:,}" for name, n in sorted(report.counts.items()))
-    print(f"{counts}; {len(report.differences):,} differences")
+    print(report)
     sys.exit(bool(report.differences))
 
 
