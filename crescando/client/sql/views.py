@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.sql.analytic import Cancellation
 from crescando.client.sql.analytic.compiler import QueryCompiler
@@ -24,7 +25,7 @@ from crescando.client.sql.plans import PlanContext
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.tokens import Scanner
-from crescando.errors import RefusedError, SqlError, StatementError, UnknownTableError, counted
+from crescando.errors import OUTDATED, RefusedError, SqlError, StatementError, UnknownTableError, counted
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
 
 
@@ -52,21 +53,37 @@ def create_view(
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, start)
+        sources = [catalog[each] for each in sources_of(catalog, [view])]
+        require_unlocked(sources)
         if old is not None:
             new = _replacement(old, view)
             if new != old:
                 _before_change(run, catalog, [old])
-                change.commit([new])
+                change.commit([new, *sources])  # The unchanged sources make it fail if they are outdated.
             return
         run.check()
         try:
-            run.wait(run.dispatcher.backend.create_table(view))
+            created = run.wait(run.dispatcher.backend.create_table(view))
         except RefusedError:
             if exact not in (catalog := run.catalog()):
                 raise
             attempt(catalog)  # Another session has taken the name.
+            return
+        # The catalog accepts a new view unchecked, so that a restore can create views in any order.
+        after = run.catalog()
+        if not all(_still_serves(each, after.get(each.name)) for each in sources):
+            if exact in after and after[exact].id == created.id:
+                change.commit((), [after[exact], *dependent_views(after.values(), exact)])
+            raise RefusedError(OUTDATED)
 
     change.run(attempt)
+
+
+def _still_serves(before: TableSchema, after: TableSchema | None) -> bool:
+    """Return whether a query that was valid on a table still is, and no change is under way."""
+    if after is None or after.locked_by or after.primary_key != before.primary_key:
+        return False
+    return {(x.name, x.type) for x in before.columns} <= {(x.name, x.type) for x in after.columns}
 
 
 def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSchema]) -> None:

@@ -14,6 +14,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import numpy as np
 import psycopg
 from crescando_postgres import ServerThread
 from crescando_postgres.dialect.ddl import LENGTH_CHECK
@@ -27,6 +28,7 @@ from crescando.certificates import Authority
 from crescando.client.execution.defaults import default_column
 from crescando.constraints import Check, ForeignKey
 from crescando.engine.expressions.python_values import python_values
+from crescando.schema import DataType
 
 N_STATEMENTS = 20
 
@@ -35,8 +37,8 @@ DOCUMENTED_REFUSALS = {
     "dropping the only column": "is the only column",
 }
 
-_KINDS = {21: "integer", 23: "integer", 20: "integer", 1700: "fraction", 701: "fraction", 16: "bool"}
-_KINDS |= {25: "string", 1043: "string", 1082: "time", 1114: "time", 1184: "time"}
+_KINDS = {21: "integer", 23: "integer", 20: "integer", 1700: "fraction", 700: "fraction", 701: "fraction"}
+_KINDS |= {16: "bool", 25: "string", 1043: "string", 1082: "time", 1114: "time", 1184: "time"}
 _ACTIONS = {"a": "no action", "r": "restrict", "c": "cascade", "n": "set null"}
 _PUBLIC = "c.relnamespace = 'public'::regnamespace"
 _NAMES = "ARRAY(SELECT attname::text FROM unnest({1}) WITH ORDINALITY k (n, i), pg_attribute WHERE attrelid = {0} AND attnum = n ORDER BY i)"  # noqa: E501
@@ -135,6 +137,8 @@ def _stored_definitions(store):
         for each in schema.columns:
             kind, identity = type_of(each).field("", (0, 0)), each.identity
             default = python_values(default_column(each, 1))[0] if each.default else None
+            if default is not None and each.type is DataType.FLOAT32:
+                default = float(str(np.float32(default)))
             if identity:
                 options = "da"[identity.is_always], identity.start, identity.step
                 default = "serial" if each.is_serial else options
@@ -167,10 +171,13 @@ class Sequence:
         """Raise `DifferenceError` at the first difference."""
         for number in range(N_STATEMENTS):
             sql, name = self._generator.statement(deepcopy(list(self._tables.values())), number)
-            is_done = self._execute(sql, name)
+            is_done = self.execute(sql, name)
             restarted = re.search(r"ALTER (\w) RESTART", sql)
             if is_done and restarted and restarted[1] in self._tables[name].identities:
-                self._execute(self._generator.insert_after_restart(self._tables[name], restarted[1]), name)
+                self.execute(self._generator.insert_after_restart(self._tables[name], restarted[1]), name)
+        self.compare_all_rows()
+
+    def compare_all_rows(self):
         for name in self._tables:
             self._compare_rows(name)
 
@@ -179,7 +186,8 @@ class Sequence:
         if names := self._store.tables():
             self._store.sql(f"DROP TABLE {', '.join(names)} CASCADE")
 
-    def _execute(self, sql, name):
+    def execute(self, sql, name):
+        """Compare the outcome of a statement on table `name`, and return whether it succeeded."""
         number = self._routes.randrange(len(self._connections))
         is_ddl = not sql.startswith(("INSERT", "UPDATE", "DELETE"))
         ours = _error(self._connections[number], sql)
@@ -239,6 +247,9 @@ class Sequence:
             elif default and "nextval" in default:
                 default = "serial"
                 table.serials.add(column)
+            elif default and default.startswith("NULL"):  # Kept only for types with a modifier.
+                self._referee.execute(f"ALTER TABLE {name} ALTER {column} DROP DEFAULT")
+                default = None
             elif default:
                 default = self._value(f"({default})::{'text' if _KINDS[oid] == 'string' else kind}")
             facts = column if is_view else (column, oid, typmod, is_required, default)
@@ -249,6 +260,7 @@ class Sequence:
             facts = label, kind, tuple(columns)
             if kind == "c":
                 facts = label, kind, tuple(sorted(columns)), is_valid
+                tables[name].unvalidated += [columns] * (not is_valid)
             elif kind == "f":
                 facts += is_valid, target[0], tuple(target[1]), _ACTIONS[target[2]], _ACTIONS[target[3]]
             elif kind != "index":

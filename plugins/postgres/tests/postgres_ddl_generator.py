@@ -8,19 +8,20 @@ The generator avoids only these documented differences:
 - Constraints and indexes share their names within a table, and not across tables.
 - A foreign key needs some unique key on its columns, not a particular one, so no key is declared twice.
 - Keys are checked after a statement, not after each row, so UPDATE assigns constants.
+- A NOT VALID check ignores updates of other columns, so UPDATE assigns one that all such checks use.
 """
 
 from dataclasses import dataclass, field
 
 TYPES = {
     "integer": ("int", "int", "int", "smallint", "bigint"),
-    "fraction": ("numeric(5,2)", "numeric(4,1)", "numeric(9,3)", "double precision"),
+    "fraction": ("numeric(5,2)", "numeric(4,1)", "numeric(9,3)", "double precision", "real"),
     "string": ("text", "text", "varchar(3)", "varchar(8)"),
     "bool": ("boolean",),
     "time": ("date", "timestamp", "timestamptz"),
 }
 VALUES = {
-    "integer": ("1", "1", "2", "2", "3", "4", "5", "0", "-1", "2.5", "'3'", "40000"),
+    "integer": ("1", "1", "2", "2", "3", "4", "5", "0", "-1", "2.5", "'3'", "40000", "(1 + 1)"),
     "fraction": ("1", "2", "0.99", "2.5", "2.755", "-1.5", "'0.5'", "3.25", "1000"),
     "string": ("'1'", "'2'", "'3'", "'a'", "'b'", "'it''s'", "''", "'2.5'", "7"),
     "bool": ("true", "false", "'t'"),
@@ -49,6 +50,7 @@ class Table:
     keys: list = field(default_factory=list)
     constraints: list = field(default_factory=list)
     indexes: list = field(default_factory=list)
+    unvalidated: list = field(default_factory=list)
     n_rows: int = 0
 
 
@@ -284,6 +286,8 @@ class Generator:
 
     def _update(self, table):
         column = self._column(table)
+        if any(column not in each for each in table.unvalidated):
+            return self._delete(table)
         is_default = column not in table.identities | table.serials and self._chance(0.3)
         value = "DEFAULT" if is_default else self._value(table, column)
         return f"UPDATE {table.name} SET {column} = {value} WHERE {self._predicate(table)}"

@@ -122,10 +122,10 @@ class CreateTable(SqlPlan):
         # As in PostgreSQL, an unnamed UNIQUE that repeats a key adds nothing; here it would slow every write.
         keys = [each for each in schema.enforced if isinstance(each, Unique)]
         constraints = list(schema.constraints)
-        for at, key in enumerate(keys):
+        for at, unique in enumerate(keys):
             others = [schema.primary_key, *(x.columns for n, x in enumerate(keys) if n < at or x.name)]
-            if not key.name and key.columns in others:
-                constraints = [each for each in constraints if each is not key]
+            if not unique.name and unique.columns in others:
+                constraints = [each for each in constraints if each is not unique]
         return prepared_schema(structs.replace(schema, constraints=tuple(constraints)))
 
     def run(self, run: StatementRun, params: Params) -> None:

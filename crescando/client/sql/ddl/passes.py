@@ -15,9 +15,11 @@ from crescando.client.alteration.definitions import Alteration, prepared_schema
 from crescando.client.alteration.dependents import cascaded, in_use
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.expressions.expression import Expr
+from crescando.client.integrity.checks import canonical_check
 from crescando.client.sql.ddl.changes import Change
 from crescando.client.sql.ddl.sequences import require_own_sequences
-from crescando.errors import CrescandoError
+from crescando.constraints import Check
+from crescando.errors import CrescandoError, NotSupportedError, TypeMismatchError
 from crescando.schema import ColumnDef, TableSchema
 
 
@@ -90,6 +92,7 @@ class Draft:
     def finished(self) -> Alteration:
         """Return the alteration, or raise if the definition is invalid."""
         require_own_sequences(self.table, self.catalog)
+        self._require_valid_checks()
         table = prepared_schema(self.table)
         added = {x.name: self._filler(x) for x in table.columns if x.id in self.added}
         return with_fields(
@@ -101,6 +104,21 @@ class Draft:
                 x.name: self.restarts[x.id] for x in table.columns if x.id in self.restarts and x.identity
             },
         )
+
+    def _require_valid_checks(self) -> None:
+        """Refuse a change of type under which an existing check would have to be rewritten."""
+        retyped = {
+            x.name for x in self.table.columns if (self.old.column_by_id(x.id) or x).type is not x.type
+        }
+        for check in self.table.enforced:
+            if isinstance(check, Check) and retyped.intersection(check.columns):
+                try:
+                    canonical_check(check.expression, self.table)
+                except TypeMismatchError as error:
+                    raise NotSupportedError(
+                        f"check {check.name!r} of table {self.old.name!r} cannot be converted to the new "
+                        f"type ({error}); drop it and add it again in the same statement"
+                    ) from None
 
     def _filler(self, column: ColumnDef) -> ColumnDef:
         """An added column is filled with the default of its own clause, but by its final identity counter."""

@@ -250,6 +250,10 @@ class Alterations(Elements):
         kind = table.types[name] = self._column_type()
         if name in table.serials and not kind.is_integer:
             raise unsupported(f"a serial column of type {kind}", "Drop its default first.")
+        if not kind.is_integer and any(
+            x.name == name and x.identity and not x.is_serial for x in schema.columns
+        ):
+            raise PgError("22023", "identity column type must be smallint, integer, or bigint")
         if self.accept("collate"):
             self.collation()
         self._see(before)

@@ -74,7 +74,11 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
     kind = type_of(column)
     for value in _constants(column.default, inputs):
         with suppress(PgError):
-            if inputs.resolved(default_sql(value, kind, column.name)) == column.default:
+            # The store removes the outer parentheses.
+            if inputs.resolved(default_sql(value, kind, column.name)) in (
+                column.default,
+                f"({column.default})",
+            ):
                 return value
     if re.fullmatch(STRING, column.default):
         return converted(
