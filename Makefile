@@ -22,7 +22,7 @@ export PYTHONDONTWRITEBYTECODE :=
 help: ## List the targets
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  %-20s %s\n", $$1, $$2}' Makefile
 
-demo: $(VENV)/.demo ## Run real flights through a cluster with failures and check every answer
+demo: $(VENV)/.demo ## Compare ad hoc queries on real flights with SQLite, then run a failure drill
 	$(BIN)/python -m crescando demo
 
 demo-spark: $(VENV)/.demo ## Load and extract the flights with Spark (requires Java 17)

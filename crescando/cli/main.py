@@ -1,7 +1,7 @@
 """The ``crescando`` entry point: it dispatches to the command modules and maps errors to exit statuses.
 
 Each module's ``register`` adds its subcommands, which import their implementations lazily so that ``--help``
-is fast. ``demo``, defined here, runs a workload while killing processes and verifies the results.
+is fast. ``demo``, defined here, compares ad hoc queries with SQLite and then runs a failure drill.
 """
 
 from __future__ import annotations
@@ -63,15 +63,15 @@ def _parser() -> argparse.ArgumentParser:
     files.register(commands)
     demo = commands.add_parser(
         "demo",
-        help="run a workload on flight data, kill two processes and verify every result",
-        description="Load a year of flights into an embedded cluster and run concurrent clients. Kill the "
-        "lead router and a storage process during the run, then compare every result and "
-        "replica with SQLite.",
+        help="compare ad hoc queries on flight data with SQLite, then run a failure drill",
+        description="Time ad hoc queries on a year of flights, in a default store and in SQLite. Then run a "
+        "failure drill: kill the lead router and a storage process of an embedded cluster under load, and "
+        "compare every result and replica with SQLite.",
     )
     demo.add_argument("--seed", type=int, default=1, help="random seed for the workload (default: 1)")
     demo.add_argument("--json", action="store_true", help="print the result as one JSON object")
     demo.add_argument(
-        "--operations", type=_positive, default=None, help="number of operations (default: 8,000)"
+        "--operations", type=_positive, default=None, help="operations in the drill (default: 8,000)"
     )
     demo.add_argument(
         "--quick",
@@ -81,7 +81,7 @@ def _parser() -> argparse.ArgumentParser:
     demo.add_argument(
         "--cluster",
         action="store_true",
-        help="use the cluster started from this directory with 'crescando up'; kills real processes",
+        help="run only the drill, on the cluster that 'crescando up' started here; kills real processes",
     )
     demo.add_argument(
         "--dashboard",
@@ -89,7 +89,7 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         const=PORT,
         metavar="PORT",
-        help=f"serve the dashboard during the run and until Ctrl-C (port {PORT} if no value is given)",
+        help=f"serve the dashboard during the drill and until Ctrl-C (port {PORT} if no value is given)",
     )
     demo.set_defaults(run=_demo)
     starter.register(commands)
@@ -111,8 +111,10 @@ def _positive(text: str) -> int:
 
 
 def _demo(args: argparse.Namespace) -> int:
-    from crescando.demo.progress import NoProgress, bars
-    from crescando.demo.report import print_report
+    from crescando.demo.comparison import SECONDS, compare
+    from crescando.demo.comparison_report import print_comparison, print_comparison_heading
+    from crescando.demo.progress import NoProgress, bars, spinner
+    from crescando.demo.report import print_drill_heading, print_report
     from crescando.demo.runner import DemoPlan, open_embedded, run
     from crescando.demo.statements import TABLE
 
@@ -123,6 +125,14 @@ def _demo(args: argparse.Namespace) -> int:
         operations=args.operations or (QUICK_OPERATIONS if quick else standard.operations),
         rows=QUICK_ROWS if quick else None,
     )
+    comparison, seconds = None, SECONDS / 3 if quick else SECONDS
+    if args.json and not args.cluster:
+        comparison = compare(plan.seed, plan.rows, seconds, lambda _: None)
+    elif not args.cluster:
+        print_comparison_heading()
+        with spinner() as announce:
+            comparison = compare(plan.seed, plan.rows, seconds, announce)
+        print_comparison(comparison)
     with ExitStack() as stack:
         store, kill = None, None
         if args.cluster:
@@ -135,12 +145,14 @@ def _demo(args: argparse.Namespace) -> int:
                 store = stack.enter_context(open_embedded())
                 url = store.cluster.serve_dashboard(args.dashboard)
             print(f"dashboard: {url}", file=sys.stderr)
+        if not args.json:
+            print_drill_heading(is_embedded=not args.cluster)
         with nullcontext(NoProgress()) if args.json else bars() as progress:
             report = run(plan, progress, None if store is None else lambda **_: nullcontext(store), kill)
         if args.json:
-            print(report.to_json(), flush=True)
+            print(report.to_json(comparison), flush=True)
         else:
             print_report(report)
         if args.dashboard is not None:
             dashboard.wait_for_interrupt(url, sys.stderr)
-    return 1 if report.failures() else 0
+    return 1 if report.failures() or (comparison and comparison.failures()) else 0

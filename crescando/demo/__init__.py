@@ -1,1 +1,5 @@
-"""The flights demo: a mixed workload with injected failures, checked against SQLite by `runner.run`."""
+"""The flights demo.
+
+`comparison.compare` times ad hoc queries on a default store and on SQLite. `runner.run` is the failure drill:
+a mixed workload with injected failures, checked against SQLite.
+"""

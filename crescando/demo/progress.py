@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol
 
@@ -34,13 +34,22 @@ class NoProgress:
 
 
 @contextmanager
+def spinner() -> Iterator[Callable[[str], object]]:
+    """Yield a function that names the current phase. Redrawing is infrequent, so as not to affect timings."""
+    from rich.console import Console
+
+    with Console().status("starting", refresh_per_second=2) as status:
+        yield status.update
+
+
+@contextmanager
 def bars() -> Iterator[ProgressReporter]:
     """Yield a reporter that draws one progress bar per phase."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = (
-        TextColumn("{task.description:<28}"),
-        BarColumn(bar_width=24),
+        TextColumn("{task.description:<21}"),
+        BarColumn(bar_width=16),
         MofNCompleteColumn(),
         TimeElapsedColumn(),
         TextColumn("{task.fields[note]}"),

@@ -1,13 +1,14 @@
-"""The result of a demo run: whether it passed (`DemoReport.failures`), and its table or JSON form."""
+"""The result of the failure drill: whether it passed (`DemoReport.failures`), and its table or JSON form."""
 
 from __future__ import annotations
 
 import json
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from crescando.demo.checker import CheckSummary
+from crescando.demo.comparison_report import Comparison
 from crescando.demo.record import OperationRecord
 
 IN_FLIGHT_MIN = 100
@@ -106,8 +107,8 @@ class DemoReport:
         )
         return tuple(text for holds, text in checks if not holds)
 
-    def to_json(self) -> str:
-        """Return the report as one JSON object."""
+    def to_json(self, comparison: Comparison | None = None) -> str:
+        """Return the report as one JSON object, with the demo's first part under ``comparison``."""
         summary = self.summary
         return json.dumps(
             {
@@ -137,7 +138,8 @@ class DemoReport:
                 "replicas": summary.n_replicas,
                 "digests_equal": summary.digests_equal,
                 "phases_s": {name: round(spent, 2) for name, spent in self.phases_s.items()},
-                "failures": list(self.failures()),
+                "failures": [*(comparison.failures() if comparison else ()), *self.failures()],
+                "comparison": asdict(comparison) if comparison else None,
             }
         )
 
@@ -153,7 +155,7 @@ class DemoReport:
                 "operations",
                 f"{len(self.records):,} ({n_reads:,} reads, {len(self.records) - n_reads:,} writes)",
             ),
-            ("throughput", f"{self.throughput_ops_s:,.0f} operations/s, failures included"),
+            ("throughput", f"{self.throughput_ops_s:,.0f} operations/s, failovers included"),
             ("latency, median", f"{self.latency_s(0.50) * 1e3:,.1f} ms"),
             ("latency, 99th percentile", f"{self.latency_s(0.99) * 1e3:,.1f} ms"),
             ("operations sharing a scan", f"up to {self.operations_per_scan:,}"),
@@ -179,6 +181,20 @@ class DemoReport:
         ]
 
 
+def print_drill_heading(is_embedded: bool) -> None:
+    """Explain the drill before it starts."""
+    from rich.console import Console
+
+    console = Console(highlight=False)
+    console.print("\nFailure drill: is anything lost when processes die?", style="bold")
+    console.print(
+        "Clients read and write a replicated table while the lead router and a storage process are killed. "
+        "Every result and replica is then checked against SQLite. "
+        + ("All replicas share one Python interpreter and are" if is_embedded else "The cluster is")
+        + " kept overloaded, so the rate and latency below are not the store's speed.\n"
+    )
+
+
 def print_report(report: DemoReport) -> None:
     """Print the table, any violations and the closing summary."""
     from rich.console import Console
@@ -186,7 +202,7 @@ def print_report(report: DemoReport) -> None:
     from rich.text import Text
 
     console = Console()
-    table = Table(title="crescando: flights out of New York, 2013", show_header=False, title_justify="left")
+    table = Table(title="Failure drill (not a speed test)", show_header=False, title_justify="left")
     table.add_column(style="cyan", no_wrap=True)
     table.add_column()
     for name, text in report.lines():

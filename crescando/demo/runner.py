@@ -1,4 +1,4 @@
-"""Run the demo through the public API: load the flights, run a workload, kill processes and check.
+"""Run the failure drill through the public API: load the flights, run a workload, kill processes and check.
 
 `workload` generates the operations, `agents` submit them through `statements`, and `checker` verifies the
 outcomes.

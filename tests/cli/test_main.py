@@ -12,8 +12,10 @@ import pytest
 
 import crescando
 from crescando.cli.main import _parser, main
-from crescando.demo import runner
+from crescando.demo import comparison, runner
 from crescando.demo.checker import CheckSummary
+from crescando.demo.comparison_report import Comparison, Measurement
+from crescando.demo.queries import Query
 from crescando.demo.report import DemoReport, Kill
 from crescando.demo.runner import DemoPlan
 from crescando.errors import SpecError
@@ -29,6 +31,25 @@ GOOD = DemoReport(
     summary=CheckSummary(n_checked=100, n_replicas=9),
     phases_s={"loading": 1.0},
 )
+COMPARED = Comparison(
+    rows=10,
+    measurements=(
+        Measurement("crescando", 0, 256, 900, 300.0, 5.0),
+        Measurement("SQLite", 0, 1, 40, 20.0, 50.0),
+        Measurement("SQLite", 10, 1, 400, 200.0, 5.0),
+    ),
+    kernels="numba",
+    was_compiling=False,
+    example=Query("SELECT ?", (1,)),
+    statements=8,
+    checked=400,
+    differences=(),
+)
+
+
+@pytest.fixture(autouse=True)
+def _fixed_comparison(monkeypatch):
+    monkeypatch.setattr(comparison, "compare", lambda *_: COMPARED)
 
 
 def will_report(monkeypatch: pytest.MonkeyPatch, report: DemoReport) -> list[DemoPlan]:
@@ -56,6 +77,42 @@ def test_good_run_ends_with_0_and_says_so(
     assert "router/r0#0" in printed
 
 
+def test_the_comparison_comes_first_and_the_drill_is_labelled(monkeypatch, capsys):
+    will_report(monkeypatch, GOOD)
+    main(["demo"])
+    first, drill = " ".join(capsys.readouterr().out.split()).split("Failure drill", 1)
+    assert "15.0 times SQLite's rate without indexes, and at 1.5 times" in first
+    assert "not the store's speed" in drill
+
+
+@pytest.mark.parametrize(
+    ("kernels", "was_compiling", "variable", "expected"),
+    [
+        ("numba", False, "", "Kernels: compiled. To measure the NumPy kernels, set CRESCANDO_KERNELS=numpy"),
+        ("numpy", True, "", "-m crescando.warming"),
+        ("numpy", False, "numpy", "unset CRESCANDO_KERNELS"),
+        ("numpy", False, "", "need numba"),
+        ("mixed", True, "", "NumPy at first"),
+    ],
+)
+def test_the_comparison_names_its_kernels(monkeypatch, capsys, kernels, was_compiling, variable, expected):
+    will_report(monkeypatch, GOOD)
+    result = replace(COMPARED, kernels=kernels, was_compiling=was_compiling)
+    monkeypatch.setattr(comparison, "compare", lambda *_: result)
+    monkeypatch.setenv("CRESCANDO_KERNELS", variable)
+    main(["demo"])
+    assert expected in " ".join(capsys.readouterr().out.split())
+
+
+@pytest.mark.parametrize("fault", [{"differences": ("SELECT 1: [(2,)]",)}, {"checked": 0}])
+def test_a_failed_comparison_fails_the_demo(monkeypatch, capsys, fault):
+    will_report(monkeypatch, GOOD)
+    monkeypatch.setattr(comparison, "compare", lambda *_: replace(COMPARED, **fault))
+    assert main(["demo", "--json"]) == 1
+    assert "ad hoc" in json.loads(capsys.readouterr().out)["failures"][0]
+    assert main(["demo"]) == 1
+
+
 def test_json_is_one_object_and_nothing_else(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -65,6 +122,7 @@ def test_json_is_one_object_and_nothing_else(
 
     told = json.loads(capsys.readouterr().out)
     assert (told["killed"], told["in_flight_at_kill"], told["digests_equal"]) == (2, 120, True)
+    assert told["comparison"]["measurements"][0]["queries_s"] == 300.0
 
 
 @pytest.mark.parametrize(
