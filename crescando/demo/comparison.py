@@ -1,7 +1,7 @@
 """The demo's first part: time the same ad hoc queries on a default store and on SQLite.
 
 Each system runs the same sequence of queries from its start, for a fixed time. Parsing, planning and the
-conversion of results to tuples are timed; loading and indexing are not.
+conversion of results to tuples are timed; loading, indexing and one warm-up query of each kind are not.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from itertools import islice
 from typing import Any
 
 import crescando
@@ -62,6 +63,9 @@ def compare(seed: int, n_rows: int | None, seconds: float, announce: Callable[[s
             )
             return done
 
+        # The first statements of a process import the SQL parser and the planner.
+        for query in islice(queries(sample, seed + 1), N_KINDS):
+            store.sql(*query).rows()
         found: list[Measurement] = []
         kernels = _kernels(store)
         ours = measure("crescando", 0, CLIENTS, lambda each: asyncio.run(_run_store(store, each, CLIENTS)))

@@ -7,6 +7,7 @@ import shlex
 import sys
 from dataclasses import dataclass
 
+from crescando.demo.flights import N_FLIGHTS
 from crescando.demo.queries import Query
 from crescando.warming import VARIABLE
 
@@ -92,12 +93,14 @@ def print_comparison(comparison: Comparison) -> None:
     ours, *_, plain, indexed = comparison.measurements
     console.print(
         f"With {ours.clients} clients, whose queries share scans, crescando ran at "
-        f"{ours.queries_s / plain.queries_s:.1f} times SQLite's rate without indexes, and at "
-        f"{ours.queries_s / indexed.queries_s:.1f} times its rate with an index on each of the "
+        f"{_ratio(ours, plain)} times SQLite's rate without indexes, and at "
+        f"{_ratio(ours, indexed)} times its rate with an index on each of the "
         f"{indexed.indexes} columns that the queries look up. SQLite has one connection, and so uses one "
         f"core; crescando can use all. The first of {comparison.statements} distinct statements:"
     )
     console.print(f"  {comparison.example.sql}  -- {comparison.example.params}", soft_wrap=True)
+    if comparison.rows < N_FLIGHTS:
+        console.print("\nThis sample is too small for shared scans to pay off; omit --quick.", style="yellow")
     note, command = _kernel_note(comparison)
     console.print(f"\n{note}", style=None if comparison.kernels == "numba" else "yellow")
     if command:
@@ -108,6 +111,11 @@ def print_comparison(comparison: Comparison) -> None:
         f"\n{len(comparison.differences)} of {comparison.checked:,} answers compared with SQLite's differ",
         style="bold" if comparison.failures() else "bold green",
     )
+
+
+def _ratio(ours: Measurement, theirs: Measurement) -> str:
+    ratio = ours.queries_s / theirs.queries_s
+    return f"{ratio:.1f}" if ratio >= 1 else f"{ratio:.2g}"
 
 
 def _kernel_note(comparison: Comparison) -> tuple[str, str]:
