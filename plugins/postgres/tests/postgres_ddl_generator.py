@@ -9,6 +9,7 @@ The generator avoids only these documented differences:
 - A foreign key needs some unique key on its columns, not a particular one, so no key is declared twice.
 - Keys are checked after a statement, not after each row, so UPDATE assigns constants.
 - A NOT VALID check ignores updates of other columns, so UPDATE assigns one that all such checks use.
+- A primary key determines the other columns even through a view, so a view is grouped by all outputs.
 """
 
 from dataclasses import dataclass, field
@@ -252,7 +253,7 @@ class Generator:
     def _view(self, table):
         source = self._pick(self._all)
         columns, key = ", ".join(self._some_columns(source)), ", ".join(self._pick(source.keys or ["a"]))
-        first = self._column(source)
+        first, key = self._column(source), columns if source.is_view else key
         query = self._pick(
             (
                 f"SELECT * FROM {source.name}",
