@@ -47,6 +47,7 @@ class SchemaChange:
         self._timeout_s = checked_timeout(timeout_s, dispatcher.timeout_s)
         self._end_s = time.monotonic() + self._timeout_s
         self._is_submitted = False
+        self._held: Locked = {}
 
     @property
     def left_s(self) -> float:
@@ -93,9 +94,14 @@ class SchemaChange:
             self._before_ddl(name)
 
     def wait(self, steps: Steps[T]) -> T:
-        """Return the result of steps."""
+        """Return the result of steps, unless the statement has lost its lock."""
         with closing(steps):
-            return wait(steps, self.left_s, what=self._what, flush=self.backend.flush)
+            result = wait(steps, self.left_s, what=self._what, flush=self.backend.flush)
+        # A copy is looked up by name, so the result could be that of the next holder of the lock.
+        catalog = self.backend.catalog()
+        if not self._is_submitted and any(catalog.get(name) != each for name, each in self._held.items()):
+            raise RefusedError(OUTDATED)
+        return result
 
     def result(self, future: Future[T]) -> T:
         """Return the result of a request."""
@@ -127,12 +133,14 @@ class SchemaChange:
         try:
             with holding(self.dispatcher, held):
                 try:
+                    self._held = held
                     yield held
                 except CrescandoError as error:
                     if self._has_lost(held, error):
                         raise RefusedError(OUTDATED) from None
                     raise
         finally:
+            self._held = {}
             held_s = time.monotonic() - start_s
             turns.record({name: each + held_s for name, each in before.items()}, self.backend.catalog())
 
