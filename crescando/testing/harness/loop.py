@@ -7,12 +7,18 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
+from concurrent import futures
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, TypeVar
 from unittest.mock import patch
 
+from crescando.client.futures import waiting
+from crescando.testing.harness import blocking
 from crescando.transport.simulated import VirtualTime
+
+T = TypeVar("T")
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
@@ -26,6 +32,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.tasks: list[asyncio.Task[None]] = []
         self.now_s = clock.now_s
         self._clock = clock
+        self._calls: list[blocking.BlockingCall[Any]] = []
 
     def time(self) -> float:
         return self.now_s()
@@ -64,9 +71,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Start a task."""
         self.tasks.append(self.create_task(program))
 
+    def run_blocking(self, function: Callable[[], T]) -> asyncio.Future[T]:
+        """Start a function that makes blocking calls of the client API, under `client_clock`."""
+        self._calls.append(call := blocking.BlockingCall(self, function))
+        return call.future
+
     def close(self) -> None:
-        """Discard unfinished tasks."""
+        """Discard unfinished tasks and calls."""
         self.is_stopped = True
+        for call in self._calls:
+            call.abandon()
         self.set_exception_handler(lambda *_: None)
         for task in self.tasks:
             with suppress(RuntimeError):  # Its cleanup awaits something.
@@ -76,12 +90,27 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
 @contextmanager
 def client_clock(clock: VirtualTime) -> Iterator[None]:
-    """Make the imported client modules measure deadlines in virtual time, in this thread only."""
+    """Make the imported client modules use virtual time, in this thread and in its blocking calls only."""
     thread = threading.get_ident()
-    virtual = SimpleNamespace(**vars(time))
-    virtual.monotonic = lambda: clock.now_s() if threading.get_ident() == thread else time.monotonic()
+
+    def monotonic() -> float:
+        return (
+            clock.now_s() if threading.get_ident() == thread or blocking.current_call() else time.monotonic()
+        )
+
+    virtual = SimpleNamespace(
+        **vars(time) | {"monotonic": monotonic, "sleep": partial(blocking.sleep, time.sleep)}
+    )
+    replaced = (
+        ("time", time, virtual),
+        ("block", waiting.block, blocking.block),
+        ("wait", futures.wait, blocking.wait_for_futures),
+    )
     with ExitStack() as patches:
-        for name, module in list(sys.modules.items()):
-            if name.startswith("crescando.client.") and vars(module).get("time") is time:
-                patches.enter_context(patch.object(module, "time", virtual))
+        for module in [
+            each for name, each in sys.modules.copy().items() if name.startswith("crescando.client.")
+        ]:
+            for name, original, replacement in replaced:
+                if vars(module).get(name) is original:
+                    patches.enter_context(patch.object(module, name, replacement))
         yield

@@ -1,84 +1,61 @@
-"""One seed of racing writes, cascades and bulk loads on tables with constraints, under faults and moves.
+"""One seed of racing writes, cascades, bulk loads and DDL on tables with constraints, under faults and moves.
 
-The values come from small domains, so that most statements collide. Auditors read snapshots throughout, and
-check each against a direct statement of the constraints that shares no code with their enforcement.
+The values come from small domains, so that most statements collide. Each of three clients also reads
+snapshots throughout, and checks them with `constraint_audit` and against what statements have reported.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
+from importlib import import_module
 from itertools import count
 from typing import Any
 
 from crescando.client.expressions.expression import col
 from crescando.client.store import Session
-from crescando.constraints import Check, ForeignKey, Identity, Unique
-from crescando.errors import ConstraintError, DeadlineError, OperationError, RowsRejectedError
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.errors import (
+    ConstraintError,
+    DeadlineError,
+    OperationError,
+    RowsRejectedError,
+    SpecError,
+    StatementError,
+)
+from crescando.schema import DataType
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.applications import PAUSE_S, TIMEOUT_S
-from crescando.testing.simulation.session_runs import APPLICATIONS, SessionRun
+from crescando.testing.simulation.constraint_audit import (
+    ADDED_VALUE,
+    NAMES,
+    OPTIONAL_CONSTRAINTS,
+    REJECTED_KEY,
+    SCHEMAS,
+    TAG,
+    Tables,
+    broken_constraints,
+    broken_counters,
+    broken_definitions,
+)
+from crescando.testing.simulation.session_runs import SessionRun
 from crescando.testing.simulation.sessions import SimulatedBackend
 
-_REFUSALS = ("refused_unique", "refused_check", "refused_foreign_key", "refused_loads")
-CONSTRAINT_SITUATIONS = ("writes", "transactions", "loads", "audits", "moves", *_REFUSALS)
+_REFUSALS = ("refused_unique", "refused_check", "refused_foreign_key", "refused_loads", "refused_ddl")
+_DDL = ("rewrites", "added_columns", "added_constraints", "dropped_constraints", "truncations")
+CONSTRAINT_SITUATIONS = ("writes", "transactions", "loads", "entries", "audits", "moves", *_DDL, *_REFUSALS)
 
-Tables = Mapping[str, Sequence[tuple[Any, ...]]]
+_CLIENTS = ("c1", "c2", "c3")
+_LINKED = NAMES[:3]
+"""The tables whose rows collide; each is referenced by the next."""
 
-
-def _columns(first: ColumnDef, *names: str) -> tuple[ColumnDef, ...]:
-    return first, *(ColumnDef(name, DataType.INT64) for name in (*names, "tag"))
-
-
-_KEY = ColumnDef("k", DataType.INT64, False)
-_SCHEMAS = (
-    TableSchema(
-        "parents", _columns(_KEY, "u", "n"), "k", ("k",), constraints=(Unique(("u",)), Check('"n" >= 0'))
-    ),
-    TableSchema(
-        "children",
-        _columns(_KEY, "owner", "sponsor"),
-        "k",
-        ("k",),
-        constraints=(
-            ForeignKey(("owner",), "parents", on_delete="cascade", on_update="cascade"),
-            ForeignKey(("sponsor",), "parents", ("u",), on_delete="set null"),
-        ),
-    ),
-    TableSchema(
-        "notes",
-        _columns(ColumnDef("k", DataType.INT64, False, identity=Identity()), "child", "page"),
-        "k",
-        constraints=(ForeignKey(("child",), "children"), Unique(("child", "page"))),
-    ),
-)
-_NAMES = tuple(each.name for each in _SCHEMAS)
-
-
-def broken_constraints(tables: Tables) -> Iterator[str]:
-    """Describe each constraint that the rows violate."""
-    parents, children, notes = (tables[name] for name in _NAMES)
-
-    def values(rows: Sequence[tuple[Any, ...]], *indices: int) -> list[tuple[Any, ...]]:
-        return [each for row in rows if None not in (each := tuple(row[at] for at in indices))]
-
-    unique = {"parents.u": values(parents, 1), "notes": values(notes, 1, 2), "notes.k": values(notes, 0)}
-    for name, found in unique.items():
-        yield from (f"unique: {name} repeats {x}" for x, n_rows in Counter(found).items() if n_rows > 1)
-    yield from (f"check: parents.n is {n}" for (n,) in values(parents, 2) if n < 0)
-    for name, used, present in (
-        ("children.owner", values(children, 1), values(parents, 0)),
-        ("children.sponsor", values(children, 2), values(parents, 1)),
-        ("notes.child", values(notes, 1), values(children, 0)),
-    ):
-        yield from (f"foreign key: {name} has {each}" for each in used if each not in present)
+_KEY_SPACING = 1_000_000
+"""The distance between supplied identity keys, which generated ones never cover."""
 
 
 @dataclass(slots=True)
@@ -88,23 +65,29 @@ class _Findings:
     tags: Iterator[int] = field(default_factory=count)
     failed: set[int] = field(default_factory=set)
     """The tags of statements that reported that they had no effect."""
+    succeeded: set[int] = field(default_factory=set)
+    entries: set[int] = field(default_factory=set)
+    """The tags of the acknowledged rows of ``entries``, which every later snapshot must have."""
+    truncated: dict[str, frozenset[int]] = field(default_factory=dict)
+    """By table, the tags that had succeeded when an acknowledged TRUNCATE began."""
     seen: set[int] = field(default_factory=set)
+    latest: Tables = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
     is_ending: bool = False
 
 
 class _Application:
-    """Writers and an auditor on one session, whose writes thus also wait for its own locks."""
+    """Writers, DDL and an auditor on one session, whose writes thus also wait for its own locks."""
 
     def __init__(self, connection: SimulatedBackend, findings: _Findings) -> None:
-        self._findings, self._count = findings, connection.world.count
+        self._findings, self._count, self._loop = findings, connection.world.count, connection.loop
         self._rng = random.Random(connection.rng.random())
         self._session: Session = connection.session(lambda _: None, TIMEOUT_S)
 
     async def _wait_for_tables(self) -> None:
         while True:
             with suppress(OperationError):
-                if set(await self._session.tables_nowait()) == set(_NAMES):
+                if set(await self._session.tables_nowait()) == set(NAMES):
                     return
             await asyncio.sleep(PAUSE_S)
 
@@ -114,13 +97,18 @@ class _Application:
         kinds: dict[str, Callable[[int], Awaitable[object]]] = {
             "writes": lambda tag: self._statement(self._session, tag),
             "transactions": self._transaction,
-            "loads": self._load,
+            "loads": lambda tag: self._load(name := self._rng.choice(_LINKED[:2]), self._rows(name, tag)),
+            "entries": self._entry,
         }
         while not self._findings.is_ending:
-            tag, (kind,) = next(self._findings.tags), self._rng.choices(list(kinds), (16, 4, 1))
+            tag, (kind,) = next(self._findings.tags), self._rng.choices(list(kinds), (16, 4, 1, 6))
             try:
                 await kinds[kind](tag)
                 self._count(kind)
+                self._findings.succeeded.add(tag)
+            except StatementError:  # DDL has changed the table.
+                self._count("outdated")
+                self._findings.failed.add(tag)
             except OperationError as error:
                 if isinstance(error, ConstraintError):
                     self._count("refused_" + ("loads" if kind == "loads" else error.kind.replace(" ", "_")))
@@ -145,7 +133,7 @@ class _Application:
 
     def _statement(self, source: Any, tag: int) -> Any:
         rng = self._rng
-        name, kind = rng.choice(_NAMES), rng.random()
+        name, kind = rng.choice(_LINKED), rng.random()
         table, where = source.table(name), col("child" if name == "notes" else "k") == rng.randrange(6)
         if kind < 0.5:
             return (table.upsert if kind < 0.1 and name != "notes" else table.insert)(self._rows(name, tag))
@@ -168,13 +156,38 @@ class _Application:
         level = self._rng.choice((None, "repeatable read", "read committed"))
         await self._session.run_transaction_async(function, isolation=level)
 
-    async def _load(self, tag: int) -> None:
-        name = self._rng.choice(_NAMES[:2])
+    async def _entry(self, tag: int) -> None:
+        """Insert a row with a generated key, a supplied one, or one that must not move the counter."""
+        rng, session = self._rng, self._session
+        row = {"k": rng.choice((None, None, (tag + 1) * _KEY_SPACING)), "previous": None, "n": 0, "tag": tag}
+        fault = rng.choice(({}, {}, {}, {"n": -1}, {"previous": -1}))
+        row |= {**fault, "k": REJECTED_KEY} if fault else {}
+
+        async def function(transaction: Any) -> None:
+            await transaction.table("entries").insert(row)
+
+        way = rng.random()
+        if way < 0.1:
+            transaction = session.begin()
+            try:
+                await transaction.table("entries").insert(row | {"k": REJECTED_KEY})
+            finally:
+                transaction.rollback()
+                self._findings.failed.add(tag)
+            return
+        if way < 0.2 and row["k"] is not None:
+            await self._load("entries", [row])
+        else:
+            await (session.run_transaction_async(function) if way < 0.4 else function(session))
+        self._findings.entries.add(tag)
+
+    async def _load(self, name: str, rows: list[dict[str, Any]]) -> None:
         options: Any = self._rng.choice(({}, {"rule": "keep"}))
-        load = await self._session.begin_load_nowait(name, job=f"load {tag}", lease_s=2.0, **options)
+        job = f"load {rows[0]['tag']}"
+        load = await self._session.begin_load_nowait(name, job=job, lease_s=2.0, **options)
         try:
             part = self._session.stage(load.ticket, 0, 0)
-            part.write(self._rows(name, tag), 0.0)
+            part.write(rows, 0.0)
             while True:
                 with suppress(DeadlineError):
                     receipt = part.finish(0.0)
@@ -185,6 +198,56 @@ class _Application:
             with suppress(OperationError):
                 await load.abort_nowait()
 
+    async def alter(self) -> None:
+        """Run DDL until the run ends."""
+        await self._wait_for_tables()
+        while True:
+            await asyncio.sleep(self._rng.uniform(0, 8 * PAUSE_S))
+            if self._findings.is_ending:
+                return
+            try:
+                await (self._truncate() if self._rng.random() < 0.2 else self._alter())
+            except ConstraintError:
+                self._count("refused_ddl")
+            except (
+                OperationError,
+                SpecError,
+                StatementError,
+            ):  # Another client may have made the same change.
+                self._count("failed_ddl")
+
+    async def _alter(self) -> None:
+        rng = self._rng
+        kind = rng.choice(("rewrites", "added_columns", "added_constraints", "added_constraints"))
+        name = rng.choice(_LINKED if kind == "added_constraints" else NAMES)
+        schema = self._session.schemas()[name]
+        if kind == "rewrites":
+            column = rng.choice(schema.columns[1 : TAG + 1])
+            actions = [f"ALTER {column.name} TYPE {'int' if column.type is DataType.INT64 else 'bigint'}"]
+        elif kind == "added_columns":
+            is_added = "added" in schema.column_names
+            actions = ["DROP added" if is_added else f"ADD added int NOT NULL DEFAULT {ADDED_VALUE}"]
+        elif any(each in schema.constraint_names for each in OPTIONAL_CONSTRAINTS[name]):
+            kind, actions = (
+                "dropped_constraints",
+                [f"DROP CONSTRAINT {x}" for x in OPTIONAL_CONSTRAINTS[name]],
+            )
+        else:
+            actions = [f"ADD CONSTRAINT {x} {text}" for x, text in OPTIONAL_CONSTRAINTS[name].items()]
+        await self._loop.run_blocking(partial(self._session.sql, f"ALTER TABLE {name} {', '.join(actions)}"))
+        self._count(kind)
+
+    async def _truncate(self) -> None:
+        first, earlier = self._rng.randrange(len(_LINKED)), frozenset(self._findings.succeeded)
+        statement = f"TRUNCATE {_LINKED[first]} CASCADE"
+        if self._rng.random() < 0.5:
+            await self._loop.run_blocking(partial(self._session.sql, statement))
+        else:
+            await self._loop.run_blocking(partial(self._session.run_transaction, lambda x: x.sql(statement)))
+        for name in _LINKED[first:]:
+            self._findings.truncated[name] = earlier | self._findings.truncated.get(name, frozenset())
+        self._count("truncations")
+
     async def audit(self) -> None:
         """Check snapshots until the run has ended and one more has been read."""
         await self._wait_for_tables()
@@ -192,14 +255,28 @@ class _Application:
         while not is_done:
             is_last = self._findings.is_ending
             with suppress(OperationError):
-                async with self._session.begin(read_only=True) as snapshot:
-                    reads = [snapshot.table(name).select_nowait() for name in _NAMES]
-                    tables = {name: (await read).rows() for name, read in zip(_NAMES, reads, strict=True)}
-                self._findings.violations += broken_constraints(tables)
-                self._findings.seen.update(row[-1] for rows in tables.values() for row in rows)
+                await self._audit_snapshot()
                 self._count("audits")
                 is_done = is_last
-            await asyncio.sleep(self._rng.uniform(0, PAUSE_S))
+            await asyncio.sleep(self._rng.uniform(0, 1.5 * PAUSE_S))
+
+    async def _audit_snapshot(self) -> None:
+        findings = self._findings
+        entries, truncated = set(findings.entries), dict(findings.truncated)
+        async with self._session.begin(read_only=True) as snapshot:
+            reads = [snapshot.table(name).select_nowait() for name in NAMES]
+            tables = {name: (await read).rows() for name, read in zip(NAMES, reads, strict=True)}
+            schemas = snapshot._dispatcher.catalog()
+        declared = frozenset(each for name in NAMES for each in schemas[name].constraint_names)
+        findings.violations += [*broken_constraints(tables, declared), *broken_definitions(tables, declared)]
+        tags = {name: {row[TAG] for row in rows} for name, rows in tables.items()}
+        findings.violations += (f"lost: entry {tag} is missing" for tag in sorted(entries - tags["entries"]))
+        for name, earlier in truncated.items():
+            findings.violations += (
+                f"truncation: {name} kept rows of {x}" for x in sorted(earlier & tags[name])
+            )
+        findings.seen.update(*tags.values())
+        findings.latest = tables
 
 
 def run_constraint_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
@@ -211,28 +288,33 @@ class _ConstraintRun(SessionRun):
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self._findings = _Findings()
+        import_module("crescando.client.sql.executor")  # `client_clock` covers only imported modules.
 
     def _launch(self, name: str) -> None:
         connection = self._running[name] = SimulatedBackend(self.world, name)
         application = _Application(connection, self._findings)
-        for program in (application.write(), application.write(), application.audit()):
+        for program in (application.write(), application.write(), application.alter(), application.audit()):
             connection.loop.spawn(program)
 
     def execute(self, faults: Sequence[Fault]) -> Violations:
         findings = self._findings
-        for name in APPLICATIONS:
+        for name in _CLIENTS:
             self._launch(name)
-        tables = list(map(self._running[APPLICATIONS[0]].create_table, _SCHEMAS))
+        tables = list(map(self._running[_CLIENTS[0]].create_table, SCHEMAS))
         violations = self._wait(lambda: all(table.done() for table in tables), "the tables do not exist")
         self._endure(faults)
         findings.is_ending = True
-        violations += self._wait(lambda: self._is_finished(3), "a write or a ring change is still pending")
-        last = self._running[APPLICATIONS[0]]
-        last.loop.spawn(_Application(last, findings).audit())
-        violations += self._wait(lambda: self._is_finished(4), "the final state cannot be read")
         violations += self._wait(
-            lambda: not any(each.locked_by for each in self.world.newest().tables), "a table is still locked"
+            lambda: self._is_finished(4), "a statement or a ring change is still pending"
         )
+        last = self._running[_CLIENTS[0]]
+        last.loop.spawn(_Application(last, findings).audit())
+        violations += self._wait(lambda: self._is_finished(5), "the final state cannot be read")
+        violations += self._wait(
+            lambda: not any(each.locked_by or each.is_hidden for each in self.world.newest().tables),
+            "a table is still locked, or its copy remains",
+        )
+        violations += broken_counters(findings.latest, self.world.newest().catalog)
         self._end()
         partial = [f"atomicity: failed statement {tag} left rows" for tag in findings.failed & findings.seen]
         return [*self.world.failures, *dict.fromkeys(findings.violations), *partial, *violations]

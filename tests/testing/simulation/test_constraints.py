@@ -4,8 +4,12 @@ from collections import Counter
 
 import pytest
 
+from crescando.client.alteration import truncation
+from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.atomic import inserts
 from crescando.client.bulk.validation import Validation
+from crescando.client.execution.claims import Claims, supplied_keys
+from crescando.client.execution.generation import Generation
 from crescando.client.serializable import update_guards as updates
 from crescando.client.serializable.enforcement import Enforcement
 from crescando.client.serializable.probes import Probe
@@ -68,18 +72,52 @@ def unvalidated_load(monkeypatch):
     monkeypatch.setattr(Validation, "steps", lambda *_: iter(()))
 
 
+def skipped_pages(monkeypatch):
+    """Let DDL overlook the rows that it must validate or copy."""
+    monkeypatch.setattr(SchemaChange, "pages", lambda *_: iter(()))
+
+
+def incomplete_truncation(monkeypatch):
+    original = truncation._delete_rows
+    monkeypatch.setattr(
+        truncation, "_delete_rows", lambda tx, change, _, *rest: original(tx, change, ["notes"], *rest)
+    )
+
+
+def unclaimed_keys(monkeypatch):
+    monkeypatch.setattr(Claims, "_is_covered", lambda *_, **__: True)
+
+
+def eager_counters(monkeypatch):
+    original = Generation.__init__
+
+    def init(self, backend, writes, earlier=None):
+        for each in supplied_keys(writes):
+            backend.take_values(each.schema, each.column, 0, each.key, is_exact=False)
+        original(self, backend, writes, earlier)
+
+    monkeypatch.setattr(Generation, "__init__", init)
+
+
 # Each search starts at a seed that is known to find the bug, and continues if the workload changes.
 PLANTS = {
     "no unique guard": (without_guards(False), "unique", 7),
-    "no reference guard": (without_guards(True), "foreign key", 6),
+    "no reference guard": (without_guards(True), "foreign key", 0),
     "unchecked update": (unchecked_update, "check", 13),
     "unvalidated probes": (unvalidated_probes, "", 32),
     "unverified references": (unverified_references, "foreign key", 6),
-    "unvalidated load": (unvalidated_load, "", 9),
+    "unvalidated load": (unvalidated_load, "", 2),
+    "unvalidated constraint": (skipped_pages, "", 2),
+    "incomplete rewrite": (skipped_pages, "lost", 1),
+    "incomplete truncation": (incomplete_truncation, "truncation", 2),
+    "unclaimed keys": (unclaimed_keys, "identity", 2),
+    "eager counters": (eager_counters, "identity", 0),
 }
 
 
-@pytest.mark.parametrize("name", scaled(["no reference guard", "unvalidated load"], PLANTS))
+@pytest.mark.parametrize(
+    "name", scaled(["no reference guard", "incomplete rewrite", "eager counters"], PLANTS)
+)
 def test_a_planted_bug_is_found(name, monkeypatch):
     plant, symptom, first = PLANTS[name]
     plant(monkeypatch)
