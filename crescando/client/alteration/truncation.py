@@ -10,9 +10,8 @@ from crescando.client.alteration.changes import _listed, _require_table
 from crescando.client.alteration.copies import create_copy, on_copy, with_identities
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import table_of
-from crescando.client.execution.together import TableChangedError
 from crescando.client.serializable.dispatcher import TransactionDispatcher
-from crescando.errors import DeadlineError, RefusedError, StatementError
+from crescando.errors import DeadlineError, RefusedError, StatementError, TableChangedError
 from crescando.schema import TableSchema
 
 

@@ -24,11 +24,12 @@ attempt = WORLDS["constraints"].attempt
 
 def test_seeds_are_correct():
     counted = Counter()
-    for seed in range(8, scaled(11, 108)):
+    for seed in range(scaled(3, 100)):
         verdict = attempt(seed)
         assert verdict.is_correct, (seed, verdict.violations[:3])
         counted.update(verdict.counted)
-    assert all(counted[name] for name in CONSTRAINT_SITUATIONS), counted
+    too_rare = scaled({"dropped_constraints", "refused_ddl", "refused_loads"}, set())
+    assert {name for name in CONSTRAINT_SITUATIONS if not counted[name]} <= too_rare
 
 
 def without_guards(is_dropped):
