@@ -150,6 +150,8 @@ def _parse(string: str) -> tuple[list[str], list[datetime]]:
         raise ValueError
     day, month = int(found["day"]), _MONTHS.get(found["month"].lower()) or int(found["month"])
     hour, zone = int(found["hour"] or 0), found["zone"] or ""
+    if hour == 24:  # Python accepts 24:00 since 3.14.
+        raise ValueError
     if found["half"]:
         if not 1 <= hour <= 12:
             raise ValueError

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.expressions import case
 from crescando.engine.kernels.base import U32
 from crescando.engine.kernels.query_sets import run_automata
 
@@ -39,31 +40,31 @@ def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -
     if len(escape) > 1:
         raise ValueError("the escape string must be empty or one character")
     segments: list[list[str]] = [[]]
-    characters = iter(pattern)
+    characters, fold = iter(pattern), case.fold if ignore_case else str
     for character in characters:
         if character == escape:
             literal = next(characters, None)
             if literal is None:
                 raise ValueError("the pattern ends with the escape character")
-            segments[-1].append(re.escape(literal))
+            segments[-1].append(re.escape(fold(literal)))
         elif character == "%":
             segments.append([])
         else:
-            segments[-1].append("." if character == "_" else re.escape(character))
+            segments[-1].append("." if character == "_" else re.escape(fold(character)))
 
     def compiled(segment: list[str]) -> re.Pattern[str]:
         # A segment has a fixed length, so a search is linear in the string's length.
-        return re.compile("".join(segment), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
+        return re.compile("".join(segment), re.DOTALL)
 
     if len(segments) == 1:
         whole = compiled(segments[0])
-        return lambda string: whole.fullmatch(string) is not None
+        return lambda string: whole.fullmatch(fold(string)) is not None
     first, last = compiled(segments[0]), compiled(segments[-1])
     middle = [compiled(segment) for segment in segments[1:-1] if segment]
     n_first, n_last = len(segments[0]), len(segments[-1])
 
     def matches(string: str) -> bool:
-        end = len(string) - n_last
+        string, end = fold(string), len(string) - n_last
         if end < n_first or first.match(string) is None or last.match(string, end) is None:
             return False
         at = n_first

@@ -20,6 +20,7 @@ from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray
+from crescando.engine.expressions import case
 from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.expressions.decimals import format_decimal, parse_decimal
 from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
@@ -69,7 +70,7 @@ def change_case(dictionary: Dictionary, codes: Array, *, upper: bool) -> tuple[D
     used, index = _used_codes(dictionary, codes)
     strings = dictionary.take(used)
     if strings.heap.max(initial=0) >= 0x80:
-        return map_strings(dictionary, codes, str.upper if upper else str.lower)
+        return map_strings(dictionary, codes, case.upper if upper else case.lower)
     is_changed = strings.heap - np.uint8(ord("a" if upper else "A")) < 26
     target = Dictionary()
     heap = strings.heap ^ is_changed.view(np.uint8) * np.uint8(0x20)
@@ -333,7 +334,8 @@ def _parse_datetime(string: str, target: DataType) -> int | Cause:
     if found is None:
         return Cause.INVALID_CONVERSION
     day, minute, second, fraction, zone = found.groups()
-    if zone and target is DataType.TIMESTAMP_NTZ:
+    # Python accepts the hour 24 since 3.14.
+    if (zone and target is DataType.TIMESTAMP_NTZ) or (minute or "").startswith("24"):
         return Cause.INVALID_CONVERSION
     seconds = (second or ":00")[:3]
     micros = (fraction or ".0")[1:].ljust(6, "0")

@@ -19,6 +19,7 @@ from typing import Any
 
 import numpy as np
 
+from crescando.engine.expressions import case
 from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions.power import power
 from crescando.engine.expressions.row_hash import hash_row
@@ -409,8 +410,8 @@ _PLAIN: dict[str, Operator] = {
     "sign": _sign,
     **strings.FUNCTIONS,
     "concat": _concat,
-    "lower": str.lower,
-    "upper": str.upper,
+    "lower": case.lower,
+    "upper": case.upper,
     "length": len,
     "substr": _substr,
     "date_add": _date_add,

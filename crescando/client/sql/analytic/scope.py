@@ -12,6 +12,7 @@ from crescando.client.sql.analytic.pushdown import Origin, TableScan
 from crescando.client.sql.analytic.terms import sql_type
 from crescando.client.sql.parsing import Parsed
 from crescando.client.sql.translate import check_column, name_of
+from crescando.engine.expressions import case
 from crescando.errors import UnknownColumnError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -83,7 +84,7 @@ def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) 
     Raises an error located in `parsed` if the name is ambiguous.
     """
     name = name_of(parsed, identifier).name
-    similar = [pair for pair in candidates if pair[0].lower() == name.lower()]
+    similar = [pair for pair in candidates if case.lower(pair[0]) == case.lower(name)]
     found = [pair for pair in similar if pair[0] == name] or ([] if identifier.quoted else similar)
     if any(pair[1] != found[0][1] for pair in found):
         raise parsed.error(identifier, f"the name {name!r} is ambiguous; qualify it or use an alias")
