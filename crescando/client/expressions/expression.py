@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
-from crescando.client.data.constant import Constant, Numeral, normalise
+from crescando.client.data.constant import Constant, Numeral, UuidString, normalise
+from crescando.engine.expressions import case
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
@@ -53,8 +54,8 @@ class Expr:
         return ()
 
     def same_as(self, other: Expr) -> bool:
-        """Return whether two expressions have the same structure."""
-        return type(self) is type(other) and repr(self) == repr(other)
+        """Return whether two expressions have the same structure and exactly the same constants."""
+        return type(self) is type(other) and identity_of(self) == identity_of(other)
 
     # Comparisons.
     def __eq__(self, other: Operand) -> Expr:  # type: ignore[override]
@@ -314,7 +315,7 @@ def resolve(column: ColumnName, names: Sequence[str]) -> str:
     name = column.name
     if not isinstance(column, Identifier) or name in names:
         return name
-    matches = [each for each in dict.fromkeys(names) if each.lower() == name.lower()]
+    matches = [each for each in dict.fromkeys(names) if case.lower(each) == case.lower(name)]
     if len(matches) > 1:
         raise PredicateError(f"the name {name!r} is ambiguous; write {' or '.join(map(repr, matches))}")
     return matches[0] if matches else name
@@ -477,6 +478,35 @@ _PREFIX = {"not": "~", "neg": "-"}
 def _parenthesized(expression: Expr) -> str:
     text = repr(expression)
     return f"({text})" if isinstance(expression, Call) and expression.op in {**_INFIX, **_PREFIX} else text
+
+
+def identity_of(expression: Expr) -> str:
+    """Return a string that two expressions share only if they have the same structure and exact constants.
+
+    `repr` is not enough: it shows a decimal literal as a float, and ``-(1::int8)`` like ``(-1)::int8``. It
+    cannot change, because it names output columns.
+    """
+    match expression:
+        case Literal():
+            return _exact(expression.value)
+        case Call():
+            target = () if expression.target is None else (expression.target.value,)
+            return f"{expression.op}({', '.join([*map(identity_of, expression.args), *target])})"
+        case InList():
+            values = expression.values
+            listed = (
+                repr(values) if isinstance(values, Placeholder) else f"[{', '.join(map(_exact, values))}]"
+            )
+            return f"in({identity_of(expression.term)}, {listed})"
+        case Aliased():
+            return f"alias({identity_of(expression.term)}, {expression.name!r})"
+    return repr(expression)
+
+
+def _exact(value: Constant | Placeholder) -> str:
+    if isinstance(value, Numeral):
+        return f"numeral({value.exact})"
+    return f"uuid({value})" if isinstance(value, UuidString) else repr(value)
 
 
 def _list_item(value: object) -> Constant | Placeholder:

@@ -36,6 +36,7 @@ from crescando.client.expressions.expression import (
     Placeholder,
     call,
     connect,
+    identity_of,
     resolve,
 )
 from crescando.client.expressions.parameters import placeholders
@@ -252,7 +253,7 @@ class Select(TableScope):
 
     def _output(self, identifier: Node) -> Expr | None:
         wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
-        terms = {repr(term): term for name, term in self.items if name == wanted}
+        terms = {identity_of(term): term for name, term in self.items if name == wanted}
         if len(terms) > 1:
             raise self._error(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
         return next(iter(terms.values()), None)
@@ -370,11 +371,12 @@ class GroupClauses:
     def __init__(self, select: Select) -> None:
         self.names = tuple(name for name, _ in select.items)
         outputs = [term for _, term in select.items]
-        self.keys = {repr(key): key for key in (select.group_by if select.is_grouped else outputs)}
+        self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
         self.aggregates: dict[str, AggregateCall] = {}
         self._bound: BoundTerms = {}
         if not select.names:
             self.keys = {}
+        self._spellings = set(map(repr, self.keys.values()))
         if select.is_distinct:
             shown = set(map(repr, outputs))
             if not all(_depends_on(each.term, shown) for each in select.order_by):
@@ -390,17 +392,19 @@ class GroupClauses:
             self.aggregates[""] = AggregateCall("count", None)
 
     def _over_groups(self, term: Expr, select: Select) -> Expr:
-        """Rewrite an expression over rows as one over groups, whose columns are named by their `repr`."""
-        name = repr(term)
+        """Rewrite an expression over rows as one over groups, whose columns are named by `identity_of`."""
+        name = identity_of(term)
         if isinstance(term, (Literal, Placeholder)):
             return term
-        if name in self.keys:
+        if name in self.keys or repr(term) in self._spellings:
+            # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
+            self.keys.setdefault(name, term)
             return ColumnName(name)
         if isinstance(term, InList):
             return InList(self._over_groups(term.term, select), term.values)
         if isinstance(term, ColumnName):
             key = select.primary_key(term.name)
-            if not key or any(repr(ColumnName(each)) not in self.keys for each in key):
+            if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
                 uses = (
                     x
                     for x in select.node.dfs(prune=_sees_rows)

@@ -112,6 +112,8 @@ class Bindings:
         self.values: dict[str, Any] = {}
         self.callbacks: set[Callback] = set()
         self._names: dict[tuple[DataType, str], str] = {}
+        self._zeros: dict[DataType, str] = {}
+        """The name of the first zero of each float type."""
 
     def constant(self, kind: DataType, stored: Any) -> str:
         """Return the SQL for a physical value, or a tuple of them."""
@@ -120,7 +122,10 @@ class Bindings:
         name = self._names.setdefault((kind, repr(stored)), f"p{len(self._names)}")
         is_list = isinstance(stored, tuple)
         self.values[name] = [_bound(kind, each) for each in stored] if is_list else _bound(kind, stored)
-        return f"CAST(${name} AS {sql_type(kind)}{'[]' * is_list})"
+        sql = f"CAST(${name} AS {sql_type(kind)}{'[]' * is_list})"
+        # DuckDB merges expressions that differ only in the sign of a zero, but does not look into subqueries.
+        is_other_zero = kind.is_float and stored == 0 and self._zeros.setdefault(kind, name) != name
+        return f"(SELECT {sql})" if is_other_zero else sql
 
     def converted(self, sql: str, source: DataType, target: DataType) -> str:
         """Widen a value, if the types differ."""

@@ -18,7 +18,15 @@ from crescando.client.binder.sizes import checked_size
 from crescando.client.binder.template import AggregateCall, Template
 from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.dispatcher import Dispatcher
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder, connect
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Literal,
+    Placeholder,
+    connect,
+    identity_of,
+)
 from crescando.client.expressions.parameters import placeholders
 from crescando.client.sql.joins.dimension import Dimension
 from crescando.client.sql.joins.query import (
@@ -86,7 +94,8 @@ class DimensionLink:
 
     def is_filter(self, dimension: Dimension) -> bool:
         """Return whether the list of keys does all the work of this join."""
-        if self.table.kind == "not in" and (dimension.has_null_key or not dimension.n_rows):
+        # An empty list would keep NULL, although the subquery may have rows that the key's type cannot hold.
+        if self.table.kind == "not in" and (dimension.has_null_key or not dimension.keys[0].values):
             return False
         is_single = dimension.is_unique or self.table.kind != "inner"
         return is_single and not self.names and len(self.keys) == len(self.pushable) == 1
@@ -153,7 +162,7 @@ class JoinLayout:
         return tables_of(term) <= {self.fact.number}
 
     def _fact_column(self, term: Expr) -> ColumnName:
-        name = self._names.setdefault(repr(term), f"#{len(self._names)}")
+        name = self._names.setdefault(identity_of(term), f"#{len(self._names)}")
         self.columns[name] = unnumbered(term)
         return ColumnName(name)
 
@@ -194,8 +203,8 @@ class JoinLayout:
                 break
             if term.name not in dict(self.order):
                 self.order.append((term.name, is_descending))
-        self.is_order_complete = {repr(x) for x, _ in self.sort_keys} <= {
-            repr(ColumnName(name)) for name, _ in self.order
+        self.is_order_complete = {identity_of(x) for x, _ in self.sort_keys} <= {
+            identity_of(ColumnName(name)) for name, _ in self.order
         }
         return [*self.outputs, *(term for term, _ in self.sort_keys)]
 

@@ -28,6 +28,7 @@ from crescando.client.sql.joins.plan import LayoutChooser
 from crescando.client.sql.joins.query import UnshareableError
 from crescando.client.sql.plans import ParamValues
 from crescando.client.sql.select import row_bounds
+from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import ReadFailedError
 from crescando.protocol.requests import ReadOutcome, Request
 
@@ -168,7 +169,7 @@ class JoinRound:
         slots: dict[Hashable, int] = {}
         slot_of: dict[JoinStatement, int] = {}
         for statement, fact in facts.items():
-            key = id(fact.request.shape), fact.request.parameters
+            key = _identity(fact.request)
             slot_of[statement] = slots.setdefault(key, len(requests))
             if slot_of[statement] == len(requests):
                 requests.append(fact.request)
@@ -225,7 +226,7 @@ class JoinRound:
     ) -> None:
         for link in layout.links:
             request = layout.dimension_request(link, statement.values)
-            key = link, id(request.shape), request.parameters
+            key = link, _identity(request)
             if key not in reads:
                 reads[key] = _DimensionRead(link, key, request, self._cache.get(key))
             statement.reads.append(reads[key])
@@ -245,6 +246,11 @@ class JoinRound:
                 read.latest = Dimension(outcome, link.types, link.names, is_outer=link.table.kind == "left")
             read.position = outcome.position
             self._cache.put(read.key, read.latest)
+
+
+def _identity(request: Request) -> Hashable:
+    """Return a key that only equivalent reads share. Python's equality would merge 0.0 and -0.0."""
+    return id(request.shape), encode_parameters(request.shape, request.parameters)
 
 
 def _dimensions(statement: JoinStatement) -> list[Dimension]:

@@ -223,7 +223,11 @@ def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, Numbe
     if function in ("min", "max"):
         keys = value.data if value.data.dtype.kind == "i" else order_keys(value.data)
         keys = ~keys if function == "max" else keys
-        fields[_MINIMUM] = keys if valid is None else np.where(valid, keys, np.iinfo(keys.dtype).max)
+        if valid is not None:
+            # The filler must lose against the values of other blocks too, which may be wider than these.
+            widest = PHYSICAL[value.type] if value.data.dtype.kind == "i" else keys.dtype
+            keys = np.where(valid, keys, widest.type(np.iinfo(widest).max))
+        fields[_MINIMUM] = keys
     elif function != "count" and value.type.is_float:
         floats = (
             value.data.astype(np.float64) if valid is None else np.where(valid, value.data, np.float64(0))
