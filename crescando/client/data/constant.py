@@ -19,6 +19,7 @@ from fractions import Fraction
 
 import numpy as np
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.expressions.python_values import EPOCH, EPOCH_NTZ
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
@@ -345,7 +346,7 @@ def parse_datetime(text: str, *, keeps_zone: bool = False) -> dt.datetime:
 
     The result is naive if the string has no zone, and otherwise in UTC unless `keeps_zone` is set.
     """
-    if found := _TIMESTAMP.fullmatch(text):
+    if (found := _TIMESTAMP.fullmatch(text)) and found["hour"] != "24":  # Python accepts 24:00 since 3.14.
         zone = "Z" if found["zone"] in ("UTC", "GMT") else found["zone"] or ""
         day = f"{found['year']}-{found['month']:0>2}-{found['day']:0>2}"
         try:
@@ -374,7 +375,7 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
     """Return the physical value that a column of type `kind` stores for a constant.
 
     Integers and Decimals fit any numeric type that holds them exactly, and floats fit decimals that hold
-    them `as_written`. A float32 column rounds whatever fits float64, except integers. Strings are parsed as
+    them `as_written`. Only floats are rounded, to fit a float32 column. Strings are parsed as
     dates or timestamps. Any other conversion, or a value out of range, raises `TypeMismatchError`.
     """
     if value is None:
@@ -427,8 +428,11 @@ def _from_decimal(value: decimal.Decimal, kind: DataType) -> int | float:
     """Convert a Decimal to an int or float exactly, or raise `TypeMismatchError`."""
     if kind.is_integer and value == value.to_integral_value():
         return int(value)
-    if kind.is_float and float(value) == value:
-        return float(value)
+    if kind.is_float:
+        with np.errstate(over="ignore"):
+            nearest = float(PHYSICAL[kind].type(float(value)))
+        if nearest == value:
+            return nearest
     what = "integer representation" if kind.is_integer else "exact representation"
     raise TypeMismatchError(
         f"{value} has no {what} as {kind.value}; round it with {'int' if kind.is_integer else 'float'}(value)"
