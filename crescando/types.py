@@ -49,6 +49,9 @@ AT_COMMIT = -2
 NAMELESS = "~"
 """The prefix of generated job names, which are never reused."""
 
+SESSION_JOBS = (f"{NAMELESS}copy-", f"{NAMELESS}file-", f"{NAMELESS}sql-")
+"""The prefixes of jobs whose load only the session that began it can commit."""
+
 HIDDEN = "crescando$copy$"
 """The prefix of the name of a hidden table, which is filled to replace a table. That table's id follows."""
 
