@@ -82,6 +82,8 @@ class ClientDriver:
         self.timeout_s = TIMEOUT_S_DEFAULT
         self.read_refusal = ""
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
+        self.store_failure: Callable[[], str] = str
+        """Returns why the embedded store cannot work, or an empty string."""
         self.on_change: dict[int, Callable[[], None]] = {}  # By table id; wakes the table's change feed.
         self._on_closed = ended
         self._loop = loop
@@ -105,6 +107,13 @@ class ClientDriver:
     def is_over(self) -> bool:
         """Whether the session has been closed, stopped or expelled."""
         return bool(self._closed) or self.core.is_closed
+
+    @property
+    def stop_reason(self) -> str:
+        """Why no operation can succeed any more; empty while one can."""
+        if self._closed:
+            return self._closed
+        return "the session was expelled" if self.core.is_closed else self.store_failure()
 
     @property
     def request_bytes_max(self) -> int:
@@ -154,7 +163,7 @@ class ClientDriver:
             self._queue.flush()
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
-        """Cancel the reads among some operations."""
+        """Cancel the reads and the unsent writes among some operations."""
         with suppress(ClosedError):
             self._queue.call_after_queued(partial(self._cancel, [pending.number for pending in pendings]))
 

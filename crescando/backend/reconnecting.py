@@ -22,7 +22,6 @@ from crescando.backend.driver import Callback
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
-from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -32,6 +31,7 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.protocol.requests import LOAD_REPEAT, LoadBegin, LoadEnd, Request, RequestBatch, SchemaChanged
+from crescando.roles.client.core import CANCELLED_UNSENT
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.client.tracking.records import Completion, TokenBatch
 from crescando.routing.store import StoreConfig, decode_config
@@ -109,6 +109,11 @@ class ReconnectingBackend(LoopBackend):
     def is_over(self) -> bool:
         """Whether the session is closed."""
         return bool(self._closed)
+
+    @property
+    def stop_reason(self) -> str:
+        """See `Backend.stop_reason`. An outage is none, because the session reconnects."""
+        return self._closed
 
     @property
     def _is_connected(self) -> bool:
@@ -197,8 +202,8 @@ class ReconnectingBackend(LoopBackend):
                 continue
             for token, request in work.pairs():
                 one = TokenBatch.of_one(token, request)
-                if token in tokens and request.shape.kind is Kind.READ:
-                    self._reject(one, ReadCancelledError("the read was cancelled"))
+                if token in tokens:
+                    self._reject(one, ReadCancelledError(CANCELLED_UNSENT))
                 else:
                     self._held.append((deadline_s, one))
         for core, pump in self._draining.items():

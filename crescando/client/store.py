@@ -931,6 +931,14 @@ class Session:
         """Whether the session is closed."""
         return self._dispatcher.is_closed
 
+    @property
+    def stop_reason(self) -> str:
+        """Why the session cannot work, such as a failed disk of an embedded store; empty while it can.
+
+        The outage of a remote cluster is no such reason, because the session reconnects.
+        """
+        return self._dispatcher.backend.stop_reason or ("the session is closed" if self.is_closed else "")
+
     def __enter__(self) -> Self:
         return self
 

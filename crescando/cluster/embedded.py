@@ -154,8 +154,17 @@ class Cluster(Administration):
         core = self._assembly.client(self._loop.call(make), self.routers())
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
         backend.read_refusal, backend.reserves = self._read_refusal, self._reserves
+        backend.store_failure = self._failure
         self._backends[core.me] = backend
         return backend
+
+    def _failure(self) -> str:
+        """Return why the store cannot work if no router or no storage process runs; for any thread."""
+        for role in ("storage", "router"):
+            hosted = [self._processes[each] for each in list(self._processes) if each.role == role]
+            if not any(each.is_running or not each.reason for each in hosted):
+                return f"the store has stopped: its last {role} process has failed ({hosted[-1].reason})"
+        return ""
 
     def _session_ended(self, client: ProcessId) -> None:
         self._backends.pop(client, None)

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
-from crescando.client.atomic.write import WITHOUT_EFFECT, AtomicWrite, completed, is_plain
+from crescando.client.atomic.write import CANCELLED, WITHOUT_EFFECT, AtomicWrite, completed, is_plain
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.batches import rows_of, writes_of
 from crescando.client.execution.claims import Claims, supplied_keys
@@ -31,7 +31,7 @@ from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, fail
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ClosedError, CrescandoError
+from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
 from crescando.protocol.requests import Request, SchemaChanged
 
 _ORDERED = frozenset(
@@ -75,6 +75,7 @@ class SessionOrder:
         """Whether a write has supplied identity keys since the queue was last empty."""
         self._claiming: AtomicWrite | None = None
         """The last write in `_sent` that may move an identity counter."""
+        self._running: AtomicWrite | None = None
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit a write that may have to observe rules."""
@@ -142,7 +143,9 @@ class SessionOrder:
         self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
-        """See `Backend.cancel`. A read that is held is cancelled as soon as it has been sent."""
+        """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
+        if (running := self._running) is not None:
+            running.wake()
         if sent := tuple(each for each in pendings if each.number):
             self._backend.cancel(sent)
         if held := tuple(each for each in pendings if each not in sent):
@@ -206,6 +209,12 @@ class SessionOrder:
         if not self._waiting:
             return False
         entry = self._waiting[0]
+        if (cancelled := _cancelled(entry)) is not None:
+            if isinstance(entry, _Generating):
+                entry.generation.settle()
+            self._waiting.popleft()
+            cancelled.set_exception(ReadCancelledError(CANCELLED))
+            return True
         if isinstance(entry, _Generating):
             if not self._has_values(entry.generation):
                 return False
@@ -269,6 +278,8 @@ class SessionOrder:
         except ClosedError as error:
             sent.fail(error)
         write.pending.number = sent.number
+        if write.is_cancelled:  # The cancellation may have found no number.
+            self._backend.cancel((sent,))
         sent.add_done_callback(self._advance)
 
     def _start(self, writes: list[AtomicWrite]) -> None:
@@ -283,13 +294,14 @@ class SessionOrder:
         committed = [at for at, x in enumerate(attempts) if not isinstance(x.exception(), WITHOUT_EFFECT)]
         last = max(committed, default=-1)
         for index, write in enumerate(writes):
+            self._running = write
             try:
                 outcome = yield from write.steps(self._pause, is_overtaken=index < last)
             except Exception as error:  # noqa: BLE001  # The waiter receives it.
                 write.pending.set_exception(_detached(error))
             else:
                 Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
-        self._is_running = False
+        self._running, self._is_running = None, False
         self._advance()
 
     def _pause(self, seconds: float) -> Steps[None]:
@@ -298,6 +310,14 @@ class SessionOrder:
         with suppress(ClosedError):
             self._backend.call_later(seconds, partial(paused.set_result, None))
             yield paused
+
+
+def _cancelled(entry: _Entry) -> Pending | None:
+    """Return the promise of a held write that the caller has cancelled; an `AtomicWrite` ends by itself."""
+    if isinstance(entry, AtomicWrite):
+        return None
+    promises = entry.promises if isinstance(entry, _Held) else (entry.pending,)
+    return promises[0] if len(promises) == 1 and getattr(promises[0], "is_cancelled", False) else None
 
 
 def _detached(error: Exception) -> Exception:

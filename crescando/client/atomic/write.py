@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import count, groupby
 from typing import cast
@@ -58,8 +58,10 @@ from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
 from crescando.schema import TableSchema
 from crescando.types import Position
 
-WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError
-"""The failures of an attempt after which the write may run again."""
+WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
+"""The failures of an attempt after which the earlier writes of the session may run again."""
+
+CANCELLED = "the statement was cancelled and had no effect"
 
 _ALTERED = "a table that it uses was altered"
 
@@ -101,6 +103,7 @@ class AtomicWrite:
     ) -> None:
         self.pending = pending
         self.sent: Pending | None = None
+        self._woken: Promise[None] | None = None
         self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
         self._generation = generation
         self._returns: list[Promise[None]] = []
@@ -115,6 +118,11 @@ class AtomicWrite:
     def is_withdrawn(self) -> bool:
         """Whether the caller has cancelled the write, so that no further attempt may begin."""
         return getattr(self.pending, "is_withdrawn", False)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the current attempt must end too, unless it has been sent."""
+        return getattr(self.pending, "is_cancelled", False)
 
     def _plan(self, request: Request) -> None:
         self._request, self._writes = request, writes_of(request)
@@ -201,12 +209,45 @@ class AtomicWrite:
         If `is_overtaken`, a later write of the session has taken effect, so this one no longer may.
         """
         try:
-            outcome = yield from self._attempts(pause, is_overtaken)
+            outcome = yield from self._until_cancelled(self._attempts(pause, is_overtaken))
+        except ReadCancelledError:
+            self._release()  # The store may be unreachable, so the caller does not wait.
+            raise
         except Exception:
             yield from self._release()
             raise
         yield from self._release()
         return outcome
+
+    def wake(self) -> None:
+        """End the current wait if the write has been cancelled; any thread may call this."""
+        if self.is_cancelled and (woken := self._woken) is not None:
+            woken.set_result(None)
+
+    def _until_cancelled(self, steps: Steps[WriteOutcome]) -> Steps[WriteOutcome]:
+        """Run steps, but end them after a cancellation unless the write may have taken effect."""
+        has_effect = False
+        with closing(steps):
+            while True:
+                try:
+                    awaited = next(steps)
+                except StopIteration as stop:
+                    return cast("WriteOutcome", stop.value)
+                if not (has_effect or awaited.done()):
+                    self._woken = woken = Promise[None]()
+                    awaited.add_done_callback(partial(_wake, woken))
+                    self.wake()
+                    yield woken
+                    if not (awaited.done() or isinstance(awaited, Pending)):
+                        raise ReadCancelledError(CANCELLED)
+                if not isinstance(awaited, Pending):
+                    yield awaited
+                    continue
+                if self.is_cancelled and not awaited.done():
+                    self._dispatcher.backend.cancel((awaited,))
+                yield awaited
+                error = awaited.exception()
+                has_effect |= may_have_applied(error) if error else isinstance(awaited.result(), WriteOutcome)
 
     def _release(self) -> list[Promise[None]]:
         """Return the identity values that are still claimed; those that were stored have been settled."""
@@ -222,7 +263,7 @@ class AtomicWrite:
                 if reason and (is_overtaken or time.monotonic() >= end_s):
                     break
                 if sent is None and self.is_withdrawn:
-                    raise ReadCancelledError("the statement was cancelled and had no effect")
+                    raise ReadCancelledError(CANCELLED)
                 return (yield from self._attempt() if sent is None else self._outcome(sent))
             except (ConflictError, ReadLostError) as error:
                 reason = str(error)
@@ -333,6 +374,10 @@ def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOu
 def completed(request: Request, writes: Sequence[Request]) -> Request:
     """Return a request with its writes replaced by those that `Generation` has completed."""
     return combine_writes(writes) if request.steps else writes[0]
+
+
+def _wake(woken: Promise[None], _: object) -> None:
+    woken.set_result(None)
 
 
 def _schema(request: Request) -> TableSchema:

@@ -57,6 +57,11 @@ class Backend(Protocol):
         ...
 
     @property
+    def stop_reason(self) -> str:
+        """Why no operation can succeed any more; empty while one can."""
+        ...
+
+    @property
     def request_bytes_max(self) -> int:
         """The size limit of one request, which the caller must enforce."""
         ...
@@ -93,7 +98,7 @@ class Backend(Protocol):
         ...
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
-        """Fail unfinished reads with `ReadCancelledError` and stop their execution; ignore writes."""
+        """Fail unfinished reads and unsent writes with `ReadCancelledError`; a sent write proceeds."""
         ...
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:

@@ -38,7 +38,15 @@ from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import yielding_slices
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.engine.statement.shape import Kind
-from crescando.errors import LOCKED, ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
+from crescando.errors import (
+    LOCKED,
+    ClosedError,
+    PluginError,
+    ReadCancelledError,
+    RefusedError,
+    StatementError,
+    UnknownTableError,
+)
 from crescando.protocol.requests import Request, RequestBatch, SchemaChanged
 from crescando.schema import TableSchema
 
@@ -394,6 +402,7 @@ class SentOperation(Pending, gc=False, eq=False):
     _dispatcher: Dispatcher
     _retry: Promise[tuple[SentOperation, Finish[Any] | None]] | None = None
     is_withdrawn: bool = False
+    is_cancelled: bool = False
 
     def peek(self) -> Any:
         return self._value
@@ -413,7 +422,7 @@ class SentOperation(Pending, gc=False, eq=False):
         return retry.done() and (retry.exception() is not None or retry.result()[0].is_done())
 
     def cancel(self) -> None:
-        """Cancel the operation if it is a read."""
+        """Cancel the operation, unless it is a write that has been sent."""
         retry = self._retry
         if retry is not None and retry.done() and retry.exception() is None:
             retry.result()[0].cancel()
@@ -421,8 +430,11 @@ class SentOperation(Pending, gc=False, eq=False):
             self._dispatcher.backend.cancel((self,))
 
     def withdraw(self, *, is_abandoned: bool) -> None:
-        """Prevent further attempts of an all-or-nothing write. One that has been sent may still succeed."""
+        """Stop the attempts of an all-or-nothing write and, unless `is_abandoned`, end any unsent write."""
         self.is_withdrawn = True
+        self.is_cancelled |= not is_abandoned
+        if not (is_abandoned or self._is_done):
+            self._dispatcher.backend.cancel((self,))
         retry = self._retry
         if retry is not None and retry.done() and retry.exception() is None:
             retry.result()[0].withdraw(is_abandoned=is_abandoned)
@@ -482,6 +494,9 @@ class SentOperation(Pending, gc=False, eq=False):
                     f"the table changed twice or more while the operation was in flight: {refusal}; retry"
                 )
                 retry.set_exception(RefusedError(message))
+                return
+            if self.is_cancelled:
+                retry.set_exception(ReadCancelledError("the write was cancelled and had no effect"))
                 return
             request, finish = source.rebind(inputs, catalog)
             schemas = [catalog[schema.name] for schema in source.schemas]

@@ -338,13 +338,18 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
             return None
 
     def cancel(self) -> None:
-        """Withdraw a write that waits in a transaction or for another attempt; no other can be."""
+        """Withdraw a write that has not been sent; `result` then raises `ReadCancelledError`.
+
+        A large insert that consists of several operations is not withdrawn, since only part of it might be.
+        """
         self._withdraw(is_abandoned=False)
 
     def _abandon(self) -> None:
         self._withdraw(is_abandoned=True)
 
     def _withdraw(self, *, is_abandoned: bool) -> None:
+        if len(self._operations) > 1 and type(self._operations[0]) is SentOperation:
+            return
         # A transaction's write is one statement, so its first operation suffices. SQL may have wrapped it.
         for each in self._operations[:1]:
             if withdraw := getattr(getattr(each, "flight", each), "withdraw", None):

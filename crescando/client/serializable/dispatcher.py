@@ -23,7 +23,8 @@ from crescando.client.execution.generation import Generation
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.subsessions import refuse_change
-from crescando.client.futures.promise import Waitable
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.blind_updates import BlindUpdates
 from crescando.client.serializable.commit import commit, leave_snapshot, validate_read_only
@@ -75,6 +76,12 @@ class _QueuedStatement:
     error: Exception | None = None
     is_seen: bool = False
     """Whether the caller has received the error."""
+    woken: Promise[None] | None = None
+    """Ends the caller's wait for a step other than a read, such as taking a snapshot."""
+
+    def wake(self, _: object = None) -> None:
+        if (woken := self.woken) is not None:
+            woken.set_result(None)
 
     @property
     def is_done(self) -> bool:
@@ -115,7 +122,13 @@ class _StatementFlight:
     def outcome_steps(self) -> Steps[Any]:
         statement = self._statement
         while not statement.is_done:
-            if (awaited := self._dispatcher.advance()) is not None and not statement.is_done:
+            awaited = self._dispatcher.advance()
+            if awaited is not None and not isinstance(awaited, Pending):
+                if statement.woken is None or statement.woken.done():
+                    statement.woken = Promise()
+                awaited.add_done_callback(statement.wake)
+                awaited = statement.woken
+            if awaited is not None and not statement.is_done:
                 yield awaited
         if statement.error is not None:
             statement.is_seen = True
@@ -415,12 +428,17 @@ class TransactionDispatcher(Dispatcher):
                 if is_abandoned and statement.outcomes is not None and not self._is_ended:
                     self._fatal = self._fatal or RefusedError(_TOO_LATE)
                 return
+            awaited = self._awaited
             if self._queue[0] is statement:
                 self._awaited = None
             self._queue.remove(statement)
             statement.error = ReadCancelledError("the statement was cancelled and had no effect")
             with suppress(ReadCancelledError):
                 statement.steps.throw(ReadCancelledError(str(statement.error)))
+        statement.wake()
+        if isinstance(awaited, Pending):
+            # A later statement may use this read, so it continues. Its waiters look at the queue again.
+            awaited.notify()
 
     def _prefetch(self, parts: list[list[Request]]) -> Overlay:
         """Return the table's overlay, with the statement's lookups started."""
@@ -668,6 +686,11 @@ class TransactionDispatcher(Dispatcher):
             self._read_point.close()
 
     # Commit and rollback.
+
+    def cancel(self) -> None:
+        """Make a commit in progress fail unless it has been sent; any thread may call this."""
+        # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
+        self._sender.stop()
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:

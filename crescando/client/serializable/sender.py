@@ -11,6 +11,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.results import outcome_of
 from crescando.engine.expressions.row_hash import hash_row
+from crescando.errors import ReadCancelledError
 from crescando.protocol.requests import Request
 
 
@@ -21,14 +22,14 @@ class Sender:
     after it is empty.
     """
 
-    __slots__ = ("_is_closed", "_seed", "_sent", "home", "snapshot")
+    __slots__ = ("_is_closed", "_is_stopped", "_seed", "_sent", "home", "snapshot")
 
     def __init__(self, home: Dispatcher) -> None:
         self.home = home
         self.snapshot: Snapshot | None = None
         self._seed = 0
         self._sent: list[Pending] = []
-        self._is_closed = False
+        self._is_closed = self._is_stopped = False
 
     def __del__(self) -> None:
         self.release_snapshot()
@@ -55,6 +56,8 @@ class Sender:
         """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
         if not requests:  # The transaction's own rows can answer a read, and a batch must not be empty.
             return []
+        if self._is_stopped:
+            raise ReadCancelledError("the transaction was cancelled and had no effect")
         if (snapshot := self.snapshot) is not None:
             known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
             pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
@@ -66,12 +69,19 @@ class Sender:
         if len(self._sent) > 64:
             self._sent = [each for each in self._sent if not each.done()]
         self._sent += pendings
+        if self._is_stopped:  # By another thread, in the meantime.
+            self.cancel(pendings)
         return pendings
 
     def cancel(self, sent: Sequence[Pending] | None = None) -> None:
-        """Cancel some or all of the reads in flight."""
+        """Cancel some or all of the reads in flight, and a commit that has not been sent."""
         if waiting := tuple(each for each in (self._sent if sent is None else sent) if not each.done()):
             self.home.backend.cancel(waiting)
+
+    def stop(self) -> None:
+        """Like `cancel`, also for later operations; any thread may call this."""
+        self._is_stopped = True
+        self.cancel()
 
     def close(self) -> None:
         """Cancel the reads in flight and release the snapshot; any thread may call this."""

@@ -292,17 +292,25 @@ class Executor:
     def _submit_control(self, control: Control, params: Params) -> StatementHandle:
         ending = self._transaction
         action = self._control(control, params, self._dispatcher.timeout_s)
+        if ending is not None and control.verb == "commit":
+            if ending.is_small and not self._queued:
+                return self._submit_commit(ending)
+            return self._defer_commit(ending, action)
         if self._queued:
             return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
         done = Future[None]()
-        if ending is None or control.verb != "commit":
-            action()
-            done.set_result(None)
-        elif ending.is_small:
-            return self._submit_commit(ending)
-        else:
-            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
+        action()
+        done.set_result(None)
         return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+
+    def _defer_commit(
+        self, transaction: TransactionDispatcher, commit: Callable[[], None]
+    ) -> StatementHandle:
+        def work(run: StatementRun) -> None:
+            run.track(transaction)
+            commit()
+
+        return self._defer(self._dispatcher, self._queue, self._queued, work)
 
     def _submit_commit(self, transaction: TransactionDispatcher) -> StatementHandle:
         """Begin a commit in the caller's thread. It needs a worker only if it must read before it is sent."""
@@ -329,16 +337,16 @@ class Executor:
             self._commits.add(done)
             done.add_done_callback(self._commits.discard)
             resume_after(awaited)
-            return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+            run = StatementRun(self._dispatcher, 0.0)
+            run.track(transaction)
+            return StatementHandle(run, done)
 
         def rest() -> Steps[None]:
             yield awaited
             yield from steps
 
         timeout_s = self._dispatcher.timeout_s
-        return self._defer(
-            self._dispatcher, self._queue, self._queued, lambda _: finish(transaction, rest(), timeout_s)
-        )
+        return self._defer_commit(transaction, lambda: finish(transaction, rest(), timeout_s))
 
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""

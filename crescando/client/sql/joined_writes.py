@@ -316,6 +316,7 @@ class JoinedWrite(WritePlan):
             finally:
                 run.dispatcher = home
             run.check()
+            run.track(dispatcher)
             return result
 
         return retrying(home, attempt, run.left_s)

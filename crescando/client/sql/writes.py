@@ -356,7 +356,9 @@ class WritePlan(RequestPlan):
             run.check()
             flight = dispatcher.send_one(request, self, params)
             sent = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
-            return _with_computed(sent.result(run.left_s), compute)
+            result = _with_computed(run.track(sent).result(run.left_s), compute)
+            run.track(dispatcher)
+            return result
 
         return retrying(run.dispatcher, attempt, run.left_s)
 

@@ -87,6 +87,8 @@ from crescando.routing.ecast.messages import (
 from crescando.routing.ecast.messages import Stable as StableMessage
 from crescando.types import MessageKind, ProcessId, Verdict
 
+CANCELLED_UNSENT = "the operation was cancelled before it was sent"
+
 _POSITION = attrgetter("position")
 _ERRORS: dict[str, Callable[[str], Exception]] = {
     "schema": SchemaChanged,
@@ -211,7 +213,7 @@ class Client:
         self._send_config_request()
 
     def cancel(self, tokens: Iterable[int]) -> None:
-        """Cancel reads at the next flush. Tokens of writes and of completed operations are ignored."""
+        """Cancel reads and unsubmitted writes at the next flush; other tokens are ignored."""
         self._acks.cancel(tokens)
 
     def send_request(self, token: int, process: ProcessId, make_request: Callable[[int], Any]) -> None:
@@ -565,12 +567,12 @@ class Client:
         self._events += self._configs.fail(error, lambda number: number < below)
 
     def _fail_cancelled(self) -> None:
-        """Fail the reads that were cancelled."""
+        """Fail the operations that were cancelled."""
         unsent, sent = self._acks.take_cancelled(self._requests, self._operations, self._direct)
         error = ReadCancelledError("the read was cancelled")
         for operation in sent:
             self._fail(operation, error)
-        self._events += [Completion(token, error=error) for token in unsent]
+        self._events += [Completion(token, error=ReadCancelledError(CANCELLED_UNSENT)) for token in unsent]
 
     def _check_storages(self, now_s: float) -> float | None:
         """Check that the storage processes respond while work is pending; return when to check next."""

@@ -30,7 +30,7 @@ ACK_INTERVAL_S = 0.05
 class Acknowledger:
     """Report to the replicas what they may discard: outcomes that have arrived, and cancelled reads.
 
-    Only reads can be cancelled; a write always proceeds. These reports affect no other result. All outcomes
+    A write that has been submitted always proceeds. These reports affect no other result. All outcomes
     up to number `acknowledged` have been acknowledged.
     """
 
@@ -56,7 +56,7 @@ class Acknowledger:
         operations: InFlightTable,
         direct: DirectReads,
     ) -> tuple[list[int], list[InFlight]]:
-        """Apply the cancellations; return the tokens of the unsent reads, and the reads in flight to fail."""
+        """Apply the cancellations; return the tokens of unsent operations, and the reads in flight."""
         tokens, self._tokens = self._tokens, set()
         unsent = requests.cancel(tokens)
         more, attempts = direct.cancel(tokens)

@@ -26,7 +26,7 @@ class RequestQueue:
         self._direct = direct
         self._encodings: Encodings = {}
         self._n_waiting = self._n_writes_queued = self._n_writes_sent = 0
-        self._unnumbered: dict[int, WriteBarrier] = {}
+        self._unnumbered: dict[int, list[WriteBarrier]] = {}
         """Barriers whose write is still queued, keyed by the count of writes queued up to that write."""
         self._last_barrier: tuple[int, WriteBarrier] | None = None
 
@@ -49,7 +49,7 @@ class RequestQueue:
             is_numbered = self._n_writes_sent == self._n_writes_queued
             barrier = WriteBarrier(self.last_write if is_numbered else None)
             if not is_numbered:
-                self._unnumbered[self._n_writes_queued] = barrier
+                self._unnumbered.setdefault(self._n_writes_queued, []).append(barrier)
             self._last_barrier = self._n_writes_queued, barrier
         return self._last_barrier[1]
 
@@ -68,8 +68,7 @@ class RequestQueue:
             if self._unnumbered:
                 numbers = (batch.first + index for index, state in enumerate(batch.states) if state == WRITE)
                 for nth, number in enumerate(numbers, self._n_writes_sent + 1):
-                    barrier = self._unnumbered.pop(nth, None)
-                    if barrier is not None:
+                    for barrier in self._unnumbered.pop(nth, ()):
                         barrier.written = number
             self._n_writes_sent += n_writes
             self.last_write = batch.first + batch.states.rfind(WRITE)
@@ -89,26 +88,43 @@ class RequestQueue:
         return taken
 
     def cancel(self, tokens: Set[int]) -> list[int]:
-        """Remove the queued reads that have one of the tokens, and return their tokens."""
+        """Remove the queued operations that have one of the tokens, and return their tokens."""
         unsent: list[int] = []
         left: deque[TokenBatch] = deque()
+        n_writes = self._n_writes_sent
         for batch in self._waiting:
             if tokens.isdisjoint(batch.tokens):
                 left.append(batch)
+                n_writes += len(batch.tokens) - batch.n_reads()
                 continue
             for token, request in batch.pairs():
-                if token in tokens and request.shape.kind is READ:
-                    unsent.append(token)
-                else:
+                is_write = request.shape.kind is not READ
+                if token not in tokens:
                     left.append(TokenBatch.of_one(token, request))
+                    n_writes += is_write
+                    continue
+                unsent.append(token)
+                if is_write:
+                    self._uncount_write(n_writes + 1)
         if unsent:
             self._waiting = left
             self._n_waiting -= len(unsent)
         return unsent
 
+    def _uncount_write(self, nth: int) -> None:
+        """Make the reads behind a cancelled write wait for the write before it."""
+        self._n_writes_queued -= 1
+        self._last_barrier = None
+        unnumbered, self._unnumbered = self._unnumbered, {}
+        for count, barriers in unnumbered.items():
+            self._unnumbered.setdefault(count - (count >= nth), []).extend(barriers)
+        for barrier in self._unnumbered.pop(self._n_writes_sent, ()):
+            barrier.written = self.last_write
+
     def release_barriers(self) -> None:
         """Release the reads that wait for queued writes which will never be submitted."""
-        for barrier in self._unnumbered.values():
-            barrier.written = self.last_write
+        for barriers in self._unnumbered.values():
+            for barrier in barriers:
+                barrier.written = self.last_write
         self._unnumbered.clear()
         self._n_writes_sent = self._n_writes_queued

@@ -19,7 +19,6 @@ from crescando.errors import ClosedError
 from crescando.protocol.requests import Isolation, LoadEnd, Request, RequestBatch
 from crescando.roles.client.queue import RequestQueue
 from crescando.roles.client.reads.direct import DirectReads
-from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.payload import ENCODE_BATCH, ReplicaOffsets, SubmissionBuilder
 from crescando.roles.client.tracking.records import TokenBatch, TokenRequest, WriteBarrier
 from crescando.routing.batch import Submission
@@ -174,7 +173,7 @@ def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) ->
     assert len(requests) == len(expected)
 
     unwanted = {token for token, _ in expected if rng.random() < 0.3}
-    gone = [token for token, request in expected if token in unwanted and request.shape.kind is READ]
+    gone = [token for token, _ in expected if token in unwanted]
     assert requests.cancel(unwanted) == gone
     left = [token for token, _ in expected if token not in gone]
     assert len(requests) == len(left)
@@ -205,6 +204,27 @@ def test_reads_behind_alike_writes_wait_for_the_last_of_them() -> None:
 
     assert seen[0].written == 12
     assert requests.last_write == 12
+
+
+@pytest.mark.parametrize(
+    ("cancelled", "numbers"), [({0}, [0, 10, 11]), ({1}, [10, 10, 11]), ({0, 1, 2}, [0, 0, 0])]
+)
+def test_reads_behind_a_cancelled_write_wait_for_the_write_before_it(cancelled, numbers) -> None:
+    seen: list[WriteBarrier] = []
+
+    class Direct:
+        def request(self, _: object, behind: WriteBarrier) -> None:
+            seen.append(behind)
+
+    snapshot = msgspec.structs.replace(read_all(), isolation="snapshot")
+    pairs = ((TokenBatch.of_one(n, add(1, 1)), TokenBatch.of_one(n + 3, snapshot)) for n in range(3))
+    requests = requests_of(*(each for pair in pairs for each in pair), direct=Direct())
+
+    assert requests.cancel(cancelled) == sorted(cancelled)
+    if requests:
+        requests.pack(10, 100, 1 << 20)
+
+    assert [each.written for each in seen] == numbers
 
 
 def reads(tokens: range, isolation: Isolation) -> TokenBatch:
