@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import crescando
-from crescando.errors import CrescandoError, SpecError
+from crescando.errors import ClosedError, CrescandoError, SpecError
 from crescando_postgres import auth
 from crescando_postgres.endpoint import DEFAULT_ADDRESS, Endpoint
 from crescando_postgres.limits import MIB, Limits
@@ -117,11 +117,9 @@ def _read_password(path: str | None, variable: str) -> str | None:
             content = file.read(_PASSWORD_BYTES + 1)
         if len(content) > _PASSWORD_BYTES:
             raise SpecError(f"the password file {path} is longer than {_PASSWORD_BYTES} bytes")
-        return content.decode("utf-8-sig").rstrip("\r\n")
+        return content.decode("utf-8-sig", "surrogateescape").rstrip("\r\n")
     except OSError as error:
         raise SpecError(f"cannot read the password file {path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise SpecError(f"the password file {path} is not UTF-8") from None
 
 
 def _fit_descriptors(limits: Limits) -> Limits:
@@ -175,12 +173,15 @@ async def _serve(server: Server, announcement: str) -> None:
             signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
         loop.call_soon_threadsafe(stop.set)
 
+    server.on_store_stopped = stop.set
     async with server:
         for number in _SIGNALS:
             signal.signal(number, request_stop)
         crescando.tune_interpreter()
         print(announcement, flush=True)
         await stop.wait()
+    if reason := server.store.stop_reason:
+        raise ClosedError(reason)
 
 
 def _run(args: argparse.Namespace) -> None:
@@ -211,9 +212,13 @@ def _run(args: argparse.Namespace) -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the server until SIGINT or SIGTERM, and return the exit status."""
+    """Run the server until SIGINT, SIGTERM or the end of its store, and return the exit status."""
     args = make_parser().parse_args(argv)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    # The command itself reports a failed disk, without the stack of the process that noticed it.
+    logging.getLogger("crescando.runtime.pump").addFilter(
+        lambda x: "stopped: DiskError" not in x.getMessage()
+    )
     try:
         _run(args)
     except (CrescandoError, OSError) as error:

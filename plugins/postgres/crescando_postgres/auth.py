@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import secrets
+import stringprep
+import unicodedata
 
 from scramp import ScramException, ScramMechanism
 
@@ -16,6 +19,11 @@ DATABASE = "crescando"
 
 _PLAIN, _BOUND = "SCRAM-SHA-256", "SCRAM-SHA-256-PLUS"
 _ITERATIONS = 4096
+
+_PROHIBITED = tuple(
+    getattr(stringprep, f"in_table_{table}")
+    for table in ("a1", "c21_c22", "c3", "c4", "c5", "c6", "c7", "c8", "c9")
+)
 
 _Verifier = tuple[bytes, bytes, bytes, int]
 """The salt, the stored key, the server key and the iteration count."""
@@ -48,13 +56,31 @@ class Logins:
     def _derive(self, user: str, password: str) -> _Verifier:
         if not password:
             raise SpecError(f"the password of {user} is empty")
+        if "\0" in password:
+            raise SpecError(f"the password of {user} contains a NUL character, which clients cannot send")
         try:
-            verifier: _Verifier = ScramMechanism(_PLAIN).make_auth_info(
-                password, _ITERATIONS, self._salt(user)
-            )
-        except ScramException as error:
-            raise SpecError(f"the password of {user} cannot be used with SCRAM: {error.args[0]}") from None
-        return verifier
+            secret = _prepared(password).encode(errors="surrogateescape")
+        except UnicodeEncodeError:
+            raise SpecError(f"the password of {user} contains a surrogate, which has no encoding") from None
+        salt = self._salt(user)
+        salted = hashlib.pbkdf2_hmac("sha256", secret, salt, _ITERATIONS)
+        stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+        return salt, stored_key, hmac.digest(salted, b"Server Key", "sha256"), _ITERATIONS
+
+
+def _prepared(password: str) -> str:
+    """Apply SASLprep (RFC 4013). As in PostgreSQL and libpq, a password that it refuses is used as it is."""
+    spaced = (" " if stringprep.in_table_c12(each) else each for each in password)
+    mapped = "".join(each for each in spaced if not stringprep.in_table_b1(each))
+    # PostgreSQL applies these checks before the normalization, although the RFC applies them after it.
+    if not mapped or any(is_prohibited(each) for each in mapped for is_prohibited in _PROHIBITED):
+        return password
+    is_right_to_left = list(map(stringprep.in_table_d1, mapped))
+    if any(is_right_to_left) and (
+        any(map(stringprep.in_table_d2, mapped)) or not (is_right_to_left[0] and is_right_to_left[-1])
+    ):
+        return password
+    return unicodedata.normalize("NFKC", mapped)
 
 
 class Exchange:

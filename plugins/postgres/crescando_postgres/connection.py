@@ -30,6 +30,9 @@ LOGIN_MESSAGE_BYTES = 10_000
 LINGER_S = 1.0
 """How long a closing connection may take to send its last output or to run its last statements."""
 
+GRACE_S = 5.0
+"""How long a shutdown waits for the result of a change that has been sent."""
+
 # A client with a long pipeline yields to the others once it has exceeded both of these.
 _TURN_MESSAGES, _TURN_S = 8, 0.001
 
@@ -124,6 +127,15 @@ class Connection(asyncio.BufferedProtocol):
                 self._session.cancel()
             self.task.cancel()
 
+    def terminate(self, error: PgError) -> None:
+        """Like `end`, but first let a change that has been sent report its result, for up to `GRACE_S`."""
+        if self._session is None or not self._session.may_have_changed:
+            self.end(error)
+        elif self._farewell is None and not self._is_ending:
+            self._farewell = error
+            self._session.terminate(error)
+            self._loop.call_later(GRACE_S, self.end, error)
+
     def cancel(self, key: bytes) -> None:
         """Cancel the current statement if ``key`` is this connection's."""
         if hmac.compare_digest(key, self._cancel_key) and self._session is not None and not self._is_ending:
@@ -177,6 +189,8 @@ class Connection(asyncio.BufferedProtocol):
         self._is_ending = True
         self._input.clear()
         self._charge(0)
+        if self._farewell is not None and self._session is not None and self._session.may_have_changed:
+            self._farewell = _with_unknown_outcome(self._farewell)
         if self._farewell is not None:
             self._output.write(messages.error_response(self._farewell, "FATAL"))
         self._output.flush()
@@ -288,6 +302,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def _open_session(self, parameters: dict[str, str]) -> Session:
         server, output = self._server, self._output
+        if server.store.stop_reason:
+            raise PgError("57P03", "the store has stopped", hint="See the server's log.")
         if parameters["database"] != auth.DATABASE:
             raise PgError(
                 "3D000",
@@ -309,7 +325,7 @@ class Connection(asyncio.BufferedProtocol):
         """Pass messages to the session until the client sends Terminate."""
         buffer, output, max_size = self._input, self._output, self._limits.max_message_bytes
         n_handled, turn_ends_at = 0, 0.0
-        while not self._is_ending:
+        while not self._is_ending and (self._farewell is None or session.may_have_changed):
             if len(buffer) < 5:
                 await self._wait_for_input()
                 n_handled, turn_ends_at = 0, monotonic() + _TURN_S
@@ -389,6 +405,13 @@ class Connection(asyncio.BufferedProtocol):
         self._is_paused = False
         if not self._output.transport.is_closing():
             self._output.transport.resume_reading()
+
+
+def _with_unknown_outcome(farewell: PgError) -> PgError:
+    """Replace an error that clients take for a rollback, because they may then repeat the request."""
+    if not farewell.sqlstate.startswith("57"):
+        return farewell
+    return PgError("40003", farewell.message, detail="The request may or may not have taken effect.")
 
 
 def _bad_size(size: int, max_size: int) -> PgError:

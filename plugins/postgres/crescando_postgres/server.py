@@ -7,6 +7,7 @@ import concurrent.futures
 import logging
 import secrets
 import threading
+from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
@@ -43,6 +44,11 @@ class Server:
     limits : Limits, optional
         Resource limits.
 
+    Attributes
+    ----------
+    on_store_stopped : callable or None
+        Called in the loop while the store has a ``stop_reason``. The server then refuses all clients.
+
     Raises
     ------
     SpecError
@@ -64,6 +70,7 @@ class Server:
         self.logins = auth.Logins(self.password, read_only_password)
         self.limits = limits or Limits()
         self.shared = Shared(store)
+        self.on_store_stopped: Callable[[], object] | None = None
         self.buffered_bytes = 0
         # The loop fills and empties this within one callback, so all connections can share it.
         self.read_buffer = memoryview(bytearray(READ_AHEAD_BYTES))
@@ -98,7 +105,10 @@ class Server:
             )
 
     async def close(self) -> None:
-        """Stop listening, roll back open transactions and disconnect the clients with SQLSTATE 57P01."""
+        """Stop listening, roll back open transactions and disconnect the clients with SQLSTATE 57P01.
+
+        A change that has been sent to the store first reports its result, or else SQLSTATE 40003.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -107,7 +117,7 @@ class Server:
         self.endpoint.close()
         connections = [*self._pending, *self._admitted.values()]
         for connection in connections:
-            connection.end(PgError("57P01", "terminating connection due to administrator command"))
+            connection.terminate(self._farewell())
         if connections:
             _, unfinished = await asyncio.wait([each.task for each in connections], timeout=_SHUTDOWN_S)
             if unfinished:
@@ -121,6 +131,10 @@ class Server:
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
+    def _farewell(self) -> PgError:
+        cause = "because the store has stopped" if self.store.stop_reason else "due to administrator command"
+        return PgError("57P01", f"terminating connection {cause}")
+
     def _check(self) -> None:
         """Enforce all timeouts with one timer, which costs less than a timer for each message."""
         interval_s = min(_CHECK_INTERVAL_S, self.limits.login_timeout_s, self.limits.stall_timeout_s)
@@ -128,6 +142,12 @@ class Server:
         now = monotonic()
         for connection in (*self._pending, *self._admitted.values()):
             connection.check(now)
+        # Statements such as SELECT 1 need no store, and would let a health check pass.
+        if self.store.stop_reason:
+            for connection in self._admitted.values():
+                connection.terminate(self._farewell())
+            if self.on_store_stopped is not None:
+                self.on_store_stopped()
 
     # Called by connections
 
@@ -167,7 +187,7 @@ class Server:
 
 def connection_url(endpoint: Endpoint, user: str, password: str | None = None) -> str:
     """Return the URL with which ``user`` connects to ``endpoint``."""
-    login = user if password is None else f"{user}:{quote(password, safe='')}"
+    login = user if password is None else f"{user}:{quote(password, safe='', errors='surrogateescape')}"
     options = "?sslmode=require" if endpoint.requires_tls else ""
     return f"postgresql://{login}@{endpoint.address}/{auth.DATABASE}{options}"
 

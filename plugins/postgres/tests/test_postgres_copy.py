@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from crescando_postgres.copy import incoming, outgoing, parse_copy, splitting
 from crescando_postgres.errors import PgError
+from postgres_socket import frame, logged_in, sqlstates
 
 from tests.scale import full_only
 
@@ -261,3 +262,20 @@ def test_both_option_syntaxes_mean_the_same():
 
     assert parse_copy(old) == parse_copy(new)
     assert parse_copy(new).force_not_null == ("a", "B")
+
+
+@pytest.mark.parametrize(("bytes_max", "n_kept"), [(incoming.TRANSACTION_BYTES_MAX, 0), (1000, MANY)])
+def test_an_error_before_sync_rolls_back_a_large_copy_or_warns(db, server, monkeypatch, bytes_max, n_kept):
+    monkeypatch.setattr(incoming, "TRANSACTION_BYTES_MAX", bytes_max)
+
+    def extended(text):
+        return frame(b"P", b"\0" + text + bytes(3)) + frame(b"B", bytes(8)) + frame(b"E", bytes(5))
+
+    with logged_in(server) as client:
+        client.send(extended(b"COPY items FROM STDIN CSV"), frame(b"d", items(MANY).encode()), frame(b"c"))
+        client.send(extended(b"TABLE missing"), frame(b"S"))
+        received = client.receive(b"Z")
+
+    assert sqlstates(received) == ["42P01"]
+    assert (b"N" in dict(received)) == bool(n_kept)
+    assert count(db) == n_kept

@@ -20,8 +20,10 @@ from postgres_socket import (
     sasl_initial,
     sqlstates,
     startup,
+    wait_until,
     write_certificate,
 )
+from psycopg.pq import PollingStatus
 
 from crescando.errors import SpecError
 
@@ -63,10 +65,34 @@ def test_passwords_are_quoted_and_normalized(server, password):
 
 
 @pytest.mark.parametrize(
+    "password",
+    [
+        *(f"\u2168{each}" for each in ("\t", "\x80", "\U0001f511", "\ue000", "\u200e", "\u0340", "\udcff")),
+        *(
+            "bell\x07",
+            "\u00ad",
+            "a\u200bb",
+            "\u05d0\u00a01",
+            "\u05d0\u00a0a\u05d1",
+            "\u05d0\u00a0\u05d1",
+            "\u2135a",
+        ),
+    ],
+    ids=ascii,
+)
+def test_a_password_that_saslprep_refuses_is_used_as_libpq_uses_it(server, password):
+    with ServerThread(server.store, password=password) as other:
+        connection = psycopg.pq.PGconn.connect_start(f"{other.url}?sslmode=disable".encode())
+        wait_until(lambda: connection.connect_poll() in (PollingStatus.OK, PollingStatus.FAILED))
+        assert connection.status == psycopg.pq.ConnStatus.OK
+        connection.finish()
+
+
+@pytest.mark.parametrize(
     ("options", "message"),
     [
         ({"password": ""}, "is empty"),
-        ({"password": "secret\x07"}, "control characters"),
+        ({"password": "secret\0"}, "NUL character"),
         ({"password": "secret", "read_only_password": "secret"}, "must differ"),
     ],
 )

@@ -21,6 +21,14 @@ from crescando_postgres.types import Field
 ROWS_MAX = 500_000
 """The maximum number of rows of a result."""
 
+BYTES_MAX = 256_000_000
+"""The limit on DuckDB's memory, and on the size of a result."""
+
+_VALUE_BYTES = 40
+"""What Python needs for a small value and the reference to it."""
+
+_TOO_LARGE = "the catalog query needs too much memory; select fewer rows"
+
 _BATCH_ROWS = 4096
 """Bounds the memory that loading a relation needs."""
 
@@ -34,7 +42,7 @@ _CONFIG: dict[str, Any] = {
     "allow_persistent_secrets": False,
     "python_enable_replacements": False,
     "temp_directory": "",
-    "memory_limit": "256MB",
+    "memory_limit": f"{BYTES_MAX}B",
     "threads": 1,
     "ieee_floating_point_ops": False,
     "integer_division": True,
@@ -53,7 +61,7 @@ _ERRORS = (
     (r'Referenced column "(.*?)" (?:was )?not found|not have a column named "(.*?)"', "42703", None),
     (r"(?i)division by zero", "22012", "division by zero"),
     (r"More than one row", "21000", "more than one row returned by a subquery used as an expression"),
-    (r"^Out of Memory", "53200", "the catalog query needs too much memory; select fewer rows"),
+    (r"^Out of Memory", "53200", _TOO_LARGE),
     (r"^Parser", "42601", ""),
     (r"^Conversion", "22P02", ""),
     (r"^Out of Range", "22003", ""),
@@ -97,20 +105,38 @@ class Engine:
             statements = self._connection.extract_statements(sql)
             if [each.type for each in statements] != [duckdb.StatementType.SELECT]:
                 raise PgError("0A000", "the system catalogs can only be queried")
-            result = self._connection.sql(sql) if describe_only else self._connection.execute(statements[0])
-            columns = [_output(name, str(kind), scope) for name, kind, *_ in result.description]
-            rows = [] if describe_only else result.fetchmany(ROWS_MAX + 1)
+            outputs = [(name, str(kind)) for name, kind, *_ in self._connection.sql(sql).description]
+            columns = [_output(name, kind, scope) for name, kind in outputs]
+            rows = [] if describe_only else self._rows(sql, [kind for _, kind in outputs])
         except duckdb.Error as error:
             self.is_broken = isinstance(error, (duckdb.FatalException, duckdb.InternalException))
             raise self._failure or _translated(error) from error
         finally:
             self._scope = None
-        if len(rows) > ROWS_MAX:
-            raise PgError("54000", f"a catalog query can return at most {ROWS_MAX:,} rows; add a condition")
         fields, conversions = zip(*columns, strict=True)
         if any(conversions):
             rows = [tuple(map(_converted, conversions, row)) for row in rows]
         return fields, rows
+
+    def _rows(self, sql: str, kinds: list[str]) -> list[tuple[Any, ...]]:
+        """Return the result, measured first in a table: DuckDB's memory limit does not cover a fetch."""
+        execute, names = self._connection.execute, [f"c{n}" for n in range(len(kinds))]
+        execute(
+            f"CREATE OR REPLACE TEMP TABLE result AS FROM ({sql}) q({', '.join(names)}) LIMIT {ROWS_MAX + 1}"
+        )
+        try:
+            sizes = ", ".join(f"sum({_size(name, kind)})" for name, kind in zip(names, kinds, strict=True))
+            n_rows, *n_bytes = execute(f"SELECT count(*), {sizes} FROM temp.result").fetchone()
+            if n_rows > ROWS_MAX:
+                raise PgError(
+                    "54000", f"a catalog query can return at most {ROWS_MAX:,} rows; add a condition"
+                )
+            if n_rows * len(kinds) * _VALUE_BYTES + sum(filter(None, n_bytes)) > BYTES_MAX:
+                raise PgError("53200", _TOO_LARGE)
+            rows: list[tuple[Any, ...]] = execute("FROM temp.result").fetchall()
+            return rows
+        finally:
+            execute("DROP TABLE temp.result")
 
     def interrupt(self) -> None:
         """Stop the running query. This has no effect before DuckDB has started it."""
@@ -143,6 +169,13 @@ def _constant_query(relation: str, rows: list[Row]) -> str:
         values = f"CAST({terms.literal(json.dumps([row[column] for row in rows]))} AS JSON)"
         columns.append(f"unnest(CAST({values} AS {TYPES[kind].engine}[])) AS {quoted(column)}")
     return f"SELECT {', '.join(columns)}"
+
+
+def _size(name: str, kind: str) -> str:
+    """Return an expression for the bytes that a value needs in addition to `_VALUE_BYTES`."""
+    if kind.endswith("[]"):
+        return f"len({name}) * {_VALUE_BYTES} + strlen(CAST({name} AS VARCHAR))"
+    return f"strlen(CAST({name} AS VARCHAR))" if kind in ("VARCHAR", "BLOB", "JSON") else "0"
 
 
 def _converted(conversion: Callable[[Any], Any] | None, value: Any) -> Any:

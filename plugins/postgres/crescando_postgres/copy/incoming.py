@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pyarrow as pa
 
-from crescando import Load, SerializableTransaction, Session, StagedPart, errors
+from crescando import Load, PartReceipt, SerializableTransaction, Session, StagedPart, WriteHandle, errors
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.statement import Copy
@@ -25,24 +27,34 @@ INSERT_ROWS_MAX, INSERT_BYTES_MAX = 2_048, 1 << 20
 TRANSACTION_BYTES_MAX = 64 << 20
 """The store's limit on the size of a commit. It bounds the rows that wait for the end of a COPY."""
 
+DISCARD_S = 0.5
+"""How long the end of a failed COPY waits for its load to be aborted, which continues in any case."""
+
 
 class CopyIn:
-    """Receives one COPY. Call `start`, then `feed`, then `finish`; after any error, call `abort`.
+    """Receives one COPY. Call `start`, `feed`, then `finish` or its steps; after any error, call `abort`.
+
+    Every wait but that of `commit` may be cancelled.
 
     A thread of its own parses and writes one block while the next arrives. It is not taken from a shared
     pool, since it can wait long for the store.
+
+    With `may_join`, staged rows are retained while they fit into a transaction, so that `join` is possible.
     """
 
-    def __init__(self, session: Session, copy: Copy) -> None:
-        self._session, self._copy = session, copy
+    def __init__(self, session: Session, copy: Copy, *, may_join: bool = False) -> None:
+        self._session, self._copy, self._may_join = session, copy, may_join
         self._thread = ThreadPoolExecutor(1, "crescando-copy")
         self._running: Future[None] | None = None
         self._received, self._wanted = bytearray(), BLOCK_BYTES
         self._held: list[pa.Table] = []
         self._load: Load | None = None
         self._part: StagedPart | None = None
+        self._receipt: PartReceipt | None = None
+        self._transaction: SerializableTransaction | None = None
+        self._insertion: WriteHandle | None = None
         self._is_over = False
-        self._n_rows = self._n_bytes = self.n_columns = 0
+        self.n_rows = self._n_bytes = self._n_staged = self.n_columns = 0
 
     async def start(self) -> None:
         """Find the table. The COPY belongs to the transaction that is open now, if there is one."""
@@ -53,6 +65,10 @@ class CopyIn:
         self._overrides_identity = any(each.identity and each.identity.is_always for each in columns)
         self._transaction = self._session.current_transaction
 
+    def completes_block(self, data: bytes) -> bool:
+        """Return whether `feed` may have to wait with this data."""
+        return len(self._received) + len(data) >= self._wanted
+
     async def feed(self, data: bytes) -> None:
         """Accept the body of a CopyData message. It may raise an error of earlier data."""
         self._received += data
@@ -61,23 +77,11 @@ class CopyIn:
 
     async def finish(self) -> int:
         """Write all rows, and return their number."""
-        await self._submit(is_last=True)
-        await self._wait()
-        self._is_over = True
-        self._thread.shutdown(wait=False)
-        return self._n_rows
-
-    async def abort(self) -> None:
-        """Discard the rows. This has no effect once the COPY is over."""
-        if not self._is_over:
-            self._is_over, self._received = True, bytearray()
-            discarded = self._thread.submit(self._discard)
-            self._thread.shutdown(wait=False)
-            await asyncio.shield(asyncio.wrap_future(discarded))
-
-    async def _wait(self) -> None:
-        if self._running is not None:
-            await asyncio.wrap_future(self._running)
+        await self.end_input()
+        await self.prepare()
+        if self._transaction is None:
+            await self.commit()
+        return self.n_rows
 
     async def _submit(self, is_last: bool) -> None:
         await self._wait()
@@ -85,7 +89,63 @@ class CopyIn:
         # An incomplete row is scanned again with each block, so the blocks grow with it.
         pending = self._splitter.n_pending
         self._wanted = max(BLOCK_BYTES, min(pending, (ROW_BYTES_MAX - pending) // 2))
-        self._running = self._thread.submit(self._process, data, is_last)
+        self._running = self._thread.submit(self._run, partial(self._process, data, is_last))
+
+    async def end_input(self) -> None:
+        """Parse the remaining data."""
+        await self._submit(is_last=True)
+        await self._wait()
+
+    @property
+    def can_join(self) -> bool:
+        """Whether all rows are still at hand, and fit into a transaction."""
+        return self._may_join and self._n_bytes <= TRANSACTION_BYTES_MAX
+
+    def join(self) -> None:
+        """After `end_input`, make the COPY part of the transaction that has been opened since `start`."""
+        self._transaction = self._session.current_transaction
+
+    async def prepare(self) -> None:
+        """Write the rows into the transaction, or else do all that precedes the commit."""
+        await self._call(self._prepare)
+        if self._transaction is not None:
+            self._end()
+
+    async def commit(self) -> None:
+        """Make the rows of a COPY outside a transaction visible."""
+        await self._call(self._commit)
+        self._end()
+
+    async def abort(self) -> None:
+        """Discard the rows. This has no effect once the COPY is over."""
+        if not self._is_over:
+            self._is_over, self._received = True, bytearray()
+            if self._insertion is not None:
+                self._insertion.cancel()
+            discarded = asyncio.wrap_future(self._thread.submit(self._discard))
+            self._end()
+            # The thread must have left a transaction before the session uses it again.
+            await asyncio.wait([discarded], timeout=DISCARD_S if self._transaction is None else None)
+
+    def _end(self) -> None:
+        self._is_over = True
+        self._thread.shutdown(wait=False)
+
+    async def _wait(self) -> None:
+        if self._running is not None:
+            await asyncio.wrap_future(self._running)
+
+    async def _call(self, step: Callable[[], None]) -> None:
+        self._running = self._thread.submit(self._run, step)
+        await self._wait()
+
+    # In the thread
+
+    def _run(self, step: Callable[[], None]) -> None:
+        try:
+            step()
+        except errors.CrescandoError as error:
+            raise self._translated(error) from error
 
     def _process(self, data: bytes, is_last: bool) -> None:
         try:
@@ -94,14 +154,13 @@ class CopyIn:
         except PgError as error:
             error.context = error.context or f"COPY {self._copy.table}, line {self._splitter.line}"
             raise
-        try:
-            self._write(is_last)
-        except errors.CrescandoError as error:
-            raise self._translated(error) from error
+        is_small = self.n_rows <= INSERT_ROWS_MAX and self._n_bytes <= INSERT_BYTES_MAX
+        if self._transaction is None and self.n_rows and not (is_small or self._is_over):
+            self._stage()
 
     def _add(self, rows: pa.Table) -> None:
         self._held.append(rows)
-        self._n_rows += len(rows)
+        self.n_rows += len(rows)
         self._n_bytes += _stored_bytes(rows)
         if self._transaction is not None and self._n_bytes > TRANSACTION_BYTES_MAX:
             raise PgError(
@@ -110,15 +169,22 @@ class CopyIn:
                 hint="Outside a transaction (with autocommit), COPY is also atomic and has no such limit.",
             )
 
-    def _write(self, is_last: bool) -> None:
-        if self._is_over or not self._n_rows:
+    def _prepare(self) -> None:
+        if self._is_over or not self.n_rows:
             return
-        is_small = self._n_rows <= INSERT_ROWS_MAX and self._n_bytes <= INSERT_BYTES_MAX
-        if self._transaction is None and not is_small:
-            self._stage(is_last)
-        elif is_last and self._transaction is not None:
+        if self._transaction is not None:
+            if self._load is not None:
+                self._load.abort()
             self._insert(self._transaction)
-        elif is_last:
+        elif self._part is not None:
+            self._receipt = self._part.finish()
+        else:
+            self._session.schemas_nowait().result()  # An outage must delay this step, which can be cancelled.
+
+    def _commit(self) -> None:
+        if self._load is not None and self._receipt is not None:
+            self._load.commit([self._receipt], LEASE_S)
+        elif self.n_rows:
             self._session.run_transaction(self._insert)
 
     def _insert(self, transaction: SerializableTransaction) -> None:
@@ -132,21 +198,23 @@ class CopyIn:
                 timeout_s=LEASE_S,
             )
         else:
-            transaction.table(self._table.name).insert(rows, nan_is_null=False).result(LEASE_S)
+            self._insertion = transaction.table(self._table.name).insert(rows, nan_is_null=False)
+            if self._is_over:
+                self._insertion.cancel()
+            self._insertion.result(LEASE_S)
 
-    def _stage(self, is_last: bool) -> None:
+    def _stage(self) -> None:
         if self._load is None or self._part is None:
-            job = f"~copy-{uuid.uuid4()}"
+            job = f"~copy-{uuid.uuid4()}"  # With this prefix, the store frees its keys if the server dies.
             self._load = self._session.begin_load(
                 self._table.name, job=job, columns=self._names, lease_s=LEASE_S
             )
             self._part = self._session.stage(self._load.ticket, 0, 0)
-        while self._held:
-            self._part.write(self._held.pop(0), nan_is_null=False)
-        if is_last:
-            receipt = self._part.finish()
-            if not self._is_over:
-                self._load.commit([receipt], LEASE_S)
+        for rows in self._held[self._n_staged :]:
+            self._part.write(rows, nan_is_null=False)
+        if not self.can_join:
+            self._held.clear()
+        self._n_staged = len(self._held)
 
     def _discard(self) -> None:
         self._held.clear()

@@ -3,12 +3,13 @@
 A recursive-descent parser gives every expression its PostgreSQL type and writes the store's SQL as it goes;
 what it does not know is never passed on. Read `lexer`, `types`, `literals`, `values`, `operators` and
 `functions`, then the layers of the parser: `cursor`, `expressions`, `queries`, `writes`, `ddl` and
-`statements`. `translator` caches the results.
+`statements`. `translator` caches the results, and `syntax` checks a statement without its tables.
 """
 
 from crescando_postgres.dialect.ddl import LENGTH_CHECK
 from crescando_postgres.dialect.lexer import Token, split, tokens
 from crescando_postgres.dialect.statements import Translated
+from crescando_postgres.dialect.syntax import check_syntax
 from crescando_postgres.dialect.translator import Translator
 
-__all__ = ["LENGTH_CHECK", "Token", "Translated", "Translator", "split", "tokens"]
+__all__ = ["LENGTH_CHECK", "Token", "Translated", "Translator", "check_syntax", "split", "tokens"]

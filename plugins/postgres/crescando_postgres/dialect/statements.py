@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -28,6 +28,7 @@ _OTHERS = frozenset({
     "security", "set", "show", "start", "unlisten",
 })
 # fmt: on
+_PARAMETER = re.compile(r"""'[^']*'|"[^"]*"|\$([0-9]+)""")
 _SYSTEM_NAME = re.compile(
     r"pg_.*|information_schema|current_(?:catalog|database|role|schemas?|setting|user)|(?:session_)?user"
     r"|(?:to_)?reg(?:class|type|proc|procedure|namespace|role)|oid"
@@ -59,6 +60,8 @@ class Translated:
     """The literals of a write that has no parameters."""
     faster_sql: str = ""
     """`sql` without the ESCAPE clauses of `patterns`, or with parameters for `constants`."""
+    unused: Set[int] = frozenset()
+    """The parameters that the client declared and `sql` lacks."""
     used: Mapping[str, TableSchema | None] = field(default_factory=dict)
     """The definitions that the translation depends on; None for a name that was unused."""
 
@@ -89,14 +92,14 @@ class Translated:
             return self.faster_sql
         return self.sql
 
-    def bind(self, parameters: Sequence[Any]) -> Sequence[Any]:
+    def bind(self, parameters: Sequence[Any]) -> Sequence[Any] | dict[Any, Any]:
         """Return the values to run the statement with; raise `PgError` for those PostgreSQL would reject."""
-        if not self.checks:
+        if not (self.checks or self.unused):
             return self.constants or parameters
         values = list(parameters)
         for check in self.checks:
             check(values)
-        return values
+        return {n: x for n, x in enumerate(values) if n not in self.unused} if self.unused else values
 
 
 class Parser(Definitions):
@@ -126,8 +129,10 @@ class Parser(Definitions):
                 return catalog
             raise
         fields = tuple(each.type.field(each.name, each.origin) for each in outputs)
+        oids, inputs = self._oids(), self.inputs
+        unused = set(range(len(oids))) - {int(x) - 1 for x in _PARAMETER.findall(sql) if x} if oids else set()
         return Translated(
-            kind, tag, sql, self._oids(), fields, self.inputs.checks, self.inputs.patterns, used=self.used
+            kind, tag, sql, oids, fields, inputs.checks, inputs.patterns, unused=unused, used=self.used
         )
 
     def _translated(self, verb: str) -> tuple[str, str, str, list[Value]]:

@@ -142,6 +142,7 @@ def _filled(template: _Template, sources: list[str]) -> Translated:
         marked.parameter_oids,
         marked.outputs,
         marked.checks,
+        unused=marked.unused,
         used=marked.used,
     )
     if template.lifted_sql:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import crescando
@@ -48,7 +49,7 @@ class Executor:
         self.interrupts = Interrupts()
         self.planner = Planner(store, shared, self.interrupts, self._context)
         self.settings = Settings(user, is_read_only, self._warn)
-        self.transaction = Transaction(store, self.settings, is_read_only, self._warn)
+        self.transaction = Transaction(store, self.settings, is_read_only, self._warn, self.interrupts)
         self.is_in_script = False
         """Whether the current Query message has several statements, which then count as a block."""
         self.statements, self.portals = statement_registry(), portal_registry()
@@ -155,6 +156,7 @@ class Executor:
         translated = plan.translated
         if translated.kind == "ddl":
             return await self._change_schema(plan)
+        self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
         outcome = await self.interrupts.wait(self._submit(plan, parameters))
         if translated.kind not in _WRITES:
             return Result(translated.tag, plan.fields, outcome, translated.kind == "query")
@@ -169,6 +171,7 @@ class Executor:
     async def _change_schema(self, plan: Plan) -> Result:
         translated, transaction = plan.translated, self.transaction
         before = self._store.schemas()
+        self.interrupts.is_changing = True
         try:
             await self.interrupts.wait(self._submit(plan, ()))
         except StatementError as error:
@@ -182,9 +185,13 @@ class Executor:
             transaction.record_schema_change()
         if translated.tag != "SELECT":
             return Result(translated.tag)
-        # The tag of CREATE TABLE AS has the number of rows, which the store does not return.
-        [(count,)] = await self._store.sql_nowait(f"SELECT count(*) FROM {quoted_name(_target(plan))}")
-        return Result(f"SELECT {count}")
+        ending = [each.value for each in scan(plan.text) if each.kind == "word"][-3:]
+        if _target(plan) not in before and ending != ["with", "no", "data"]:
+            # The tag has the number of rows, which the store does not return. The table exists in any case.
+            with suppress(CrescandoError):
+                [(n,)] = await self._store.sql_nowait(f"SELECT count(*) FROM {quoted_name(_target(plan))}")
+                return Result(f"SELECT {n}")
+        return Result("CREATE TABLE AS")
 
     async def query(self, text: str, is_last: bool) -> Result:
         """Run a query that is part of another statement."""

@@ -6,19 +6,30 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-from crescando.errors import ReadCancelledError
+from crescando.errors import OperationError, ReadCancelledError, StatementError
 from crescando_postgres.errors import PgError
 
 T = TypeVar("T")
 
 
 class Interrupts:
-    """Interrupts what a session waits for. A write that has been sent completes, and reports its result."""
+    """Interrupts what a session waits for. A write that has been sent completes, and reports its result.
 
-    __slots__ = ("_running", "_timer", "reason")
+    Attributes
+    ----------
+    is_changing : bool
+        Whether the current statement has begun a change that no rollback undoes: a commit, DDL or a write
+        outside a transaction. From then on only the store's answer may report the statement as failed.
+    has_changed : bool
+        Whether an earlier statement has done so since the last ReadyForQuery.
+    """
+
+    __slots__ = ("_farewell", "_running", "_timer", "has_changed", "is_changing", "reason")
 
     def __init__(self) -> None:
         self.reason = ""
+        self.is_changing = self.has_changed = False
+        self._farewell: PgError | None = None
         self._running: Any = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -28,28 +39,37 @@ class Interrupts:
         if self._running is not None:
             self._running.cancel()
 
+    def terminate(self, farewell: PgError) -> None:
+        """Interrupt for good: from now on, `check` ends the connection with this error."""
+        self._farewell, farewell.severity = farewell, "FATAL"
+        self.interrupt(_TERMINATION)
+
     def start_timer(self, timeout_s: float) -> None:
         """Interrupt after `timeout_s`, unless a timer is running already."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(timeout_s, self.interrupt, _TIMEOUT)
 
-    def stop_timer(self) -> None:
-        """End the timeout of a statement that has completed."""
+    def end_statement(self) -> None:
+        """Record that a statement has completed, and end its timeout."""
+        if self.is_changing:
+            self.is_changing, self.has_changed = False, True
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            if self.reason == _TIMEOUT:
+            if self.reason == _TIMEOUT and self._farewell is None:
                 self.reason = ""
 
     def clear(self) -> None:
         """Forget an interrupt, which must not reach the client's next request."""
-        self.stop_timer()
-        self.reason = ""
+        self.end_statement()
+        self.has_changed = False
+        if self._farewell is None:
+            self.reason = ""
 
     def check(self) -> None:
-        """Raise if the statement was interrupted."""
-        if self.reason:
-            raise PgError("57014", f"canceling statement due to {self.reason}")
+        """Raise if the statement was interrupted before it began a lasting change."""
+        if self.reason and not self.is_changing:
+            raise self._farewell or PgError("57014", f"canceling statement due to {self.reason}")
 
     async def wait(self, running: Awaitable[T]) -> T:
         """Await a handle of the store or an asyncio future."""
@@ -58,8 +78,11 @@ class Interrupts:
             self.interrupt(self.reason)
         try:
             return await running
-        except ReadCancelledError:
-            self.check()
+        except (StatementError, OperationError) as error:
+            if isinstance(error, StatementError) or error.applied == "no":
+                self.is_changing = False
+            if isinstance(error, ReadCancelledError):
+                self.check()
             raise
         except asyncio.CancelledError:
             task = asyncio.current_task()
@@ -70,8 +93,8 @@ class Interrupts:
             self._running = None
 
     async def run(self, work: Awaitable[T]) -> T:
-        """Await a coroutine in a task of its own, so that it can be interrupted."""
-        return await self.wait(asyncio.ensure_future(work))
+        """Await a coroutine in a task of its own, so that it can be interrupted unless `is_changing`."""
+        return await (work if self.is_changing else self.wait(asyncio.ensure_future(work)))
 
 
-_TIMEOUT = "statement timeout"
+_TIMEOUT, _TERMINATION = "statement timeout", "administrator command"

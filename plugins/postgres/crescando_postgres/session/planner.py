@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from itertools import zip_longest
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from crescando_postgres.dialect import Translator
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.interrupts import Interrupts
+from crescando_postgres.session.scripts import SYNTAX, UNSUPPORTED, Suspect, find_suspects
 from crescando_postgres.session.statements import Plan, Schemas
 from crescando_postgres.types import oids
 
@@ -62,6 +64,34 @@ class Planner:
             if await self.refresh() is schemas:
                 raise
         return await self.translate(text, declared)
+
+    async def check_syntax(self, source: str, statements: list[str]) -> None:
+        """Raise the first syntax error of a query string, before any of its statements runs."""
+        find = partial(find_suspects, source, statements, self._shared.translator, self._store.schemas())
+        is_short, refusal = len(source) <= SHORT_LENGTH, None
+        for suspect in find() if is_short else await self._interrupts.run(asyncio.to_thread(find)):
+            error = suspect.error
+            if error.sqlstate not in (SYNTAX, UNSUPPORTED) or await self._is_catalog_syntax(suspect):
+                continue
+            if error.sqlstate == SYNTAX:
+                raise error
+            refusal = refusal or (error if suspect.follows_ddl else None)
+        if refusal is not None:
+            raise refusal
+
+    async def _is_catalog_syntax(self, suspect: Suspect) -> bool:
+        if not suspect.catalog_query:
+            return False
+        try:
+            await self._interrupts.run(
+                self._shared.catalog.describe(suspect.catalog_query, (), self._context())
+            )
+        except PgError as error:
+            self._interrupts.check()
+            if error.sqlstate == SYNTAX and suspect.error.sqlstate != SYNTAX:
+                raise PgError(SYNTAX, error.message) from None
+            return error.sqlstate not in (SYNTAX, UNSUPPORTED, "42P01")
+        return True
 
     async def refresh(self) -> Schemas:
         """Fetch the schemas; the cached ones may lack another server's DDL."""

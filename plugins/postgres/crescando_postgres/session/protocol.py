@@ -2,7 +2,7 @@
 
 The statements of one Query message, or before one Sync, form an implicit transaction. The store runs a lone
 write much faster than a transaction, and retries it after a conflict. So the Execute of a write is deferred
-until the next message shows whether it is the last before Sync.
+until the next message shows whether it is the last before Sync, and so is the end of its COPY.
 
 The unnamed statement is planned for the cached schemas, and only running it reveals another server's DDL. So
 the Describe of its portal is answered after the Execute that follows, which saves a lookup of the schemas.
@@ -65,7 +65,7 @@ class Session:
         self._interrupts = executor.interrupts
         self._reported: dict[str, str] = {}
         self._reported_state: State | None = None
-        self._is_handling = self._is_extended = self._is_skipping = False
+        self._is_handling = self._is_extended = self._is_skipping = self._is_copy_done = False
         self._deferred: tuple[Portal, int] | None = None
         self._undescribed: Portal | None = None
         """The portal whose Describe is not answered yet."""
@@ -86,6 +86,15 @@ class Session:
         if self._is_handling or self._copy is not None:
             self._interrupts.interrupt("user request")
 
+    @property
+    def may_have_changed(self) -> bool:
+        """Whether the client awaits the end of a request that may have had a lasting effect."""
+        return self._interrupts.is_changing or self._interrupts.has_changed
+
+    def terminate(self, farewell: PgError) -> None:
+        """Fail the current statement, unless its change has been sent, and all later ones."""
+        self._interrupts.terminate(farewell)
+
     async def close(self) -> None:
         """Discard unfinished work."""
         self._interrupts.clear()
@@ -100,6 +109,8 @@ class Session:
             return
         self._is_handling = True
         try:
+            if self._is_copy_done and self._copy is not None:
+                await self._finish_copy(self._copy, is_last=kind == messages.SYNC)
             if self._copy is not None:
                 await self._copy_message(self._copy, kind, body)
                 return
@@ -114,7 +125,7 @@ class Session:
             elif kind == messages.SYNC:
                 self._is_skipping = False
                 if self._commit_needs_store():
-                    await self._executor.end_transaction(is_commit=True)
+                    await self._commit()
                 self._ready()
             elif kind == messages.BIND:
                 self._is_extended = True
@@ -173,7 +184,7 @@ class Session:
         self._script.clear()
         with suppress(PgError):
             self._answer_describe()
-        self._interrupts.clear()
+        self._interrupts.end_statement()
         await self._abort_copy()
         if self._transaction.is_explicit:
             self._transaction.is_failed = True
@@ -192,6 +203,11 @@ class Session:
         transaction.reset()
         self._executor.close_portals(True)
         return False
+
+    async def _commit(self) -> None:
+        """Commit the implicit transaction."""
+        self._start_timer()
+        await self._executor.end_transaction(is_commit=True)
 
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
@@ -221,7 +237,9 @@ class Session:
         if not statements:
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             await self._complete("", is_last=True)
-        self._executor.is_in_script = len(statements) > 1
+        if len(statements) > 1:
+            self._executor.is_in_script = True
+            await self._executor.planner.check_syntax(text, statements)
         self._source = text
         self._script += statements
         await self._run_script()
@@ -252,9 +270,9 @@ class Session:
 
     async def _complete(self, tag: str, is_last: bool) -> None:
         """End a statement of a Query message. The last one must not report success before its commit."""
-        self._interrupts.stop_timer()
+        self._interrupts.end_statement()
         if is_last and self._commit_needs_store():
-            await self._executor.end_transaction(is_commit=True)
+            await self._commit()
         if tag:
             self._output.write(messages.command_complete(tag))
         if not is_last:
@@ -404,7 +422,7 @@ class Session:
         portal.position += len(indexes)
         if rest := self._write_rows(result, indexes, portal.formats):
             await self._stream_rows(result, rest, portal.formats)
-        self._interrupts.stop_timer()
+        self._interrupts.end_statement()
         if n_rows and len(indexes) == n_rows:
             self._output.write(messages.PORTAL_SUSPENDED)
         else:
@@ -425,8 +443,8 @@ class Session:
         if not copy.is_in:
             with within(text, copy.query):
                 return await self._copy_out(copy, is_last)
-        self._copy = CopyIn(self._store, copy)
-        await self._copy.start()
+        self._copy = CopyIn(self._store, copy, may_join=self._is_extended)
+        await self._interrupts.run(self._copy.start())
         self._output.write(messages.copy_in_response(self._copy.n_columns, copy.is_binary))
         return ""
 
@@ -437,7 +455,7 @@ class Session:
                 result = await self._executor.query(copy.query, is_last)
                 source.start_with(result.fields, result.rows)
             else:
-                await source.start()
+                await self._interrupts.run(source.start())
             output.write(messages.copy_out_response(source.n_columns, copy.is_binary))
             async for data in source.messages():
                 output.write(data)
@@ -453,24 +471,41 @@ class Session:
             return  # Clients send these before they know that the statement is a COPY.
         self._interrupts.check()
         if kind == messages.COPY_DATA:
-            await copy.feed(body)
+            await (self._interrupts.run(copy.feed(body)) if copy.completes_block(body) else copy.feed(body))
             return
         if kind == messages.COPY_FAIL:
             raise PgError("57014", f"COPY from stdin failed: {messages.parse_copy_fail(body):.1000}")
         if kind != messages.COPY_DONE:
             raise PgError("08P01", f"unexpected message type 0x{kind:02X} during COPY from stdin")
-        tag = f"COPY {await copy.finish()}"
-        self._copy = None
+        if self._is_extended and not self._transaction.is_open:
+            self._is_copy_done = True
+        else:
+            await self._finish_copy(copy, is_last=True)
+
+    async def _finish_copy(self, copy: CopyIn, is_last: bool) -> None:
+        transaction, interrupts, self._is_copy_done = self._transaction, self._interrupts, False
+        await interrupts.run(copy.end_input())
+        if not is_last and copy.can_join:
+            await transaction.open()
+            copy.join()
+        await interrupts.run(copy.prepare())
+        if not transaction.is_open:
+            interrupts.check()
+            interrupts.is_changing = True
+            await copy.commit()
+            if not is_last:
+                transaction.record_large_copy()
+        tag, self._copy = f"COPY {copy.n_rows}", None
         if self._script:
             self._script.popleft()
             await self._complete(tag, not self._script)
             await self._run_script()
         else:
-            self._interrupts.stop_timer()
+            self._interrupts.end_statement()
             self._output.write(messages.command_complete(tag))
 
     async def _abort_copy(self) -> None:
-        copy, self._copy = self._copy, None
+        copy, self._copy, self._is_copy_done = self._copy, None, False
         if copy is not None:
             await copy.abort()
 

@@ -203,6 +203,8 @@ class Settings:
             "session_authorization": user,
             "default_transaction_read_only": "on" if is_read_only else "off",
         }
+        self._custom: dict[str, str] = {}
+        """As in PostgreSQL, a custom setting stays defined, and empty, after a reset or a rollback."""
         self.committed = State(self._initial, self._initial)
         self.restore(self.committed)
 
@@ -233,14 +235,14 @@ class Settings:
 
     def get(self, name: str) -> str:
         """Return the current value."""
-        value = self.state.current.get(name := name.lower(), _DEFAULTS.get(name))
+        value = self.state.current.get(name := name.lower(), _DEFAULTS.get(name, self._custom.get(name)))
         if value is None:
             raise _unrecognized(name)
         return value
 
     def all(self) -> dict[str, str]:
         """Return all current values."""
-        return {**_DEFAULTS, **self.state.current}
+        return {**_DEFAULTS, **self._custom, **self.state.current}
 
     def set(self, name: str, value: str | None, is_local: bool = False) -> None:
         """Change a setting; None resets it."""
@@ -248,11 +250,10 @@ class Settings:
         value = self._checked(
             name, self._initial.get(name, _DEFAULTS.get(name, "")) if value is None else value
         )
-        is_new = name not in _SETTINGS and name not in current
-        if is_new and sum(each not in _SETTINGS for each in current) >= CUSTOM_SETTINGS_MAX:
-            raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
-        if is_new:
-            session = {**session, name: ""}  # As in PostgreSQL, the name stays defined after SET LOCAL.
+        if name not in _SETTINGS and name not in self._custom:
+            if len(self._custom) >= CUSTOM_SETTINGS_MAX:
+                raise PgError("54000", f"a session can have at most {CUSTOM_SETTINGS_MAX} custom settings")
+            self._custom[name] = ""
         self.restore(State(session if is_local else {**session, name: value}, {**current, name: value}))
 
     def reset_all(self) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import crescando
 from crescando.errors import OperationError
 from crescando_postgres.errors import PgError
+from crescando_postgres.session.interrupts import Interrupts
 from crescando_postgres.session.settings import DDL_COMMITS, LEVELS, Settings, State, boolean, invalid_value
 
 SAVEPOINTS_MAX = 10_000
@@ -19,6 +20,7 @@ SAVEPOINTS_MAX = 10_000
 _SNAPSHOT_LEVELS = ("serializable", "repeatable read")
 
 _SCHEMA_REMAINS = "schema changes take effect at once and were not rolled back"
+_COPY_REMAINS = "a COPY that was too large for a transaction took effect at once and was not rolled back"
 _WRITES_REMAIN = f"the writes that {DDL_COMMITS} committed were not rolled back"
 
 
@@ -50,8 +52,9 @@ class Transaction:
         settings: Settings,
         is_read_only: bool,
         warn: Callable[[PgError], None],
+        interrupts: Interrupts,
     ) -> None:
-        self._store, self._settings, self._warn = store, settings, warn
+        self._store, self._settings, self._warn, self._interrupts = store, settings, warn, interrupts
         self._is_read_only_login = is_read_only
         self._savepoints: list[_Savepoint] = []
         self._irreversible: list[str] = []
@@ -125,6 +128,10 @@ class Transaction:
         """Make a rollback warn that a schema change remains."""
         self._irreversible.append(_SCHEMA_REMAINS)
 
+    def record_large_copy(self) -> None:
+        """Make a rollback warn that a COPY remains."""
+        self._irreversible.append(_COPY_REMAINS)
+
     async def commit_early(self, tag: str) -> None:
         """Commit the writes so far for DDL on a table that the transaction has used, or refuse the DDL."""
         if self._settings.get(DDL_COMMITS) != "on":
@@ -139,6 +146,7 @@ class Transaction:
             self._savepoints.clear()  # The writes that precede them are lost.
             raise
         self._irreversible.append(_WRITES_REMAIN)
+        self._interrupts.has_changed = True
         message = "the earlier writes of this transaction were committed before the schema change"
         self._warn(PgError("01000", message, detail="A rollback will not undo them.", severity="WARNING"))
 
@@ -153,7 +161,12 @@ class Transaction:
         if self.is_open:
             self.is_open = False
             try:
-                await self._store.sql_nowait(verb)
+                ending = self._store.sql_nowait(verb)
+                if verb == "COMMIT":
+                    self._interrupts.is_changing = True
+                    await self._interrupts.wait(ending)
+                else:
+                    await ending
             except OperationError as error:
                 if error.applied != "unknown":
                     raise
