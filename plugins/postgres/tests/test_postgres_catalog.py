@@ -170,7 +170,7 @@ def test_parameters_and_fields_are_described(db):
         ("SELECT conkey" + "[1]" * 40 + " FROM pg_constraint", "54000"),
         ("SELECT generate_series(1, 1000000000)", "54000"),
         ("SELECT current_user FROM generate_series(1, 500001)", "54000"),
-        ("SELECT current_user, repeat('x', 1000000) FROM generate_series(1, 2000)", "53200"),
+        (f"SELECT current_user, '{'x' * 10_000}' FROM generate_series(1, 100000)", "53200"),
         ("SELECT current_user" + ", 1" * 20 + " FROM generate_series(1, 400000)", "53200"),
         ("SELECT * FROM duckdb_settings()", "42883"),
         ("SELECT * FROM (FROM duckdb_tables)", "42P01"),
