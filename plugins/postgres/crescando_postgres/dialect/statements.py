@@ -187,4 +187,4 @@ class Parser(Definitions):
         if not is_system or max(numbers, default=0) > 65_535:
             return None
         unknown = (0,) * (max(numbers, default=0) - len(self.parameter_oids))
-        return Translated("catalog", "SELECT", self.text, (*self.parameter_oids, *unknown))
+        return Translated("catalog", "SELECT", self.text, (*self.parameter_oids, *unknown), used=self.used)
