@@ -22,7 +22,7 @@ from crescando.client.sql.expansion import opened
 from crescando.client.sql.joins import plan_join
 from crescando.client.sql.parsing import Parsed, parse, quote_name
 from crescando.client.sql.plans import PlanContext
-from crescando.client.sql.running import StatementRun
+from crescando.client.sql.running import StatementRun, verified
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.tokens import Scanner
 from crescando.errors import OUTDATED, RefusedError, SqlError, StatementError, UnknownTableError, counted
@@ -45,7 +45,7 @@ def create_view(
     change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
 
     def attempt(catalog: Catalog) -> None:
-        exact = resolve(name, tuple(catalog))
+        exact = resolve(name, tuple(verified(catalog, run.planned_for)))
         if (old := catalog.get(exact)) is not None:
             if may_exist:
                 return

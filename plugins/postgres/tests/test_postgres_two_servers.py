@@ -11,6 +11,8 @@ import pytest
 from crescando_postgres import ServerThread
 
 import crescando
+from crescando.client.alteration import changes
+from crescando.client.alteration.attempts import SchemaChange
 
 psycopg = pytest.importorskip("psycopg")
 
@@ -269,3 +271,50 @@ def test_statements_that_race_with_ddl_succeed_or_ask_for_a_retry(pair):
 
     assert failures <= {(True, "40001", False)}  # Only a transaction of several statements can fail.
     assert first.execute("SELECT count(*) FROM t").fetchone() == (n_inserted,)
+
+
+def test_alter_that_waited_for_a_lock_is_translated_again(pair, monkeypatch):
+    first, second = pair
+    first.execute("CREATE TABLE t (v text); INSERT INTO t VALUES ('a')")
+    is_locked, is_waiting = threading.Event(), threading.Event()
+    pin, require_unlocked = SchemaChange.pin, changes.require_unlocked
+
+    def paused_pin(*arguments):
+        is_locked.set()
+        is_waiting.wait(60)
+        return pin(*arguments)
+
+    def observed(schemas):
+        if is_locked.is_set():
+            is_waiting.set()
+        require_unlocked(schemas)
+
+    monkeypatch.setattr(SchemaChange, "pin", paused_pin)
+    monkeypatch.setattr(changes, "require_unlocked", observed)
+    with ThreadPoolExecutor(1) as pool:
+        limiting = pool.submit(first.execute, "ALTER TABLE t ALTER v TYPE varchar(3)")
+        is_locked.wait(60)
+        second.execute("ALTER TABLE t ALTER v TYPE text")
+        limiting.result()
+
+    assert first.execute("INSERT INTO t VALUES ('abcdef')").rowcount == 1
+
+
+@pytest.mark.parametrize("n_rows", [1, 3000])
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_copy_does_not_store_values_that_it_read_for_an_earlier_type(pair, n_rows, in_transaction):
+    first, second = pair
+    first.execute("CREATE TABLE t (v numeric(8,1))")
+
+    def copy_beside_ddl():
+        with (
+            second.transaction() if in_transaction else nullcontext(),
+            second.cursor().copy("COPY t FROM STDIN") as copy,
+        ):
+            first.execute("ALTER TABLE t ALTER v TYPE numeric(10,3)")
+            copy.write("1.234\n" * n_rows)
+
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        copy_beside_ddl()
+
+    assert first.execute("SELECT v FROM t").fetchall() == []

@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.client.alteration import alter_table, apply_alteration
+from crescando.client.alteration.definitions import Alteration
 from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
@@ -23,7 +24,7 @@ from crescando.client.sql.ddl.expressions import converted_default
 from crescando.client.sql.ddl.passes import Draft, Pass, Step, planned
 from crescando.client.sql.ddl.sequences import redeclared
 from crescando.client.sql.plans import PlanContext, SqlPlan
-from crescando.client.sql.running import StatementRun
+from crescando.client.sql.running import StatementRun, verified
 from crescando.constraints import Identity
 from crescando.errors import RefusedError
 from crescando.references import with_names
@@ -65,7 +66,12 @@ class AlterTable(SqlPlan):
             return
         name = changes.base_table(self._table, catalog).name
         run.check()
-        apply_alteration(run.dispatcher, name, partial(planned, self._steps, run.dispatcher), run.left_s)
+
+        def plan(old: TableSchema, current: Catalog) -> Alteration:
+            # The statement may have waited for the lock of another change.
+            return planned(self._steps, run.dispatcher, old, verified(current, run.planned_for))
+
+        apply_alteration(run.dispatcher, name, plan, run.left_s)
 
     def _action(self, cursor: DdlCursor) -> list[Step]:
         if cursor.accept("add"):

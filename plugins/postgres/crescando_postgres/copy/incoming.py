@@ -11,12 +11,21 @@ from functools import partial
 
 import pyarrow as pa
 
-from crescando import Load, PartReceipt, SerializableTransaction, Session, StagedPart, WriteHandle, errors
+from crescando import (
+    Load,
+    PartReceipt,
+    SerializableTransaction,
+    Session,
+    StagedPart,
+    TableSchema,
+    WriteHandle,
+    errors,
+)
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
 from crescando_postgres.copy.statement import Copy
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
-from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.errors import PgError, concurrent_ddl, from_exception
 
 BLOCK_BYTES = 1 << 20
 """How much input is parsed at a time."""
@@ -189,7 +198,20 @@ class CopyIn:
 
     def _insert(self, transaction: SerializableTransaction) -> None:
         """Insert all rows in one statement, so that they may reference each other in any order."""
-        rows = pa.concat_tables(self._held)
+        rows, table = pa.concat_tables(self._held), transaction.table(self._table.name)
+        try:
+            self._write(transaction, rows)
+        except (errors.StatementError, errors.RowsRejectedError):
+            self._require_same_columns(table.schema)
+            raise
+        self._require_same_columns(table.schema)  # From here on, DDL makes the commit fail.
+
+    def _require_same_columns(self, current: TableSchema | None) -> None:
+        """Refuse rows that were converted for columns that DDL has changed since."""
+        if current is None or current.columns != self._table.columns:
+            raise concurrent_ddl()
+
+    def _write(self, transaction: SerializableTransaction, rows: pa.Table) -> None:
         if self._overrides_identity:
             target = f"{quoted_names([self._table.name])} ({quoted_names(self._names)})"
             transaction.sql_many(
@@ -209,6 +231,7 @@ class CopyIn:
             self._load = self._session.begin_load(
                 self._table.name, job=job, columns=self._names, lease_s=LEASE_S
             )
+            self._require_same_columns(self._load.ticket.schema)
             self._part = self._session.stage(self._load.ticket, 0, 0)
         for rows in self._held[self._n_staged :]:
             self._part.write(rows, nan_is_null=False)
