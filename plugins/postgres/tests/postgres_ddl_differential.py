@@ -197,7 +197,7 @@ class Sequence:
             self._counts[f"skipped: {refusal or '0A000'}"] += 1
         else:
             theirs = self._in_postgres(sql) if is_ddl else _error(self._referee, sql)
-            if ours and not theirs and sql.startswith("UPDATE") and self._matches_nothing(sql):
+            if bool(ours) != bool(theirs) and self._is_idle_update(sql, name, ours or theirs):
                 self._counts["skipped: invalid constant in an UPDATE of no rows"] += 1
             elif bool(ours) != bool(theirs) or (ours and ours.sqlstate == "XX000"):
                 raise DifferenceError(f"crescando: {ours or 'ok'}\npostgresql: {theirs or 'ok'}")
@@ -214,9 +214,11 @@ class Sequence:
             self._compare_rows(name)
         return not ours
 
-    def _matches_nothing(self, update):
-        with self._referee.transaction(force_rollback=True):
-            return not self._referee.execute(update).rowcount
+    def _is_idle_update(self, sql, name, error):
+        """Return whether an UPDATE of no rows failed on its value, which either side may check early."""
+        if not sql.startswith("UPDATE") or error.sqlstate not in ("22001", "22003", "23502"):
+            return False
+        return not self._referee.execute(f"SELECT FROM {name} WHERE {sql.partition(' WHERE ')[2]}").rowcount
 
     def _in_postgres(self, sql):
         """Run DDL, but undo a default that is out of range, which PostgreSQL reports only on use."""

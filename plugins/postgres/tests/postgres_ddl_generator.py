@@ -5,6 +5,7 @@ The generator avoids only these documented differences:
 - Identity values may have gaps and follow supplied ones, so rows supply them, except after a RESTART.
 - Rows have no order, so an identity column is added only to a table with at most one row.
 - A serial column accepts the identity actions, and an identity has no MINVALUE.
+- PostgreSQL ignores new sequence options for an identity that the same statement adds; the store does not.
 - Constraints and indexes share their names within a table, and not across tables.
 - A foreign key needs some unique key on its columns, not a particular one, so no key is declared twice.
 - Keys are checked after a statement, not after each row, so UPDATE assigns constants.
@@ -12,6 +13,7 @@ The generator avoids only these documented differences:
 - A primary key determines the other columns even through a view, so a view is grouped by all outputs.
 """
 
+import re
 from dataclasses import dataclass, field
 
 TYPES = {
@@ -183,7 +185,9 @@ class Generator:
         actions = [self._action(table, focus) for _ in range(self._pick((1, 1, 2, 2, 2, 3, 4)))]
         if self._chance(0.5):
             self._rng.shuffle(actions)
-        return f"ALTER TABLE {table.name} {', '.join(actions)}"
+        added = re.findall(r"\b([a-f]) (?:ADD|\w*int) GENERATED", ", ".join(actions))
+        options = tuple(f"ALTER {x} {y}" for x in added for y in ("RESTART", "SET INCREMENT", "SET START"))
+        return f"ALTER TABLE {table.name} {', '.join(x for x in actions if not x.startswith(options))}"
 
     def _action(self, table, focus):
         column = focus if self._chance(0.5) else self._column(table)

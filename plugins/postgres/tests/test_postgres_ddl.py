@@ -9,9 +9,8 @@ from benchmarks.peers.databases import postgres_server
 from crescando.client.alteration.definitions import Alteration
 from tests.scale import scaled
 
-pytest.importorskip("psycopg")
-
-import postgres_ddl_differential as differential
+psycopg = pytest.importorskip("psycopg")
+differential = pytest.importorskip("postgres_ddl_differential")
 
 SCRIPTS = {
     "passes": """
@@ -66,6 +65,14 @@ def test_script(databases, name):
     finally:
         sequence.clear()
     assert not [each for each in counts if each.startswith("skipped")]
+
+
+def test_a_check_of_dates_does_not_become_one_of_strings(server):
+    with psycopg.connect(server.conninfo, autocommit=True) as connection:
+        connection.execute("CREATE TABLE t (a date CONSTRAINT c CHECK (a > '2024-01-01'))")
+        with pytest.raises(psycopg.errors.FeatureNotSupported, match='check "c"'):
+            connection.execute("ALTER TABLE t ALTER a TYPE text")
+        connection.execute("ALTER TABLE t ALTER a TYPE text, DROP CONSTRAINT c")
 
 
 def test_random_sequences(databases):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from crescando.constraints import Check
 from crescando.schema import ColumnDef, TableSchema, dependent_views
 from crescando_postgres.dialect import literals
 from crescando_postgres.dialect.cursor import Scope, spaced
@@ -52,6 +53,8 @@ class _Table:
         The names of the NOT NULL, serial and identity columns.
     key : tuple
         The primary key, unless it was dropped.
+    checks : list
+        The stored checks that were not dropped.
     """
 
     schema: TableSchema
@@ -61,6 +64,7 @@ class _Table:
     serials: set[str]
     identities: set[str]
     key: tuple[str, ...]
+    checks: list[Check]
 
     @classmethod
     def of(cls, schema: TableSchema) -> _Table:
@@ -75,11 +79,13 @@ class _Table:
             serials,
             generated - serials,
             schema.primary_key,
+            [each for each in schema.enforced if isinstance(each, Check)],
         )
 
     def drop(self, name: str) -> None:
         self.types.pop(name, None)
         self.defaults.pop(name, None)
+        self.checks = [each for each in self.checks if name not in each.columns]
         for names in (self.required, self.serials, self.identities):
             names.discard(name)
 
@@ -170,6 +176,7 @@ class Alterations(Elements):
         if is_constraint:
             target = self._constraint_name()
             table.key = () if target == quoted_name(table.schema.key_name) else table.key
+            table.checks = [each for each in table.checks if quoted_name(each.name) != target]
         elif (name := self.name()) in table.key:
             raise unsupported("dropping a column of the primary key", "Drop the constraint first.")
         else:
@@ -254,6 +261,11 @@ class Alterations(Elements):
             x.name == name and x.identity and not x.is_serial for x in schema.columns
         ):
             raise PgError("22023", "identity column type must be smallint, integer, or bigint")
+        for check in table.checks if {kind.category, column.type.category} == {"string", "time"} else ():
+            # The store would read its literals as the new type.
+            if name in check.columns and "'" in check.expression:
+                hint = "Drop it and add it again in the same statement."
+                raise unsupported(f'converting check "{check.name}" to type {kind}', hint)
         if self.accept("collate"):
             self.collation()
         self._see(before)
