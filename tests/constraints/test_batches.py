@@ -1,4 +1,4 @@
-"""Each statement of a batch observes the constraints as if it ran alone, and so does a proposed row."""
+"""Each statement of a batch triggers its actions as if it ran alone, and a proposed row is checked."""
 
 import random
 import sqlite3
@@ -52,30 +52,29 @@ def in_prepared_batch(store, moves):
 
 
 @pytest.mark.parametrize("run", [in_sql_many, in_write_batch, in_prepared_batch])
-def test_a_change_that_a_later_statement_undoes_still_counts(store, run):
+def test_a_change_that_a_later_statement_undoes_still_triggers_actions(store, run):
     store.sql("CREATE TABLE roots (id INT PRIMARY KEY CHECK (id > 0))")
     store.sql("CREATE TABLE nodes (root INT REFERENCES roots ON UPDATE SET NULL)")
     store.sql("CREATE TABLE tags (root INT REFERENCES roots)")
     store.sql("INSERT INTO roots VALUES (1), (2), (3)")
     store.sql("INSERT INTO nodes VALUES (1)")
     store.sql("INSERT INTO tags VALUES (2)")
-    for moves, constraint in (([(9, 2), (2, 9)], "tags_root_fkey"), ([(-3, 3), (3, -3)], "roots_id_check")):
+    for move, constraint in (((9, 2), "tags_root_fkey"), ((-3, 3), "roots_id_check")):
         with pytest.raises(ConstraintError, match=constraint):
-            run(store, [(8, 1), *moves])
+            run(store, [(8, 1), move])
         assert rows(store, "nodes") == [(1,)]
+    run(store, [(9, 2), (2, 9), (-3, 3), (3, -3)])  # Only the outcome is checked.
     run(store, [(9, 1), (1, 9)])
     assert (rows(store, "roots"), rows(store, "nodes")) == ([(1,), (2,), (3,)], [(None,)])
 
 
-def test_only_the_rows_of_one_insert_may_reference_later_ones(store):
+def test_the_rows_of_a_batch_may_reference_later_ones(store):
     store.sql("CREATE TABLE nodes (id INT PRIMARY KEY, next INT REFERENCES nodes)")
-    with pytest.raises(ConstraintError):
-        store.sql_many("INSERT INTO nodes VALUES (?, ?)", [(1, 2), (2, None)])
+    assert store.sql_many("INSERT INTO nodes VALUES (?, ?)", [(-3, -4), (-4, None)]) == 2
     with store.write_batch() as batch:
-        for row in ((1, 2), (2, None)):
+        for row in ((-5, -6), (-6, None)):
             batch.table("nodes").insert(row)
-    with pytest.raises(ConstraintError):
-        batch.handle.result()
+    batch.handle.result()
     n_rows = 8_200  # More than one request holds.
     chain = {"id": list(range(n_rows)), "next": [*range(1, n_rows), None]}
     assert store.table("nodes").insert(chain).result().affected == n_rows
@@ -153,7 +152,8 @@ def test_random_batches_agree_with_their_statements_run_one_by_one(store, seed):
         if rng.random() < 0.4:
             sets[1] = sets[0][::-1]
         alone = outcome(lambda tx: sum(tx.sql(statement, each).affected for each in sets))  # noqa: B023
-        assert outcome(lambda tx: tx.sql_many(statement, sets)) == alone, (statement, sets)  # noqa: B023
+        if alone is not None:  # A batch may repair a violation before it is checked.
+            assert outcome(lambda tx: tx.sql_many(statement, sets)) == alone, (statement, sets)  # noqa: B023
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,6 @@ from crescando.client.execution.batches import (
     Rebindable,
     combine_writes,
     rows_of,
-    statements_of,
     writes_of,
 )
 from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
@@ -40,7 +39,6 @@ from crescando.client.serializable.infallible import is_all_or_nothing, may_reje
 from crescando.client.serializable.layout import layout_of
 from crescando.client.serializable.mode import Mode
 from crescando.client.serializable.retry import BACKOFF_MAX_S, BACKOFF_S
-from crescando.client.serializable.units import references_itself
 from crescando.client.serializable.update_guards import UpdateGuard, satisfies_checks
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
@@ -187,8 +185,6 @@ class AtomicWrite:
             return None
         if len(writes) > 1 and not (is_insert or self._request.is_atomic):
             return None  # In a write batch, a write sees the earlier ones, but a guard does not.
-        if len(writes) > 1 and references_itself(schema) and len(statements_of(*self._parts())) > 1:
-            return None
         layout = layout_of(dispatcher, schema)
         for index, write in enumerate(writes):
             if write.shape.columns:

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
-from crescando.client.serializable.conflicts import depends_on_rows
 from crescando.client.serializable.layout import FEW, TableLayout, Values, projector
 from crescando.client.serializable.overlay import Mark, Overlay, RowChange
 from crescando.client.serializable.probes import probe_of
@@ -26,7 +24,6 @@ from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count
 from crescando.errors import RowsRejectedError, TransactionTooLargeError
-from crescando.protocol.commits import needs_commit
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
@@ -71,25 +68,23 @@ class Enforcement:
         skips_duplicates: bool,
         checks_skipped_rows: bool,
     ) -> Steps[list[Count]]:
-        """Execute the writes of some statements with their cascades; undo everything if one fails."""
+        """Execute statements, each with its cascades, and verify them together; undo all if that fails."""
         schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
         if self._catalog().get(schema.name) != schema:
             raise SchemaChanged
         try:
             try:
                 counts: list[Count] = []
-                units = units_of(schema, self._catalog(), statements)
-                if len(units) > FEW:
-                    yield from self._read_ahead(
-                        overlay, [x for unit in units for x in unit], skips_duplicates
-                    )
-                for unit in units:
+                changed: dict[Overlay, list[RowChange]] = {}
+                for unit in units_of(schema, self._catalog(), statements):
                     for each in unit if checks_skipped_rows and overlay.layout.checks else ():
                         if each.shape.columns and (each.shape.kind is Kind.INSERT or each.arbiters):
                             verify_inserted(overlay.layout, each)
                     more, changes = yield from _collecting(overlay, write(unit, skips_duplicates))
-                    yield from self._verify((yield from self._cascade(overlay, changes)))
+                    for table, rows in (yield from self._cascade(overlay, changes)).items():
+                        changed.setdefault(table, []).extend(rows)
                     counts += more
+                yield from self._verify(changed, is_batch=len(statements) > 1)
             except RowsRejectedError:
                 # Without a read, nothing has shown that the constraint still exists.
                 if not overlay.reads.completed and (yield from self._refreshed()).get(schema.name) != schema:
@@ -103,36 +98,6 @@ class Enforcement:
         for table in self._marks:
             table.is_used = True
         return counts
-
-    def _read_ahead(self, overlay: Overlay, writes: Sequence[Request], skips_duplicates: bool) -> Steps[None]:
-        """Run writes by key on trial, to fetch in one scan what their separate checks will look for."""
-        layout, schema, mark = overlay.layout, overlay.layout.schema, overlay.mark()
-        keys = [each for each in schema.enforced if isinstance(each, Unique | ForeignKey)]
-        if not (
-            (keys or schema.referenced_by)
-            and any(needs_commit(each.shape, schema) for each in writes)
-            and not any(map(depends_on_rows, writes))
-            and all(each.shape.columns or layout.named_keys(each)[0] is not None for each in writes)
-        ):
-            return
-        changes: list[_NetChange] = []
-        with suppress(RowsRejectedError):
-            _, rows = yield from _collecting(overlay, overlay.write(writes, skips_duplicates))
-            changes = [(before, after) for _, before, after in rows]
-        overlay.revert(mark)
-        overlay.prefetch(writes)
-        wanted = [
-            (each.table, each.key.columns, list(_moved(overlay, each.key.references, changes)))
-            for each in schema.referenced_by
-        ]
-        for key in keys:
-            target = (
-                (key.table, key.references) if isinstance(key, ForeignKey) else (schema.name, key.columns)
-            )
-            wanted.append((*target, _new_values(overlay, key.columns, changes)))
-        for table, names, values in wanted:
-            if values and table in self._catalog():
-                yield from probe_of(self._table(table), names).counts(values)
 
     def verify_deferred(self) -> Steps[None]:
         """Verify the foreign keys that wait for the commit."""
@@ -210,12 +175,13 @@ class Enforcement:
 
     # Verification.
 
-    def _verify(self, changed: Mapping[Overlay, list[RowChange]]) -> Steps[None]:
+    def _verify(self, changed: Mapping[Overlay, list[RowChange]], *, is_batch: bool) -> Steps[None]:
         unique: list[tuple[Overlay, Unique, list[Values]]] = []
         linked: dict[_Link, dict[Values, bool]] = {}
         for overlay, rows in changed.items():
             changes, schema = _net(rows), overlay.layout.schema
-            _verify_checks(overlay, rows)
+            # A row that REPLACE overwrites within its statement must satisfy the checks too.
+            _verify_checks(overlay, changes if is_batch else [(old, new) for _, old, new in rows])
             for each in schema.enforced:
                 if isinstance(each, Unique):
                     unique.append((overlay, each, _new_values(overlay, each.columns, changes)))
@@ -318,10 +284,9 @@ def _new_values(overlay: Overlay, names: Sequence[str], changes: Iterable[_NetCh
     return list(Counter(new for old, new in pairs if old != new and None not in new))
 
 
-def _verify_checks(overlay: Overlay, changes: Sequence[RowChange]) -> None:
-    """Verify every version of a row, even one that the statement has overwritten."""
+def _verify_checks(overlay: Overlay, changes: Sequence[_NetChange]) -> None:
     for check in overlay.layout.checks:
-        for _, before, after in changes:
+        for before, after in changes:
             if after is not None and (
                 before is None or any(before[x] is not after[x] for x in check.indices)
             ):

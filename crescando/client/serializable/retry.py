@@ -43,8 +43,7 @@ class RetryPolicy:
     """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
     def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode, replans: bool) -> None:
-        self._home, self._timeout_s = home, timeout_s
-        self._also_after = (TableChangedError,) if replans else ()
+        self._home, self._timeout_s, self._replans = home, timeout_s, replans
         self._mode = self._next_mode = mode
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
@@ -100,9 +99,9 @@ class RetryPolicy:
         try:
             self.left_s()
             yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
-            if isinstance(error, self._also_after):
-                raise error
-        except (ConflictError, SnapshotExpiredError, *self._also_after) as failure:
+            if self._replans and isinstance(error, TableChangedError):
+                raise ConflictError(str(error))
+        except (ConflictError, SnapshotExpiredError) as failure:
             is_query = self._mode.level is None and not dispatcher.has_written
             self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode
             self._advice = str(failure) if isinstance(failure, SnapshotExpiredError) else _ADVICE

@@ -1,7 +1,7 @@
-"""Decide which statements of a batch can have their constraints enforced together.
+"""Decide which statements of a batch can trigger their foreign key actions together.
 
-Each must behave as if it ran alone, in order. Consecutive ones form a *unit* where that has the same result,
-because the checks of a unit share their scans.
+Each must trigger them as if it ran alone, in order. Consecutive ones form a *unit* where that has the same
+result, because the actions of a unit share their scans.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from functools import cache
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.constraints import ForeignKey
 from crescando.engine.statement.shape import Kind
 from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
@@ -20,14 +19,15 @@ def units_of(
     schema: TableSchema, catalog: Catalog, statements: Sequence[Sequence[Request]]
 ) -> Sequence[Sequence[Request]]:
     """Return the writes of each unit."""
-    if len(statements) == 1:
-        return statements
+    keys = [each.key for each in schema.referenced_by]
+    if len(statements) == 1 or all(each.on_delete == each.on_update == "no action" for each in keys):
+        return [[each for writes in statements for each in writes]]
 
     @cache
     def can_merge(kind: Kind) -> bool:
-        if kind is Kind.INSERT:
-            return not references_itself(schema)
-        return kind is Kind.DELETE and _deletes_commute(schema, catalog)
+        if kind is Kind.DELETE:
+            return _deletes_commute(schema, catalog)
+        return kind is Kind.INSERT or all(each.on_update == "no action" for each in keys)
 
     units: list[list[Request]] = []
     previous = None
@@ -39,12 +39,6 @@ def units_of(
             units.append(list(writes))
         previous = kinds
     return units
-
-
-def references_itself(schema: TableSchema) -> bool:
-    """Return whether an insert into a table can depend on an earlier one."""
-    keys = (each for each in schema.enforced if isinstance(each, ForeignKey))
-    return any(each.table == schema.name and not each.is_deferred for each in keys)
 
 
 def _deletes_commute(schema: TableSchema, catalog: Catalog) -> bool:

@@ -32,14 +32,12 @@ from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
 from crescando.client.expressions.translate import Node
-from crescando.client.serializable.units import references_itself
 from crescando.client.sql.conflict import ConflictScope, ConflictUpdate, Excluded
 from crescando.client.sql.plans import ParamValues, PlanContext, constant
 from crescando.client.sql.running import StatementRun
 from crescando.client.sql.translate import check_args
 from crescando.client.sql.writes import WritePlan, WriteScope
 from crescando.client.write_batch import BATCH_ROWS_MAX
-from crescando.constraints import ForeignKey, Unique
 from crescando.engine.statement.shape import Kind
 from crescando.engine.validate import with_name_check
 from crescando.errors import (
@@ -99,8 +97,7 @@ class InsertPlan(WritePlan):
         self._indexes = [indexes.get(column.name) for column in self._columns]
         self._has_default = False
         self._source(WriteScope(context, None, self.subqueries), node)
-        self._overriding = node.meta.get("overriding")
-        self._identities(self._overriding)
+        self._identities(node.meta.get("overriding"))
         self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
@@ -256,20 +253,15 @@ class InsertPlan(WritePlan):
         return [combine_writes(writes)]
 
     def _may_merge(self, intake: TypedRows) -> bool:
-        """Return whether one statement with all rows observes the constraints as separate ones would."""
-        schema = self.schema
-        # The rows of a dump may reference each other in any order.
-        if references_itself(schema) and self._overriding != "system":
-            return False
-        is_linked = bool(schema.referenced_by) or any(isinstance(x, ForeignKey) for x in schema.enforced)
-        if self._arbiters is not None and self._arbiters.replaces:
-            return not is_linked
-        if self._kind is Kind.INSERT:
+        """Return whether one statement with all rows triggers the same actions as separate ones."""
+        schema, replaces = self.schema, self._arbiters is not None and self._arbiters.replaces
+        actions = {x for each in schema.referenced_by for x in (each.key.on_delete, each.key.on_update)}
+        if actions <= {"no action"} or (self._kind is Kind.INSERT and not replaces):
             return True
-        if any(isinstance(each, Unique) for each in schema.enforced):
+        if replaces:
             return False
         columns = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
-        return not is_linked or len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
+        return len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
 
     def _intake(self, *sets: ParamValues) -> TypedRows:
         answer: Answer | None = None if self._query is None else sets[0][self._query.key]
