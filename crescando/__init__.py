@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from crescando.durability.backup import backup, restore
     from crescando.files import export_file, load_file
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "Answer",

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 import crescando
 from crescando import Check, ColumnDef, DataType, ForeignKey, Identity, TableSchema, Unique
-from crescando.client.alteration import alter_table, drop_tables, truncate_tables, validation
+from crescando.client.alteration import alter_table, drop_tables, validation
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import locked
+from crescando.client.sql.ddl.truncation import truncate_tables
 from crescando.errors import (
     ConstraintError,
     CrescandoError,

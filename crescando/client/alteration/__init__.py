@@ -7,6 +7,5 @@ replaces a rewritten one. `definitions` and `dependents` work on schemas alone.
 
 from crescando.client.alteration.changes import alter_table, apply_alteration, drop_tables
 from crescando.client.alteration.definitions import prepared_schema
-from crescando.client.alteration.truncation import truncate_tables
 
-__all__ = ["alter_table", "apply_alteration", "drop_tables", "prepared_schema", "truncate_tables"]
+__all__ = ["alter_table", "apply_alteration", "drop_tables", "prepared_schema"]

@@ -82,7 +82,7 @@ def apply_alteration(
             restarts.extend((old, *each) for each in alteration.restarts.items())  # Atomic without a copy.
             return
         if new != replace(old, name=new.name):
-            _require_table(old)
+            require_table(old)
         if new.name != old.name and new.primary_key:
             new = replace(new, primary_key_name=new.primary_key_name or old.key_name)
         alteration = with_fields(alteration, table=new)
@@ -163,11 +163,11 @@ def _set_counters(
 def drop_tables(dispatcher: Dispatcher, names: Iterable[str], cascade: bool, timeout_s: float | None) -> None:
     """Drop all of these tables or none; with `cascade`, also the foreign keys and views that use them."""
     names = list(dict.fromkeys(names))
-    statement = SchemaChange(dispatcher, timeout_s, f"the removal of {_listed(names)}")
+    statement = SchemaChange(dispatcher, timeout_s, f"the removal of {listed_tables(names)}")
     statement.announce(names)
 
     def attempt(catalog: Catalog) -> None:
-        dropped = {name: _require_table(table_of(catalog, name)) for name in names}
+        dropped = {name: require_table(table_of(catalog, name)) for name in names}
         changed: dict[str, TableSchema] = {}
         for table in list(dropped.values()) if cascade else ():
             referrers, views = dependents({**catalog, **changed}, table, None)
@@ -182,7 +182,7 @@ def drop_tables(dispatcher: Dispatcher, names: Iterable[str], cascade: bool, tim
     statement.run(attempt)
 
 
-def _require_table(schema: TableSchema) -> TableSchema:
+def require_table(schema: TableSchema) -> TableSchema:
     if schema.view:
         raise StatementError(
             f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW"
@@ -190,5 +190,5 @@ def _require_table(schema: TableSchema) -> TableSchema:
     return schema
 
 
-def _listed(names: Sequence[str]) -> str:
+def listed_tables(names: Sequence[str]) -> str:
     return f"table{'s' * (len(names) > 1)} {', '.join(map(repr, names))}"

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from crescando.client.alteration import drop_tables, truncate_tables
+from crescando.client.alteration import drop_tables
 from crescando.client.binder.template import Params
 from crescando.client.expressions.expression import resolve
 from crescando.client.sql.ddl.changes import base_table
 from crescando.client.sql.ddl.cursor import DdlCursor
+from crescando.client.sql.ddl.truncation import truncate_tables
 from crescando.client.sql.plans import PlanContext, SqlPlan
 from crescando.client.sql.running import StatementRun
 from crescando.errors import RefusedError, UnknownTableError

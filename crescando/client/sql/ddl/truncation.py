@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.alteration.changes import _listed, _require_table
+from crescando.client.alteration.changes import listed_tables, require_table
 from crescando.client.alteration.copies import create_copy, on_copy, with_identities
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import table_of
@@ -27,7 +27,7 @@ def truncate_tables(
     Each is replaced by an empty copy. A transaction deletes the rows instead, so that it can roll back.
     """
     names = list(names)
-    statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {_listed(names)}")
+    statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {listed_tables(names)}")
     if isinstance(dispatcher, TransactionDispatcher):
         _delete_rows(dispatcher, statement, names, cascade, restart_identity)
         return
@@ -65,7 +65,7 @@ def _delete_rows(
 
 def _truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[TableSchema]:
     """Return the tables to empty."""
-    tables = [_require_table(table_of(catalog, name)) for name in dict.fromkeys(names)]
+    tables = [require_table(table_of(catalog, name)) for name in dict.fromkeys(names)]
     seen = set(names)
     for table in tables:
         for each in (each for each in table.referenced_by if each.table not in seen):
