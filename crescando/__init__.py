@@ -21,7 +21,6 @@ from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
-from crescando.client.description import Description
 from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
@@ -29,16 +28,17 @@ from crescando.client.expressions import functions
 from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.client.feeds.feed import Feed
 from crescando.client.feeds.subscription import ChangeBatch
-from crescando.client.interactive import SerializableTransaction
-from crescando.client.pinned_snapshot import Pinned
-from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.client.write_batch import Transaction, WriteBatch
 from crescando.constraints import Check, ForeignKey, Identity, Unique
 from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.query.description import Description
 from crescando.registry import plugin
 from crescando.runtime.interpreter import tune_interpreter
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
+from crescando.session.interactive import SerializableTransaction
+from crescando.session.pinned_snapshot import Pinned
+from crescando.session.store import Session, Store
 
 if TYPE_CHECKING:
     from crescando.cluster.embedded import open

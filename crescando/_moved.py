@@ -16,7 +16,40 @@ from typing import Any
 
 _PREFIX = "crescando."
 
+
+def _package(old: str, new: str, modules: str) -> dict[str, tuple[str, ...]]:
+    """Return the entries for a package that has moved with these modules."""
+    return {old: (new,), **{f"{old}.{each}": (f"{new}.{each}",) for each in modules.split()}}
+
+
 MOVED: dict[str, tuple[str, ...]] = {
+    **_package(
+        "client.serializable",
+        "transactions",
+        "blind_updates commit conflicts dispatcher enforcement guarded infallible layout limits mode "
+        "overlay probes read_point reads results retry savepoints sender update_guards",
+    ),
+    **_package(
+        "client.atomic",
+        "transactions.atomic",
+        "inserts order write",
+    ),
+    **_package(
+        "client.sql",
+        "query",
+        "analytic analytic.aggregates analytic.cancellation analytic.common_types analytic.compiler "
+        "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
+        "analytic.scope analytic.terms conflict control correlation ddl ddl.alter ddl.changes ddl.columns "
+        "ddl.constraints ddl.create ddl.cursor ddl.drop ddl.expressions ddl.ignored ddl.indexes "
+        "ddl.rendering ddl.statements ddl.views describe executor expansion inference information_schema "
+        "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
+        "joins.rounds joins.scheduler joins.states literals one_position parsing plans quantified running "
+        "select tokens translate views writes",
+    ),
+    "client.description": ("query.description",),
+    "client.interactive": ("session.interactive",),
+    "client.pinned_snapshot": ("session.pinned_snapshot",),
+    "client.store": ("session.store",),
     "administration.questions": ("administration.queries",),
     "administration.verbs": ("administration.api",),
     "administration.wishes": ("administration.requests",),
@@ -54,7 +87,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.promise": ("client.futures.promise",),
     "client.quick": ("client.binder.fast_bind",),
     "client.reach": ("client.binder.key_ranges",),
-    "client.serializable.desk": ("client.serializable.dispatcher",),
+    "client.serializable.desk": ("transactions.dispatcher",),
     "client.sizes": ("client.binder.sizes",),
     "client.slot": ("client.expressions.parameters",),
     "client.sql.grammar": ("client.expressions.grammar",),
@@ -378,25 +411,25 @@ RENAMED: dict[str, str] = {
     "client.futures.slices": "GIVE_WAY_S=YIELD_S STRETCH=SLICE_SIZE stretches=yielding_slices",
     "client.futures.waiting": "passed=timeout_error",
     "client.prepared": "Statement=ResolvedStatement",
-    "client.serializable.commit": "validate=validate_read_only",
-    "client.serializable.dispatcher": "TransactionDesk=TransactionDispatcher",
-    "client.serializable.layout": "Layout=TableLayout",
-    "client.serializable.overlay": "Change=RowChange Held=LocalRows",
-    "client.serializable.reads": "Read=RecordedRead Reads=ReadSet",
-    "client.serializable.retry": "Attempts=RetryPolicy",
-    "client.sql.analytic.compiler": "Compiler=QueryCompiler",
-    "client.sql.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
-    "client.sql.analytic.pushdown": "Scan=TableScan",
-    "client.sql.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
-    "client.sql.analytic.scope": "Field=CompiledField Scope=NameScope Source=FromItem",
-    "client.sql.analytic.terms": "Writer=TermWriter",
-    "client.sql.executor": "LONG=CACHED_LENGTH_MAX",
-    "client.sql.insert": "Insert=InsertPlan",
-    "client.sql.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
-    "client.sql.running": "Run=StatementRun",
-    "client.sql.tokens": "Cursor=TokenCursor",
-    "client.sql.translate": "Scope=TableScope only=check_args",
-    "client.sql.writes": "Change=UpdateOrDelete Write=WritePlan",
+    "transactions.commit": "validate=validate_read_only",
+    "transactions.dispatcher": "TransactionDesk=TransactionDispatcher",
+    "transactions.layout": "Layout=TableLayout",
+    "transactions.overlay": "Change=RowChange Held=LocalRows",
+    "transactions.reads": "Read=RecordedRead Reads=ReadSet",
+    "transactions.retry": "Attempts=RetryPolicy",
+    "query.analytic.compiler": "Compiler=QueryCompiler",
+    "query.analytic.extracts": "Extract=TableExtract Fetch=ExtractFetch",
+    "query.analytic.pushdown": "Scan=TableScan",
+    "query.analytic.scalars": "Context=CompileContext Scalars=ScalarCompiler",
+    "query.analytic.scope": "Field=CompiledField Scope=NameScope Source=FromItem",
+    "query.analytic.terms": "Writer=TermWriter",
+    "query.executor": "LONG=CACHED_LENGTH_MAX",
+    "query.insert": "Insert=InsertPlan",
+    "query.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
+    "query.running": "Run=StatementRun",
+    "query.tokens": "Cursor=TokenCursor",
+    "query.translate": "Scope=TableScope only=check_args",
+    "query.writes": "Change=UpdateOrDelete Write=WritePlan",
     "client.write_batch": (
         "Draft=BatchDispatcher ROWS_TOGETHER=BATCH_ROWS_MAX StepFlight=BatchedWrite together=combine_writes"
     ),

@@ -120,6 +120,37 @@ class TableChangedError(StatementError):
         super().__init__(message)
 
 
+class PostgresError(StatementError):
+    """An error of a statement in PostgreSQL's dialect, with the fields of that system's errors.
+
+    ``position`` counts characters of the statement from 1; 0 means none.
+    """
+
+    def __init__(
+        self,
+        sqlstate: str,
+        message: str,
+        *,
+        detail: str = "",
+        hint: str = "",
+        position: int = 0,
+        table: str = "",
+        column: str = "",
+        constraint: str = "",
+        context: str = "",
+        routine: str = "",
+        severity: str = "ERROR",
+    ) -> None:
+        super().__init__(sqlstate, message)
+        self.sqlstate, self.message, self.severity = sqlstate, message, severity
+        self.detail, self.hint, self.position = detail, hint, position
+        self.table, self.column, self.constraint = table, column, constraint
+        self.context, self.routine = context, routine
+
+    def __str__(self) -> str:
+        return self.message
+
+
 class TypeMismatchError(StatementError):
     """A value, operator or function is used with an incompatible type."""
 

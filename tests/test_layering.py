@@ -88,7 +88,7 @@ def test_package_is_named_by_its_folder() -> None:
 
 
 PLANTED_IMPORTS = [
-    ("roles/limits", "crescando.client.store"),
+    ("roles/limits", "crescando.session.store"),
     ("nodes/clusterfile", "crescando.nodes.launch.launcher"),
     ("engine/columns/dtypes", "crescando.engine.statement.shape"),
     ("engine/scan/match/index", "crescando.engine.scan.write.writer"),

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any
 from crescando.errors import SpecError
 
 if TYPE_CHECKING:
-    from crescando.client.store import Store
     from crescando.cluster.remote import RemoteCluster
     from crescando.nodes.clusterfile import ClusterFile
+    from crescando.session.store import Store
     from crescando.types import ProcessId
 
 DEFAULT_FILE = Path("cluster.toml")

@@ -8,11 +8,11 @@ from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
 from crescando.client.expressions.lexer import QUOTED, unescaped
-from crescando.client.sql.ddl.changes import base_table, find_column
-from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.tokens import Scanner
 from crescando.constraints import quoted
 from crescando.errors import StatementError
+from crescando.query.ddl.changes import base_table, find_column
+from crescando.query.ddl.cursor import DdlCursor
+from crescando.query.tokens import Scanner
 from crescando.schema import ColumnDef
 
 HEADER = re.compile(

@@ -16,9 +16,9 @@ from crescando.cli.pg_dumps import Sequences
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
-from crescando.client.sql.ddl import create_table_statement
-from crescando.client.sql.views import create_view_statement
 from crescando.errors import CrescandoError, StatementError, UnknownTableError
+from crescando.query.ddl import create_table_statement
+from crescando.query.views import create_view_statement
 from crescando.types import Position
 
 COMMANDS = {

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 
 from crescando import Session, TableSchema
 from crescando.client.expressions.lexer import STRING, unquoted
-from crescando.client.sql.ddl.columns import read_sequence_options
-from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.parsing import quote_name
-from crescando.client.sql.tokens import Scanner
 from crescando.constraints import Identity
 from crescando.errors import NotSupportedError
+from crescando.query.ddl.columns import read_sequence_options
+from crescando.query.ddl.cursor import DdlCursor
+from crescando.query.parsing import quote_name
+from crescando.query.tokens import Scanner
 
 _SKIPPED = re.compile(
     r"(?is)select\s+(?:pg_catalog\.)?set_config\('search_path',\s*'(?:public)?',\s*false\)"

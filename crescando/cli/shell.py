@@ -19,8 +19,8 @@ from prompt_toolkit.output import create_output
 from crescando import TableSchema, __version__
 from crescando.cli.interpreter import COMMANDS, Interpreter, report
 from crescando.cli.scripts import is_ready, split_commands
-from crescando.client.sql.parsing import quote_name
 from crescando.errors import CrescandoError
+from crescando.query.parsing import quote_name
 
 KEYWORDS = re.findall(
     r"\w+",

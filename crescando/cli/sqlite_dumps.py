@@ -8,11 +8,11 @@ from collections.abc import Callable
 from crescando import Session, TableSchema
 from crescando.cli.scripts import keyword
 from crescando.client.expressions.lexer import STRING
-from crescando.client.sql.ddl.cursor import DdlCursor
-from crescando.client.sql.parsing import quote_name
-from crescando.client.sql.tokens import OPAQUE, Scanner
 from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
+from crescando.query.ddl.cursor import DdlCursor
+from crescando.query.parsing import quote_name
+from crescando.query.tokens import OPAQUE, Scanner
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
 _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')

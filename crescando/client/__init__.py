@@ -1,7 +1,7 @@
-"""The user API.
+"""The table API, and what it shares with SQL: data conversion, dispatch, bulk loads and feeds.
 
-Entry point: `store.Store`.
-Reading order: store, table, prepared, write_batch, interactive. A call then passes through expressions,
+Entry point: `table.Table`.
+Reading order: table, prepared, write_batch. A call then passes through expressions,
 binder and execution.
 """
 

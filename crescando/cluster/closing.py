@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
-from crescando.client.store import Store
+from crescando.session.store import Store
 
 STALL_S = 3600.0
 """At exit, pending writes are abandoned if none completes or fails for this long."""

@@ -24,7 +24,6 @@ from crescando.backend.loop_backend import LoopBackend
 from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.client.store import Store, checked_atomic
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
@@ -46,6 +45,7 @@ from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.scan_threads import HelperPool, ScanThreads
+from crescando.session.store import Store, checked_atomic
 from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.base import NetworkTransport
 from crescando.transport.joint import JointTransport

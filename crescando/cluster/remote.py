@@ -26,7 +26,6 @@ from crescando.backend.sequences import Reserves
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
-from crescando.client.store import Store, checked_atomic
 from crescando.cluster.closing import close_at_exit
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.errors import (
@@ -57,6 +56,7 @@ from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
+from crescando.session.store import Store, checked_atomic
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.handshake import Address

@@ -9,9 +9,9 @@ from sqlalchemy import Double, bindparam, cast, exc
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.sql import compiler
 
-from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.ddl import is_generated_key
 from crescando.dbapi.intervals import IntervalCompiler
+from crescando.query.parsing import quote_name
 
 OMITTED = object()
 """A key that ``executemany`` omits. For None, SQLAlchemy would add a RETURNING clause, which costs time."""

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple, Self
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
-from crescando.client.serializable.mode import DEFAULT_MODE, Mode
-from crescando.client.sql.control import parse_control
-from crescando.client.sql.executor import UnbatchableError
-from crescando.client.sql.tokens import Scanner
-from crescando.client.store import Session, checked_atomic
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
+from crescando.query.control import parse_control
+from crescando.query.executor import UnbatchableError
+from crescando.query.tokens import Scanner
 from crescando.schema import DataType
+from crescando.session.store import Session, checked_atomic
+from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 
 def connect(

@@ -12,9 +12,9 @@ from sqlalchemy import Identity, TextClause, exc, schema
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.type_api import to_instance
 
-from crescando.client.sql.tokens import Scanner
 from crescando.dbapi import column_types
 from crescando.dbapi.errors import translated
+from crescando.query.tokens import Scanner
 
 
 class CrescandoImpl(DefaultImpl):

@@ -12,13 +12,13 @@ from typing import Any
 
 from crescando.client.execution.claims import furthest
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
-from crescando.client.serializable.overlay import KeylessOverlay, Overlay
-from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.connection import Connection
 from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, stored_name
 from crescando.errors import ConflictError, UnknownTableError
 from crescando.protocol.requests import SchemaChanged
+from crescando.query.parsing import quote_name
 from crescando.schema import ColumnDef, TableSchema
+from crescando.transactions.overlay import KeylessOverlay, Overlay
 
 TABLE = COUNTER_TABLE
 

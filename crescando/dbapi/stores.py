@@ -16,8 +16,8 @@ from weakref import WeakValueDictionary
 
 import crescando
 from crescando.client.futures.promise import fork_safe_lock
-from crescando.client.store import Session
 from crescando.dbapi.errors import ProgrammingError
+from crescando.session.store import Session
 
 MEMORY = ":memory:"
 

@@ -29,7 +29,6 @@ from crescando.client.alteration import alter_table
 from crescando.client.bulk.pin import Pinned, pin_all
 from crescando.client.data.arrow import arrow_table
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.store import Session
 from crescando.constraints import Constraint, ForeignKey
 from crescando.durability.catalog import schemas_of, settled, table_of
 from crescando.durability.checkpoint import CheckpointWriter, columns_of, read_chunks, read_manifest
@@ -42,6 +41,7 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, DiskError, LoadGoneError, MemoryFullError, SpecError
 from crescando.protocol.loads import RESTORE_JOB
 from crescando.schema import TableSchema
+from crescando.session.store import Session
 from crescando.types import FULL_RING
 
 T = TypeVar("T")

@@ -26,13 +26,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando.client.data.answer import Answer
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.constraints import quoted
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
 from crescando.files.source import format_of, local_path
 from crescando.files.spelling import concat, json_string, json_values, spell
+from crescando.session.store import Session
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _BATCH_BYTES = 4 << 20

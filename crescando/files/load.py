@@ -32,8 +32,6 @@ from crescando.client.data.intake import convert_rows
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.type_names import read_type
 from crescando.client.futures.workers import WorkerPool
-from crescando.client.sql.tokens import Scanner, TokenCursor
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
     ConstraintError,
@@ -53,7 +51,9 @@ from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
+from crescando.query.tokens import Scanner, TokenCursor
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
+from crescando.session.store import Session
 from crescando.types import NAMELESS
 
 LEASE_S = 600.0

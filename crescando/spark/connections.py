@@ -21,8 +21,8 @@ from crescando.errors import ClosedError, CrescandoError, StatementError
 from crescando.spark.files import shipped_certificate
 
 if TYPE_CHECKING:
-    from crescando.client.store import Store
     from crescando.cluster.remote import RemoteCluster
+    from crescando.session.store import Store
 
 IDLE_S = 20.0
 """Idle time before a connection is closed. Spark kills idle workers after a minute."""

@@ -35,7 +35,7 @@ from crescando.types import NAMELESS
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-    from crescando.client.store import Store
+    from crescando.session.store import Store
 
 _ATTEMPT_BITS = (1 << 31) - 1
 

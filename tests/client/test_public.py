@@ -12,7 +12,7 @@ import pytest
 import crescando
 
 MODULES = (
-    "crescando.client.store",
+    "crescando.session.store",
     "crescando.client.table",
     "crescando.client.bulk.load",
     "crescando.client.expressions.expression",

@@ -6,10 +6,10 @@ import pytest
 
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.expressions.expression import col
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.engine import returning
 from crescando.errors import PredicateError, ReturnedLostError, RowsRejectedError, UnknownColumnError
+from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -13,13 +13,13 @@ from crescando import ColumnDef, DataType, RangePartition, TableSchema, col
 from crescando.client import prepared
 from crescando.client.data.columns import column_from_list
 from crescando.client.execution import clauses, dispatcher
-from crescando.client.store import Session
 from crescando.engine.statement.partition import position_function, positions_of
 from crescando.engine.statement.ranges import key_ranges
 from crescando.engine.statement.shape import Row
 from crescando.errors import LostError, StatementError
 from crescando.protocol.requests import SchemaChanged
 from crescando.schema import HashPartition
+from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

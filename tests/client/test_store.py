@@ -10,7 +10,6 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from crescando.client.store import Session, Store
 from crescando.errors import (
     ClosedError,
     RefusedError,
@@ -20,6 +19,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.schema import ColumnDef, DataType, RangePartition, TableSchema
+from crescando.session.store import Session, Store
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

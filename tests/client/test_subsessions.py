@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando.client.execution.locks import locked
-from crescando.client.sql.joins import scheduler
 from crescando.errors import ClosedError, ConflictError, ReadCancelledError, ReadOnlyError
+from crescando.query.joins import scheduler
 
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 ADD = "UPDATE accounts SET euro = euro + ? WHERE id = ?"

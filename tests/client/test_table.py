@@ -17,7 +17,6 @@ from crescando.client.binder.arguments import expr
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.expression import col, lit
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
     ClosedError,
@@ -29,6 +28,7 @@ from crescando.errors import (
     UnknownColumnError,
 )
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -15,7 +15,6 @@ from crescando import Check, ColumnDef, DataType, ForeignKey, Identity, TableSch
 from crescando.client.alteration import alter_table, drop_tables, validation
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.execution.locks import locked
-from crescando.client.sql.ddl.truncation import truncate_tables
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
@@ -26,6 +25,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.query.ddl.truncation import truncate_tables
 from crescando.routing import BaseConfig, Refusal
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import CreateTable, DropTable, Redefine

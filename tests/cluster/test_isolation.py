@@ -12,7 +12,7 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.bulk import snapshot
-from crescando.client.serializable import read_point, sender
+from crescando.transactions import read_point, sender
 from tests.scale import scaled
 
 TOTAL = "SELECT sum(n) FROM t"

@@ -16,8 +16,8 @@ import crescando
 from crescando import errors
 from crescando.certificates import Authority
 from crescando.client.futures import eventloop
-from crescando.client.serializable import retry
-from crescando.client.sql.running import StatementRun
+from crescando.query.running import StatementRun
+from crescando.transactions import retry
 
 ENDLESS = "WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r) SELECT count(*) FROM r"
 JOIN = "SELECT a.n - b.n FROM a JOIN b USING (id) WHERE a.id = 1 AND b.id = 1"

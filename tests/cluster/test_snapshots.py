@@ -14,7 +14,6 @@ from crescando.client.bulk import snapshot as snapshots
 from crescando.client.bulk.queries import PinnedDispatcher
 from crescando.client.bulk.snapshot import Snapshot, take_snapshot
 from crescando.client.futures.waiting import wait
-from crescando.client.sql.executor import Executor
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv.pinned import KvPin
 from crescando.engine.scan import ScanEngine
@@ -27,6 +26,7 @@ from crescando.errors import (
     StatementError,
     UnknownTableError,
 )
+from crescando.query.executor import Executor
 from crescando.roles.limits import ClientLimits, StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.scheduler.deferred import Slice, SliceResult

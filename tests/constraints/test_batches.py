@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 
 import crescando
-from crescando.client.serializable import overlay
-from crescando.client.serializable.reads import ReadSet
 from crescando.errors import ConstraintError, RowsRejectedError, TransactionTooLargeError
+from crescando.transactions import overlay
+from crescando.transactions.reads import ReadSet
 from tests.scale import scaled
 
 TABLES = ("tags", "nodes", "roots")

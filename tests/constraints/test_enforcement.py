@@ -9,8 +9,6 @@ from contextlib import suppress
 import pytest
 
 import crescando
-from crescando.client.atomic import order
-from crescando.client.serializable import enforcement
 from crescando.errors import (
     ConflictError,
     ConstraintError,
@@ -18,6 +16,8 @@ from crescando.errors import (
     RowsRejectedError,
     TransactionTooLargeError,
 )
+from crescando.transactions import enforcement
+from crescando.transactions.atomic import order
 from tests.scale import scaled
 
 SCHEMA = (

@@ -6,11 +6,11 @@ import weakref
 import pytest
 
 import crescando
-from crescando.client.atomic.write import AtomicWrite
 from crescando.client.execution.locks import locked
-from crescando.client.serializable import commit
-from crescando.client.serializable.layout import FEW
 from crescando.errors import ClosedError, ConflictError, ConstraintError, ReadCancelledError
+from crescando.transactions import commit
+from crescando.transactions.atomic.write import AtomicWrite
+from crescando.transactions.layout import FEW
 
 N_ROWS = 2 * FEW
 

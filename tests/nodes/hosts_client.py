@@ -10,9 +10,9 @@ import sys
 import time
 
 import crescando
-from crescando.client.store import Store
 from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
+from crescando.session.store import Store
 from tests.nodes.clusters import PATIENCE_S, until
 
 

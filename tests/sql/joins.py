@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 import crescando
-from crescando.client.sql import analytic
-from crescando.client.sql.joins import layout
 from crescando.errors import CrescandoError
+from crescando.query import analytic
+from crescando.query.joins import layout
 
 STATEMENTS_PER_LOAD = 15
 

@@ -16,8 +16,8 @@ from itertools import pairwise
 from pathlib import Path
 
 import crescando
-from crescando.client.sql.parsing import split_statements
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
+from crescando.query.parsing import split_statements
 from tests.sql.sqllogic_format import Query, is_right, read_file
 
 DIFFERENCES = {

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.client.sql import views
-from crescando.client.sql.ddl import create_table_statement
+from crescando.query import views
+from crescando.query.ddl import create_table_statement
 from tests.sql.test_ddl import run, schema
 
 

@@ -12,8 +12,8 @@ import pyarrow as pa
 import pytest
 
 import crescando
-from crescando.client.sql.analytic import database, extracts
 from crescando.errors import DeadlineError, ReadCancelledError, StatementError
+from crescando.query.analytic import database, extracts
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000000000000) n WHERE n % 7 = 3"
 JOIN = "SELECT sum(a.n + b.n) FROM a FULL JOIN b USING (id)"

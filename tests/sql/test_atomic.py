@@ -14,9 +14,6 @@ import sqlalchemy
 import crescando
 from crescando import dbapi
 from crescando.cli.main import main
-from crescando.client.atomic import write
-from crescando.client.atomic.order import SessionOrder
-from crescando.client.serializable import update_guards as updates
 from crescando.errors import (
     ConflictError,
     OperationError,
@@ -26,6 +23,9 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.roles.storage import certification
+from crescando.transactions import update_guards as updates
+from crescando.transactions.atomic import write
+from crescando.transactions.atomic.order import SessionOrder
 from tests.scale import scaled
 
 COLUMNS = {

@@ -4,9 +4,9 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.client.sql.ddl import create_table_statement
-from crescando.client.sql.parsing import split_statements
 from crescando.constraints import Check, ForeignKey, Identity, Index, Unique
+from crescando.query.ddl import create_table_statement
+from crescando.query.parsing import split_statements
 
 
 @pytest.fixture(scope="module")

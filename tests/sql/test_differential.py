@@ -3,8 +3,8 @@
 import pytest
 
 from crescando.client.binder import bind
-from crescando.client.sql import writes
-from crescando.client.sql.analytic.scalars import ScalarCompiler
+from crescando.query import writes
+from crescando.query.analytic.scalars import ScalarCompiler
 from tests.scale import scaled
 from tests.sql import differential, generator
 

@@ -10,7 +10,7 @@ import pytest
 
 import crescando
 from crescando import errors
-from crescando.client.sql import joined_writes
+from crescando.query import joined_writes
 from tests.scale import scaled
 
 KEYS = {"simple": ", PRIMARY KEY (id)", "composite": ", PRIMARY KEY (g, id)", "keyless": ""}

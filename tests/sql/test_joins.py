@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 import crescando
-from crescando.client.sql import executor
-from crescando.client.sql.joins import dimension, layout, plan, rounds
 from crescando.errors import DeadlineError, ReadCancelledError, UnknownColumnError
+from crescando.query import executor
+from crescando.query.joins import dimension, layout, plan, rounds
 from tests.scale import scaled
 from tests.sql import joins
 

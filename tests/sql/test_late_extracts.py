@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 import crescando
-from crescando.client.sql.analytic import query
 from crescando.errors import DeadlineError, SnapshotExpiredError
+from crescando.query.analytic import query
 
 
 @pytest.mark.parametrize(("delay_s", "error"), [(0, SnapshotExpiredError), (3_600, DeadlineError)])

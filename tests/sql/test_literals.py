@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 import crescando
-from crescando.client.sql import executor
-from crescando.client.sql.literals import lift
 from crescando.errors import CrescandoError, StatementError
+from crescando.query import executor
+from crescando.query.literals import lift
 from tests.scale import scaled
 from tests.sql import differential, generator
 
@@ -123,5 +123,5 @@ def test_lifted_writes_store_what_they_would_as_written(monkeypatch):
         with crescando.open(atomic_statements=True) as store:
             store.sql(f"CREATE TABLE t (k INTEGER, {', '.join(f'c{n} {x}' for n, x in enumerate(kinds))})")
             found.append(list(outcomes(store)))
-        monkeypatch.setattr("crescando.client.sql.executor.lift", lambda _: None)
+        monkeypatch.setattr("crescando.query.executor.lift", lambda _: None)
     assert found[0] == found[1]

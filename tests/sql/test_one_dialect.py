@@ -8,9 +8,9 @@ import crescando
 from crescando.client.expressions.grammar import RESERVED
 from crescando.client.expressions.lexer import KEYWORDS
 from crescando.client.expressions.parser import parse_where
-from crescando.client.sql.parsing import parse
-from crescando.client.sql.translate import StatementTranslator
 from crescando.errors import PredicateError, SqlError, TypeMismatchError
+from crescando.query.parsing import parse
+from crescando.query.translate import StatementTranslator
 
 PREFIX = "SELECT 1 FROM t WHERE "
 

@@ -4,9 +4,9 @@ import pickle
 
 import pytest
 
-from crescando.client.sql.parsing import is_complete, parse, split_statements
-from crescando.client.sql.tokens import LENGTH_MAX, TOKENS_MAX
 from crescando.errors import SqlError
+from crescando.query.parsing import is_complete, parse, split_statements
+from crescando.query.tokens import LENGTH_MAX, TOKENS_MAX
 
 
 @pytest.mark.parametrize(

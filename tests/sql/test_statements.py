@@ -14,9 +14,9 @@ import pytest
 import crescando
 from crescando import errors
 from crescando.client.execution.handles import ReadHandle
-from crescando.client.sql import executor, insert
-from crescando.client.sql.ddl import create_table_statement
-from crescando.client.sql.tokens import TOKENS_MAX
+from crescando.query import executor, insert
+from crescando.query.ddl import create_table_statement
+from crescando.query.tokens import TOKENS_MAX
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
 

@@ -8,12 +8,12 @@ import sys
 import pytest
 
 import crescando
-from crescando.client.sql.analytic import database
-from crescando.client.sql.describe import describe
-from crescando.client.sql.expansion import NESTING_MAX
-from crescando.client.sql.parsing import parse
-from crescando.client.sql.views import create_view_statement
 from crescando.errors import NotSupportedError, RefusedError, SqlError, StatementError, UnknownTableError
+from crescando.query.analytic import database
+from crescando.query.describe import describe
+from crescando.query.expansion import NESTING_MAX
+from crescando.query.parsing import parse
+from crescando.query.views import create_view_statement
 from crescando.schema import DataType
 from tests.scale import scaled
 from tests.sql import joins

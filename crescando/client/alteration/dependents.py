@@ -91,7 +91,7 @@ def _grouping_views(
     views = [each for each in dependent_views(catalog.values(), old.name) if "group" in each.view.lower()]
     if not views:
         return []
-    from crescando.client.sql.views import is_readable
+    from crescando.query.views import is_readable
 
     after = {**catalog, old.name: replace(old, primary_key=key if all(key) else ())}
     return [x for x in views if not is_readable(dispatcher, after, x) and is_readable(dispatcher, catalog, x)]

@@ -17,7 +17,6 @@ from itertools import count
 from typing import Any
 
 from crescando.client.expressions.expression import col
-from crescando.client.store import Session
 from crescando.errors import (
     ConstraintError,
     DeadlineError,
@@ -27,6 +26,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.schema import DataType
+from crescando.session.store import Session
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
@@ -288,7 +288,7 @@ class _ConstraintRun(SessionRun):
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self._findings = _Findings()
-        import_module("crescando.client.sql.executor")  # `client_clock` covers only imported modules.
+        import_module("crescando.query.executor")  # `client_clock` covers only imported modules.
 
     def _launch(self, name: str) -> None:
         connection = self._running[name] = SimulatedBackend(self.world, name)

@@ -17,7 +17,6 @@ from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
-from crescando.client.store import Session
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
@@ -29,6 +28,7 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
 from crescando.routing.store import StoreConfig
 from crescando.runtime.pump import Pump
+from crescando.session.store import Session
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, ReferenceLog, build_log
 from crescando.testing.checks.serial import Point

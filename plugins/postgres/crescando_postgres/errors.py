@@ -15,35 +15,7 @@ _log = logging.getLogger(__name__)
 _RETRY = "The transaction might succeed if retried."
 
 
-class PgError(Exception):
-    """An error or notice with the fields of an ErrorResponse.
-
-    `position` counts characters of the client's statement from 1; 0 means none.
-    """
-
-    def __init__(
-        self,
-        sqlstate: str,
-        message: str,
-        *,
-        detail: str = "",
-        hint: str = "",
-        position: int = 0,
-        table: str = "",
-        column: str = "",
-        constraint: str = "",
-        context: str = "",
-        routine: str = "",
-        severity: str = "ERROR",
-    ) -> None:
-        super().__init__(sqlstate, message)
-        self.sqlstate, self.message, self.severity = sqlstate, message, severity
-        self.detail, self.hint, self.position = detail, hint, position
-        self.table, self.column, self.constraint = table, column, constraint
-        self.context, self.routine = context, routine
-
-    def __str__(self) -> str:
-        return self.message
+PgError = errors.PostgresError
 
 
 def concurrent_ddl() -> PgError:

@@ -264,7 +264,7 @@ def test_a_template_gives_the_translation_of_each_statement(ours, server):
     ],
 )
 def test_translations_share_scans_and_plans(ours, server, statement, path):
-    from crescando.client.sql.literals import lift
+    from crescando.query.literals import lift
 
     assert path in str(ours.execute(f"EXPLAIN {statement}").fetchall()).lower()
     lifted, _ = lift(Translator().translate(statement, server.store.schemas()).sql)

@@ -45,11 +45,11 @@ def test_every_module_imports_only_public_names():
 @pytest.mark.parametrize(
     "source",
     [
-        "import crescando.client.store",
+        "import crescando.session.store",
         "from crescando import client",
-        "from crescando.client.store import Store",
+        "from crescando.session.store import Store",
         "from crescando.schema import _hidden",
-        "def f():\n    return crescando.client.sql",
+        "def f():\n    return crescando.query",
     ],
 )
 def test_a_private_name_is_detected(source):

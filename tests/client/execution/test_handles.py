@@ -12,7 +12,6 @@ from concurrent.futures import Future
 import pytest
 
 from crescando.client.expressions.expression import col
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
     DeadlineError,
@@ -25,6 +24,7 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import ReadInterruptedError, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 

@@ -7,10 +7,10 @@ import sqlite3
 
 import pytest
 
-from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import PredicateError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.session.store import Session
 from tests.client.backend import EngineBackend
 from tests.scale import scaled
 

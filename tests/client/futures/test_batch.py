@@ -12,9 +12,9 @@ import pytest
 import crescando
 from crescando.client.futures import slices as stretches
 from crescando.client.futures.pending import Pending
-from crescando.client.store import Session
 from crescando.errors import ClosedError, LostError, RefusedError
 from crescando.protocol.requests import MultiPartRead, SchemaChanged, WriteOutcome
+from crescando.session.store import Session
 from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

@@ -15,10 +15,10 @@ from itertools import cycle
 from typing import Literal
 
 import crescando
-from crescando.client.store import Session
 from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError, LoadConflictError, LoadGoneError, LoadLostError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.session.store import Session
 from crescando.testing.checks.workload import SCHEMA as ACCOUNTS
 from crescando.testing.checks.workload import Row
 

@@ -17,13 +17,13 @@ from pathlib import Path
 
 import crescando
 from crescando.certificates import Authority
-from crescando.client.store import Store
 from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.launch.run_directory import RunRecord, find_running, is_alive, stop_cluster
 from crescando.protocol.discovery import ProcessState
 from crescando.routing.rubberband.config import Rubberband
+from crescando.session.store import Store
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until

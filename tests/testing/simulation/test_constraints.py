@@ -6,15 +6,15 @@ import pytest
 
 from crescando.client.alteration import truncation
 from crescando.client.alteration.attempts import SchemaChange
-from crescando.client.atomic import inserts
 from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.generation import Generation
-from crescando.client.serializable import update_guards as updates
-from crescando.client.serializable.enforcement import Enforcement
-from crescando.client.serializable.probes import Probe
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS
+from crescando.transactions import update_guards as updates
+from crescando.transactions.atomic import inserts
+from crescando.transactions.enforcement import Enforcement
+from crescando.transactions.probes import Probe
 from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation

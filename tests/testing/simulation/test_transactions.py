@@ -7,17 +7,17 @@ import pytest
 from msgspec.structs import replace
 
 from crescando.client.bulk.snapshot import Snapshot
-from crescando.client.serializable import commit
-from crescando.client.serializable.limits import LimitedShape
-from crescando.client.serializable.read_point import ReadPoint
-from crescando.client.serializable.reads import ReadSet
-from crescando.client.serializable.results import physical_rows
 from crescando.engine.statement.shape import Apply, Parameter
 from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
 from crescando.schema import DataType
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
+from crescando.transactions import commit
+from crescando.transactions.limits import LimitedShape
+from crescando.transactions.read_point import ReadPoint
+from crescando.transactions.reads import ReadSet
+from crescando.transactions.results import physical_rows
 from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation
@@ -50,7 +50,7 @@ def unchecked(is_skipped):
                 overlay.reads.completed = [x for x in overlay.reads.completed if not is_skipped(x, overlay)]
             return original(sender, overlays, writes, on_sent)
 
-        monkeypatch.setattr("crescando.client.serializable.dispatcher.commit", planted)
+        monkeypatch.setattr("crescando.transactions.dispatcher.commit", planted)
 
     return plant
 

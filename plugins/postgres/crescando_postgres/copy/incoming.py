@@ -153,6 +153,8 @@ class CopyIn:
     def _run(self, step: Callable[[], None]) -> None:
         try:
             step()
+        except PgError:
+            raise
         except errors.CrescandoError as error:
             raise self._translated(error) from error
 

@@ -137,7 +137,7 @@ class Executor:
                 return await self._attempt(plan, parameters)
             except TableChangedError:
                 pass
-            except (CrescandoError, PgError) as error:
+            except CrescandoError as error:
                 report = from_exception(
                     error, plan.schemas.get(_target(plan)) if translated.is_write else None
                 )

@@ -1,0 +1,12 @@
+"""Queries that scans cannot answer: general joins, subqueries, windows and set operations, run in DuckDB.
+
+Start with `query`. `compiler`, `scalars` and `terms` turn a parse tree into DuckDB's SQL; `scope` resolves
+names and `pushdown` selects the filters for storage. `extracts` reads the tables and `database` runs the
+query. The generated SQL contains none of the user's names or strings.
+"""
+
+from crescando.query.analytic.cancellation import Cancellation
+from crescando.query.analytic.query import AnalyticQuery
+from crescando.query.analytic.scalars import FUNCTIONS
+
+__all__ = ["FUNCTIONS", "AnalyticQuery", "Cancellation"]

@@ -1,0 +1,79 @@
+"""Writes the SQL of aggregates for `scalars`, correcting those in which DuckDB's result differs.
+
+Sums and means are rounded as in the storage engine, and corr or regr of a constant is NULL. Float sums
+with DISTINCT, or with a value outside `_FLOAT_RANGE`, use DuckDB's own, which depends on the row order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from crescando.query.analytic.terms import FLOAT_DIGITS
+from crescando.schema import DataType
+
+Aggregate = Callable[..., str]
+"""Returns the SQL of an aggregate, given its name and arguments, with the clauses of the user's call."""
+
+QUOTIENT = "exact quotient"
+"""The name of `quotient` in DuckDB."""
+
+_FRACTION_BITS = 90
+"""Fractions are summed as 128-bit integers with this many bits after the point."""
+
+_FLOAT_RANGE = "1e-11 AND 1e18"
+"""The magnitudes at which all 53 bits of a float fit that format."""
+
+_VARIANCES = {
+    "corr": ("regr_sxx", "regr_syy"),
+    "regr_slope": ("regr_sxx",),
+    "regr_intercept": ("regr_sxx",),
+}
+"""The sums of squares that each function divides by."""
+
+
+def corrected(name: str, args: Sequence[str], kind: DataType, is_distinct: bool, call: Aggregate) -> str:
+    """Return the SQL of an aggregate whose first argument has the type `kind`."""
+    if name == "total":
+        return f"coalesce({corrected('sum', args, kind, is_distinct, call)}, 0)"
+    if name in _VARIANCES:
+        is_undefined = " OR ".join(f"{call(each, *args)} = 0" for each in _VARIANCES[name])
+        return f"CASE WHEN {is_undefined} THEN NULL ELSE {call(name, *args)} END"
+    if name == "avg" and kind.is_exact:
+        return _exact_mean(call("sum", *args), call("count", *args), kind.scale)
+    if name in ("sum", "avg") and kind.is_float and not is_distinct:
+        return _float_sum(name, f"CAST({args[0]} AS DOUBLE)", call)
+    return call(name, *args)
+
+
+def _exact_mean(total: str, count: str, scale: int) -> str:
+    """Divide with one rounding: in DuckDB if floats hold both operands exactly, and else in Python."""
+    units, divisor = f"round(CAST({total} AS DOUBLE) * 1e{scale})", f"({count} * 1e{scale})"
+    return (
+        f"CASE WHEN greatest(abs({units}), {divisor}) < 1e{FLOAT_DIGITS} THEN {units} / nullif({divisor}, 0) "
+        f"""ELSE "{QUOTIENT}"(CAST({total} AS VARCHAR), '0', {count}) END"""
+    )
+
+
+def _float_sum(name: str, x: str, call: Aggregate) -> str:
+    """Sum the whole and fractional parts as integers, so that the row order cannot affect the result."""
+    fits = call("bool_and", f"{x} = 0 OR abs({x}) BETWEEN {_FLOAT_RANGE}")
+    whole = call("sum", f"TRY_CAST(trunc({x}) AS BIGINT)")
+    fraction = call("sum", f"TRY_CAST(({x} - trunc({x})) * pow(2, {_FRACTION_BITS}) AS HUGEINT)")
+    exact = f'"{QUOTIENT}"(CAST({whole} AS VARCHAR), CAST({fraction} AS VARCHAR), 1)'
+    if name == "avg":
+        exact += f" / {call('count', x)}"  # The engine also divides the rounded sum.
+    return f"CASE WHEN {fits} THEN {exact} ELSE {call(name, x)} END"
+
+
+def quotient(totals: Any, fractions: Any, divisors: Any) -> Any:
+    """Return the floats nearest to ``(total + fraction) / divisor``, for Arrow arrays without NULLs."""
+    import pyarrow as pa
+
+    results = []
+    rows = zip(totals.to_pylist(), fractions.to_pylist(), divisors.to_pylist(), strict=True)
+    for total, fraction, divisor in rows:
+        whole, _, decimals = total.partition(".")
+        units = (int(whole + decimals) << _FRACTION_BITS) + int(fraction)
+        results.append(units / (divisor * 10 ** len(decimals) << _FRACTION_BITS))
+    return pa.array(results, pa.float64())

@@ -1,0 +1,210 @@
+"""Runs compiled queries in the process's DuckDB instance, which has no file or network access.
+
+A query sees only its extracts, the rows fetched from storage, as Arrow tables. Operators that DuckDB lacks
+are Python functions that call the engine's evaluator (`terms.Callback`).
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.client.data.columns import null_column
+from crescando.client.futures.promise import fork_safe_lock
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import evaluate
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Apply, Column, ColumnRef
+from crescando.errors import CrescandoError, ReadFailedError, StatementError
+from crescando.query.analytic.aggregates import QUOTIENT, quotient
+from crescando.query.analytic.cancellation import Cancellation
+from crescando.query.analytic.compiler import Program
+from crescando.query.analytic.extracts import Pages
+from crescando.query.analytic.terms import Callback, sql_type
+from crescando.schema import ColumnDef, DataType
+from crescando.types import Position
+
+_CONFIG: dict[str, Any] = {
+    "enable_external_access": False,
+    "autoinstall_known_extensions": False,
+    "autoload_known_extensions": False,
+    "allow_community_extensions": False,
+    "allow_persistent_secrets": False,
+    "python_enable_replacements": False,
+    "temp_directory": "",
+    "ieee_floating_point_ops": False,  # Makes division by zero an error for floats too.
+    "arrow_large_buffer_size": True,
+}
+
+_COLUMN = re.compile(r'\b(?:r\d+"?\."?)?c(\d+)\b')
+
+_INTERRUPT_S = 0.005
+_STOP_S = 2.0
+"""How long cancellation waits for DuckDB to stop."""
+
+_MESSAGES = (
+    (r"(?i)division by zero", "division by zero"),
+    (r"ReadFailedError: (.*)", r"\1"),
+    (r"^(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", r"overflow: \2"),
+    (r"More than one row returned", "a subquery used as a value returned more than one row"),
+    (r"^Out of Memory", "the query needs more memory than the client has; select fewer rows or columns"),
+    (r"^(.*? Error: )?(.*)", r"\2"),
+)
+"""The first match rewrites DuckDB's message, whose hints name settings that are not available."""
+
+_lock = fork_safe_lock()
+_instances: dict[int, Database] = {}
+"""By process id: a forked child must neither use nor destroy an instance whose threads it lacks."""
+
+
+def database() -> Database:
+    """Return the instance; raise `StatementError` if DuckDB is not installed."""
+    with _lock:
+        if os.getpid() not in _instances:
+            _instances[os.getpid()] = Database()
+        return _instances[os.getpid()]
+
+
+class Database:
+    """An empty in-memory database. Each query has its own connection, which holds its extracts."""
+
+    def __init__(self) -> None:
+        needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
+        fix = "run: pip install 'duckdb>=2'"
+        try:
+            import duckdb
+        except ImportError:
+            raise StatementError(f"{needed}, which is not installed; {fix}") from None
+        if int(duckdb.__version__.split(".")[0]) < 2:  # Division by zero must be an error.
+            raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}")
+        self._duckdb = duckdb
+        self._callbacks: set[Callback] = set()
+        self.root: Any = duckdb.connect(config=_CONFIG)
+        *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
+        self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")  # type: ignore[call-overload]
+        self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
+
+    def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
+        """Run a query over the pages of its extracts and return the result columns."""
+        import pyarrow as pa
+
+        with _lock:
+            for callback in program.callbacks - self._callbacks:
+                self._register(callback)
+            connection = self.root.cursor()
+        ended = threading.Event()
+        ended.set()
+        with connection, cancellation.calling(partial(_interrupt, connection, ended)):
+            try:
+                ended.clear()
+                for n, (names, pages) in enumerate(zip(program.inputs, tables, strict=True)):
+                    cancellation.check()
+                    parts = [_to_arrow(names, page._columns) for page in pages]
+                    connection.register(f"t{n}", pa.concat_tables(parts, promote_options="permissive"))
+                cancellation.check()
+                result = connection.sql(program.sql, params=program.parameters or None).to_arrow_table()
+            except self._duckdb.Error as error:
+                cancellation.check()
+                raise self._translated(error, program) from error
+            finally:
+                ended.set()
+        return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
+
+    def check(self, program: Program) -> None:
+        """Raise the errors that DuckDB finds before it evaluates any row."""
+        tables = [
+            [Answer.of(Position(0), x.columns, [null_column(x.schema.column(c), 0) for c in x.columns])]
+            for x in program.extracts
+        ]
+        self.run(program._replace(sql=f"SELECT * FROM ({program.sql}) LIMIT 0"), tables, Cancellation())
+
+    def _register(self, callback: Callback) -> None:
+        def function(*arrays: Any) -> Any:
+            return _evaluate(callback, arrays)
+
+        # DuckDB takes the number of arguments from the signature.
+        function.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
+            [
+                inspect.Parameter(f"a{n}", inspect.Parameter.POSITIONAL_ONLY)
+                for n in range(len(callback.arguments))
+            ]
+        )
+        *arguments, result = (
+            self.root.sqltype(sql_type(each)) for each in (*callback.arguments, callback.result)
+        )
+        self.root.create_function(callback.name, function, arguments, result, type="arrow")
+        self._callbacks.add(callback)
+
+    def _translated(self, error: Exception, program: Program) -> CrescandoError:
+        duckdb, line = self._duckdb, str(error).partition("\n")[0]
+        message = next(found.expand(new) for old, new in _MESSAGES if (found := re.search(old, line)))
+        if isinstance(error, (duckdb.BinderException, duckdb.ParserException, duckdb.NotSupportedError)):
+            return StatementError(_COLUMN.sub(lambda found: program.names[int(found[1])], message))
+        if isinstance(error, (duckdb.FatalException, duckdb.InternalException)):
+            _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
+        return ReadFailedError(message)
+
+
+def _interrupt(connection: Any, ended: threading.Event) -> None:
+    """Interrupt repeatedly, because DuckDB ignores an interrupt that precedes the start of a query."""
+    import duckdb
+
+    end_s = time.monotonic() + _STOP_S
+    with suppress(duckdb.ConnectionException):
+        while not ended.is_set() and time.monotonic() < end_s:
+            connection.interrupt()
+            ended.wait(_INTERRUPT_S)
+
+
+def _to_arrow(names: Sequence[str], columns: Sequence[Column]) -> Any:
+    naive = DataType.TIMESTAMP_NTZ
+    return arrow_table(
+        names, [Column(naive, c.values, c.valid) if c.type.is_timestamp else c for c in columns]
+    )
+
+
+def _from_arrow(chunks: Any, kind: DataType) -> Column:
+    import pyarrow as pa
+
+    array = chunks.combine_chunks()
+    if kind is DataType.TIMESTAMP:
+        array = array.cast(pa.timestamp("us", "UTC"))
+    return column_from_arrow(array, ColumnDef("result", kind))
+
+
+class _Arguments:
+    """The arguments of a callback, as a source of columns for the evaluator."""
+
+    def __init__(self, columns: Sequence[Column]) -> None:
+        self.n_rows = len(columns[0])
+        self._columns = columns
+
+    def column(self, column_id: int) -> Value:
+        return from_column(self._columns[column_id])
+
+
+def _evaluate(callback: Callback, arrays: Sequence[Any]) -> Any:
+    op, kinds, result = callback
+    source = _Arguments(list(map(_from_arrow, arrays, kinds)))
+    term = Apply(op, tuple(map(ColumnRef, range(len(kinds)), kinds)), result)
+    with np.errstate(all="ignore"):
+        value = evaluate(term, Frame(source, Constants([[()]]), None, 0, Evaluator())).broadcast(
+            source.n_rows
+        )
+    if value.error is not None and value.error.any():
+        raise ReadFailedError(f"{Cause(int(value.error[value.error > 0].min())).message} in {op}")
+    return _to_arrow(["result"], [to_column(value)])

@@ -1,0 +1,181 @@
+"""Runs one query in DuckDB, for `select.plan_query`: compiles it, fetches its tables' rows and executes it.
+
+The work runs in its own thread while the caller waits, so that a timeout or cancellation can interrupt it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from typing import TypeVar
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import ControlHandle
+from crescando.client.expressions.parameters import bindings
+from crescando.client.expressions.translate import Node
+from crescando.client.futures.waiting import checked_timeout
+from crescando.client.futures.workers import WorkerPool
+from crescando.client.prepared import SCHEMA_ERRORS
+from crescando.errors import (
+    DeadlineError,
+    ReadCancelledError,
+    ReadFailedError,
+    SnapshotExpiredError,
+    TableChangedError,
+)
+from crescando.protocol.requests import SchemaChanged
+from crescando.query.analytic.cancellation import Cancellation
+from crescando.query.analytic.compiler import Program, QueryCompiler
+from crescando.query.analytic.database import database
+from crescando.query.analytic.extracts import ExtractFetch
+from crescando.query.information_schema import is_system_table, system_columns
+from crescando.query.parsing import Parsed
+from crescando.query.running import PlannedFor, verified
+from crescando.types import Position
+
+T = TypeVar("T")
+
+
+class _QueryThreads:
+    """The threads that run queries. The interpreter must not exit while one of them is inside DuckDB."""
+
+    def __init__(self) -> None:
+        self._running: dict[Future[Answer], Cancellation] = {}
+        self._is_exiting = False
+        atexit.register(self._stop)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._running.clear)
+
+    def start(self, function: Callable[[], Answer], cancellation: Cancellation) -> Future[Answer]:
+        outcome: Future[Answer] = Future()
+        self._running[outcome] = cancellation
+        outcome.add_done_callback(self._running.pop)
+        if self._is_exiting and threading.current_thread().daemon:
+            outcome.set_exception(
+                ReadCancelledError("the query was cancelled, because the program is ending")
+            )
+        else:
+            WorkerPool(1, "crescando-query", is_daemon=True).submit(outcome, function)
+        return outcome
+
+    def _stop(self) -> None:
+        """Cancel the remaining queries; only daemon threads can still be waiting for them."""
+        self._is_exiting = True
+        running = self._running.copy()
+        for cancellation in running.values():
+            cancellation.cancel()
+        wait(running)
+
+
+_threads = _QueryThreads()
+
+
+class AnalyticQuery:
+    """A query for DuckDB: a whole statement, or its `node`.
+
+    It is compiled at each execution, because its types depend on the catalog and the parameters.
+    """
+
+    def __init__(self, parsed: Parsed, node: Node = None) -> None:
+        self._parsed = parsed
+        self._node = parsed.tree if node is None else node
+
+    def run(
+        self,
+        dispatcher: Dispatcher,
+        params: Params,
+        timeout_s: float | None,
+        cancellation: Cancellation | None = None,
+        planned_for: PlannedFor | None = None,
+    ) -> Answer:
+        """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
+        dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, dispatcher.timeout_s)
+        end_s = time.monotonic() + seconds
+        cancellation = cancellation or Cancellation()
+        worker, woken = Cancellation(), threading.Event()
+
+        def execute(program: Program) -> Answer:
+            duck = database()
+            stored = [each for each in program.extracts if not is_system_table(each.schema)]
+            fetched = dispatcher.fetch_tables(ExtractFetch(stored, end_s, worker)) if stored else []
+            position, known = (
+                fetched[0][0].position if fetched else Position(0),
+                dict(zip(stored, fetched, strict=True)),
+            )
+            catalog = dispatcher.backend.catalog()
+            pages = [
+                known.get(x) or [Answer.of(position, x.columns, system_columns(x.schema, x.columns, catalog))]
+                for x in program.extracts
+            ]
+            names = tuple(field.name for field in program.fields)
+            return Answer.of(position, names, duck.run(program, pages, worker))
+
+        late = f"the query did not complete within {seconds:g} s and was cancelled"
+        # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
+        try:
+            outcome = _threads.start(
+                lambda: self._compiled(dispatcher, params, worker, seconds, execute, planned_for), worker
+            )
+            outcome.add_done_callback(lambda _: woken.set())
+            with cancellation.calling(woken.set):
+                if not woken.wait(seconds):
+                    raise DeadlineError(late)
+            cancellation.check()
+            return outcome.result()
+        except SnapshotExpiredError:
+            # An extract gives up on its storage processes at the same deadline.
+            if time.monotonic() >= end_s:
+                raise DeadlineError(late) from None
+            raise
+        except ReadFailedError as error:
+            # DuckDB's own exit handler interrupts the queries that are still running.
+            if type(error.__cause__).__name__ == "InterruptException":
+                raise ReadCancelledError("the query was cancelled") from None
+            raise
+        finally:
+            worker.cancel()
+
+    def explain(self, dispatcher: Dispatcher, params: Params) -> list[str]:
+        """Describe the extracts and the query that DuckDB would run."""
+
+        def lines(program: Program) -> list[str]:
+            extracts = [f"  t{n}: {extract}" for n, extract in enumerate(program.extracts)]
+            return ["DuckDB over extracts at one log position", *extracts, f"  query: {program.sql}"]
+
+        return self._compiled(dispatcher, params, Cancellation(), dispatcher.timeout_s, lines)
+
+    def _compiled(
+        self,
+        dispatcher: Dispatcher,
+        params: Params,
+        cancellation: Cancellation,
+        seconds: float,
+        use: Callable[[Program], T],
+        planned_for: PlannedFor | None = None,
+    ) -> T:
+        """Compile and use the query; start again if a table changes in between."""
+        values = bindings(self._parsed.keys, params)
+
+        def current() -> Catalog:
+            ControlHandle(dispatcher, dispatcher.backend.refresh_catalog(), len, "the catalog").result(
+                seconds
+            )
+            return verified(dispatcher.catalog(), planned_for)
+
+        # Reading would not reveal an added column, which can change what a name or ``*`` means.
+        catalog = current()
+        while True:
+            program = QueryCompiler(self._parsed, catalog, values, cancellation).program(self._node)
+            try:
+                return use(program)
+            except (*SCHEMA_ERRORS, SchemaChanged, TableChangedError) as error:
+                known, catalog = catalog, current()
+                if catalog == known and not isinstance(error, SchemaChanged | TableChangedError):
+                    raise

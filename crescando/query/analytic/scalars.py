@@ -1,0 +1,468 @@
+"""Compiles expressions, including their subqueries, aggregates and window functions.
+
+Each of those becomes a column of a temporary schema. The ordinary translator and binder handle the rest, so
+functions, types and errors are the same as in a single-table statement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import compress
+from typing import cast
+
+from crescando.client.binder.bind import Binder
+from crescando.client.data.constant import Constant
+from crescando.client.expressions.exact import SCALE_MAX, compared
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.interval import UNITS, parts_of, steps_of
+from crescando.client.expressions.parameters import UNBOUND, Value, current_time
+from crescando.client.expressions.translate import Node
+from crescando.engine.statement.functions import aggregate_type, common_type
+from crescando.engine.statement.shape import Apply, Term
+from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.query.analytic.aggregates import corrected
+from crescando.query.analytic.common_types import (
+    are_decimals,
+    literal_scale,
+    shared_type,
+    typed_constant,
+)
+from crescando.query.analytic.pushdown import Pushdown, TableScan
+from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
+from crescando.query.analytic.terms import Bindings, TermWriter, bounded, can_fail, sql_type
+from crescando.query.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+
+_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
+
+_Signature = tuple[int, tuple[DataType | None, ...], DataType | None]
+"""The number of required arguments, the types of all (None: any) and the result (None: as the first)."""
+
+
+def _each(names: str, signature: _Signature) -> dict[str, _Signature]:
+    return dict.fromkeys(names.split(), signature)
+
+
+_WINDOW_FUNCTIONS = {
+    **_each("row_number rank dense_rank", (0, (), _INT)),
+    **_each("percent_rank cume_dist", (0, (), _FLOAT)),
+    **_each("ntile", (1, (_INT,), _INT)),
+    **_each("lag lead", (1, (None, _INT, None), None)),
+    **_each("first_value last_value", (1, (None,), None)),
+    **_each("nth_value", (2, (None, _INT), None)),
+}
+_SIGNATURES = {
+    **_WINDOW_FUNCTIONS,
+    **_each("count", (0, (None,), _INT)),
+    **_each("sum avg min max any_value mode", (1, (None,), None)),
+    **_each("total median stddev stddev_pop stddev_samp variance var_pop var_samp", (1, (_FLOAT,), _FLOAT)),
+    **_each("corr covar_pop covar_samp regr_slope regr_intercept", (2, (_FLOAT, _FLOAT), _FLOAT)),
+    **_each("percentile_cont quantile_cont", (2, (_FLOAT, _FLOAT), _FLOAT)),
+    **_each("percentile_disc quantile_disc", (2, (None, _FLOAT), None)),
+    **_each("arg_min arg_max", (2, (None, None), None)),
+    **_each("bool_and bool_or every", (1, (_BOOL,), _BOOL)),
+    **_each("string_agg group_concat", (1, (_STRING, _STRING), _STRING)),
+    **_each("grouping", (1, (None,) * 31, _INT)),
+}
+_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
+_WITH_CONSTANT = ("percentile", "quantile", "string_agg", "group_concat")
+"""Prefixes of the aggregates whose second argument must be a constant."""
+_RENAMED = {"every": "bool_and"}
+
+FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
+"""The functions that need DuckDB."""
+
+_QUERIES = ("select", "subquery", "union", "intersect", "except", "values")
+_MODIFIERS = ("window", "filter", "withingroup", "ignorenulls", "respectnulls")
+_CLOCK = ("current_date", "current_timestamp")
+_INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
+
+
+@dataclass
+class CompileContext:
+    """What all expressions of a statement share."""
+
+    values: Mapping[int | str, Value]
+    pushdown: Pushdown
+    query: Callable[[Node, NameScope], Query]
+    bindings: Bindings = field(default_factory=Bindings)
+    now: datetime = field(default_factory=current_time)
+    on_expression: Callable[[Expr, Mapping[str, CompiledField], DataType | None], None] | None = None
+    """Receives each expression before it is typed, with its columns and the type that is expected of it."""
+
+    def coerced(self, value: CompiledField, kind: DataType) -> str:
+        """Return the SQL of a value in the type that `shared_type` chose for it."""
+        if value.constant is UNBOUND:
+            return self.bindings.converted(value.sql, value.type, kind)
+        own, stored = typed_constant(value, kind)
+        return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
+
+    def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
+        """Return a query in parentheses, with its columns coerced to `kinds`."""
+        pairs = list(zip(query.fields, kinds, strict=True))
+        if all(each.type is kind for each, kind in pairs):
+            return f"({query.sql})"
+        items = ", ".join(f"{self.coerced(each, kind)} AS {each.sql}" for each, kind in pairs)
+        return f"(SELECT {items} FROM ({query.sql}))"
+
+
+def is_aggregate(node: Node) -> bool:
+    """Return whether a node calls an aggregate or window function."""
+    return bool(node.key == "anonymous" and node.this in _SIGNATURES)
+
+
+def argument_types(call: Node) -> Sequence[DataType | None]:
+    """Return the types that the arguments of a call of `FUNCTIONS` must have; None where any will do."""
+    if call.this == "generate_series":
+        return (_INT,) * 3
+    kinds = _SIGNATURES[call.this][1] if call.this in _SIGNATURES else ()
+    return kinds[1:] if call.this in _ORDERED_SETS else kinds
+
+
+def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
+    *pairs, last = zip(left, right, strict=True)
+    sql = f" {op} ".join(last)
+    for a, b in reversed(pairs):
+        decided = "FALSE" if op == "=" else f"{a} {op.removesuffix('=')} {b}"
+        sql = f"({decided} OR {sql})" if op == "<>" else f"({decided} OR ({a} = {b} AND {sql}))"
+    return sql
+
+
+def _widened(value: CompiledField) -> str:
+    """Return an exact number in a type in which the sum of any two is exact."""
+    return f"CAST({value.sql} AS DECIMAL(38,{DIGITS_MAX}))"
+
+
+def _adapts(value: CompiledField) -> bool:
+    return value.constant is None or value.literal_scale is not None
+
+
+class ScalarCompiler(StatementTranslator):
+    """Compiles the expressions of one scope."""
+
+    def __init__(self, context: CompileContext, scope: NameScope) -> None:
+        super().__init__(scope.parsed)
+        self._context = context
+        self.scope = scope
+        self._leaves: dict[str, CompiledField] = {}
+
+    def value(self, node: Node, *, is_predicate: bool = False) -> CompiledField:
+        """Compile an expression."""
+        return self._bound(self.expression(node), is_predicate=is_predicate)[0]
+
+    def condition(self, node: Node, scans: Sequence[TableScan] = ()) -> str:
+        """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
+        return self._condition(self.expression(node), scans)
+
+    def equality(self, left: CompiledField, right: CompiledField, scans: Sequence[TableScan]) -> str:
+        """Like `condition`, for the equality of two columns."""
+        return self._condition(self._leaf(left) == self._leaf(right), scans)
+
+    def expect(self, node: Node, kind: DataType | None) -> None:
+        """Pass an expression to `CompileContext.on_expression`, without compiling it."""
+        if self._context.on_expression is not None:
+            expression = self.expression(node)
+            self._context.on_expression(expression, self._leaves_of(expression), kind)
+
+    def constant(self, node: Node) -> Value:
+        """Return the value of a literal or parameter, and `UNBOUND` for any other expression."""
+        return self._constant(self.expression(node))
+
+    def order(self, node: Node, key: Callable[[Node], str] | None = None) -> str:
+        """Compile an ORDER BY clause."""
+        self._check_args(node, "this", "expressions")
+        items = []
+        for item in node.expressions:
+            self._check_args(item, "this", "desc", "nulls_first")
+            sql = key(item.this) if key else self.value(item.this).sql
+            nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
+            items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
+        return f" ORDER BY {', '.join(items)}"
+
+    def expression(self, node: Node) -> Expr:
+        """Translate a node, replacing what the binder does not know with a column."""
+        key = node.key
+        if key == "column":
+            try:
+                return self._leaf(self.scope.column(node))
+            except UnknownColumnError:
+                if node.name.lower() not in _CLOCK or node.table or node.this.quoted:
+                    raise
+                return self._clock(node.name.lower())
+        if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
+            return self._leaf(self._call(node))
+        if key == "anonymous" and node.this == "generate_series":
+            raise self._error(node, "generate_series() is not supported outside FROM")
+        if key in _QUERIES and not is_constant_query(node):
+            query = self._subquery(node, 1)
+            value = query.fields[0].seen_as(f"({query.sql})")
+            return self._leaf(value._replace(name="subquery", literal_scale=None))
+        if key == "exists":
+            self._check_args(node, "this")
+            sql = self._context.query(node.this, self.scope).sql
+            return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
+        if key == "in" and (node.args.get("query") or [each.key for each in node.expressions] == ["values"]):
+            return self._quantified(node.this, "IN", node.args.get("query") or node.expressions[0])
+        if key in COMPARISONS and node.expression.key in ("any", "all"):
+            operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
+            return self._quantified(node.this, operator, node.expression.this)
+        result = super().expression(node)
+        return self._clock(result.op) if isinstance(result, Call) and result.op in _CLOCK else result
+
+    def _clock(self, name: str) -> Expr:
+        return Literal(self._context.now.date() if name == "current_date" else self._context.now)
+
+    def _leaf(self, value: CompiledField) -> Expr:
+        """Return a uniquely named temporary column that stands for a compiled value."""
+        label = value.name
+        if self._leaves.setdefault(label, value) != value:
+            label = next((name for name, each in self._leaves.items() if each == value), label)
+        while self._leaves.setdefault(label, value) != value:
+            label += f"#{len(self._leaves)}"
+        return ColumnName(label)
+
+    def _leaves_of(self, expression: Expr) -> dict[str, CompiledField]:
+        if isinstance(expression, ColumnName):
+            return {expression.name: self._leaves[expression.name]}
+        return {k: v for child in expression.children() for k, v in self._leaves_of(child).items()}
+
+    def _constant(self, expression: Expr) -> Value:
+        if isinstance(expression, Placeholder):
+            return self._context.values[expression.key]
+        return expression.value if isinstance(expression, Literal) else UNBOUND
+
+    def _adapted(self, expression: Expr, *, is_exact: bool = False) -> Expr:
+        """Let columns of NULLs or of decimal literals take their type from the other operands."""
+        if isinstance(expression, ColumnName):
+            value = self._leaves[expression.name]
+            if _adapts(value) and value.constant is not UNBOUND:
+                return Literal(cast(Constant, value.constant))
+            return self._leaf(value.exact() if is_exact else value)
+        if isinstance(expression, InList):
+            return InList(self._adapted(expression.term), expression.values)
+        if not isinstance(expression, Call):
+            return expression
+        op, args = expression.op, expression.args
+        is_value = [op != "case" or n % 2 == 1 or n == len(args) - 1 for n in range(len(args))]
+        operands = [x for arg in compress(args, is_value) for x in self._leaves_of(arg).values()]
+        is_exact = op not in ("and", "or") and (is_exact or are_decimals(operands))
+        adapted = (self._adapted(arg, is_exact=is_exact and x) for arg, x in zip(args, is_value, strict=True))
+        result = Call(op, tuple(adapted), expression.target)
+        if is_exact and op in ("+", "-", "*") and operands and all(x.literal_scale for x in operands):
+            # Converted as a whole, it still matches the same expression in GROUP BY.
+            kind = self._bound(result)[0].type
+            if kind.is_decimal and kind.scale <= SCALE_MAX:
+                return self._leaf(self._bound(expression)[0]._replace(literal_scale=kind.scale).exact())
+        return result
+
+    def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[CompiledField, Term]:
+        """Type an expression over its temporary columns with the binder, and write its SQL."""
+        leaves = self._leaves_of(expression)
+        if self._context.on_expression is not None:
+            self._context.on_expression(expression, leaves, _BOOL if is_predicate else None)
+        if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
+            expression = self._adapted(expression)
+            leaves = self._leaves_of(expression)
+        columns = tuple(ColumnDef(name, each.type, True, n) for n, (name, each) in enumerate(leaves.items()))
+        binder = Binder(TableSchema("query", columns, ""), self._context.values)
+        term = binder.predicate(expression) if is_predicate else binder.projection(expression)
+        if isinstance(expression, ColumnName):
+            return leaves[expression.name], term
+        stored = [slot.stored for slot in binder.slots]
+        sql = TermWriter(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
+        constant = self._constant(expression)
+        scale = literal_scale(constant) if term.type is _FLOAT else None
+        return CompiledField("expression", sql, term.type, None, constant, scale), term
+
+    def _condition(self, whole: Expr, scans: Sequence[TableScan]) -> str:
+        conjuncts = []
+        for expression in whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,):
+            value, term = self._bound(expression, is_predicate=True)
+            origins = {label: each.origin for label, each in self._leaves_of(expression).items()}
+            self._context.pushdown.offer(expression, term, origins, scans)
+            conjuncts.append((can_fail(term), value.sql))
+        # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
+        return bounded(" AND ".join(sql for _, sql in sorted(conjuncts, key=lambda pair: pair[0])))
+
+    def _subquery(self, node: Node, width: int) -> Query:
+        query = self._context.query(node, self.scope)
+        if len(query.fields) != width:
+            raise self._error(node, f"the subquery must return {counted(width, 'column')}")
+        return query
+
+    def _quantified(self, tested: Node, operator: str, node: Node) -> Expr:
+        """Compile IN, ANY or ALL."""
+        operands = tested.expressions if tested.key == "tuple" else [tested]
+        values = list(map(self.value, operands))
+        query = self._subquery(node, len(values))
+        for operand, other in zip(operands, query.fields, strict=True):
+            self.expect(operand, None if other.constant is None else other.type)
+        left, kinds = [], []
+        for pair in zip(values, query.fields, strict=True):
+            # DuckDB compares exact numbers in a wider type than any of ours.
+            kind = None if all(each.type.is_exact for each in pair) else shared_type(pair, operator)
+            left.append(self._context.coerced(pair[0], kind or pair[0].type))
+            kinds.append(kind or pair[1].type)
+        rows = self._context.projected(query, kinds)
+        sql = f"(({', '.join(left)}) {operator} {rows})"
+        if len(left) > 1 and operator not in ("IN", "= ANY", "<> ALL"):
+            # DuckDB would compare the rows as structs, in which NULL is an ordinary value.
+            op, quantifier = operator.split()
+            test = _row_comparison(op, left, [each.sql for each in query.fields])
+            sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
+        return self._leaf(CompiledField(operator, sql, _BOOL))
+
+    def _call(self, node: Node) -> CompiledField:
+        """Compile an aggregate or window function with its clauses."""
+        node, nodes, clauses = self._unwrapped(node)
+        name = node.this
+        if name in _WINDOW_FUNCTIONS and "window" not in clauses:
+            raise self._error(node, f"the window function {name}() needs an OVER clause")
+        within = clauses["withingroup"].expression if "withingroup" in clauses else None
+        if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
+            raise self._error(within, f"this WITHIN GROUP is not supported for {name}()")
+        if not within and name.startswith("percentile"):
+            raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
+        guard = ""
+        if "filter" in clauses:
+            guard = self.value(clauses["filter"].expression.this, is_predicate=True).sql
+        nodes = [within.expressions[0].this, *nodes] if within else nodes
+        args, kinds, result = self._arguments(node, nodes, guard)
+        tail = ""
+        if "order" in clauses:
+            tail += self.order(clauses["order"], lambda key: self._guarded(self.expression(key), guard).sql)
+        tail += " IGNORE NULLS)" if "ignorenulls" in clauses else ")"
+        if within:
+            tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
+        tail += guard and f" FILTER (WHERE {guard})"
+        if "window" in clauses:
+            tail += f" OVER ({self._window(clauses['window'])})"
+        is_distinct = "distinct" in clauses
+
+        def call(function: str, *arguments: str) -> str:
+            return (
+                f"{_RENAMED.get(function, function)}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
+            )
+
+        sql = corrected(name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call)
+        return CompiledField(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
+
+    def _guarded(self, expression: Expr, guard: str) -> CompiledField:
+        """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""
+        value, term = self._bound(expression)
+        if not guard or not isinstance(term, Apply):
+            return value
+        return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
+
+    def _unwrapped(self, node: Node) -> tuple[Node, list[Node], dict[str, Node]]:
+        """Return a call, its arguments, and the clauses around it or inside its parentheses."""
+        clauses: dict[str, Node] = {}
+        while node.key in _MODIFIERS and node.key not in clauses:
+            clauses[node.key], node = node, node.this
+        if node.key != "anonymous" or node.this not in _SIGNATURES:
+            known = ", ".join(sorted(_SIGNATURES))
+            raise self._error(node, f"expected an aggregate or window function: {known}")
+        args = list(node.expressions)
+        while args and args[-1].key in ("order", "ignorenulls", "respectnulls"):
+            last = args.pop()
+            clauses[last.key] = last
+            args += [last.this] if last.this else []
+        if [each.key for each in args] == ["distinct"]:
+            self._check_args(args[0], "expressions")
+            clauses["distinct"], args = args[0], args[0].expressions
+        elif node.this == "count" and [each.key for each in args] == ["star"]:
+            self._check_args(args.pop())
+        return node, args, clauses
+
+    def _arguments(
+        self, call: Node, nodes: Sequence[Node], guard: str
+    ) -> tuple[list[str], list[DataType], DataType]:
+        """Return the SQL and the types of a call's arguments, and the type of its result."""
+        name = call.this
+        least, wanted, result = _SIGNATURES[name]
+        if not least <= len(nodes) <= len(wanted):
+            raise self._error(call, f"wrong number of arguments for {name}()")
+        values: list[CompiledField] = []
+        kinds = []
+        for node, kind in zip(nodes, wanted, strict=False):
+            expression = self.expression(node)
+            is_constant = values and name.startswith(_WITH_CONSTANT)
+            value = self._guarded(
+                expression.cast(kind) if kind is _STRING else expression, "" if is_constant else guard
+            )
+            if kind and value.constant is not None and common_type([value.type, kind]) is not kind:
+                raise TypeMismatchError(f"{name}() takes {kind.value}, not {value.type.value}; cast it")
+            values.append(value)
+            kinds.append(kind or value.type)
+        if name in ("lag", "lead") and len(values) == 3:
+            kinds[0] = kinds[2] = shared_type(values[::2], f"{name}()")
+        if name in ("sum", "avg"):
+            result = aggregate_type(name, kinds[0])
+        return list(map(self._context.coerced, values, kinds)), kinds, result or kinds[0]
+
+    def _window(self, node: Node) -> str:
+        parts: dict[str, Node] = {}
+        windows = self.scope.windows
+        while True:
+            self._check_args(node, "this", "partition_by", "order", "spec", "alias", "over")
+            if node.args.get("over") not in (None, "OVER"):
+                raise self._error(node, f"{node.args['over']} is not supported")
+            for name in ("partition_by", "order", "spec"):
+                if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
+                    raise self._error(node, "a window cannot override a clause of the one that it extends")
+            if not (base := node.args.get("alias")):
+                break
+            n = find(self.parsed, base, ((each.name, n) for n, each in enumerate(windows)))
+            if n is None:
+                raise self._error(base, f"there is no window {base.name!r}")
+            node, windows = windows[n], windows[:n]
+        keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
+        order, spec = parts.get("order"), parts.get("spec")
+        key = self._decimal_range_key(order, spec) if order and spec else None
+        sql = keys and f"PARTITION BY {keys}"
+        if order:
+            sql += self.order(order, (lambda _: _widened(key)) if key else None)
+        return sql + (self._frame(spec, key is not None) if spec else "")
+
+    def _decimal_range_key(self, order: Node, spec: Node) -> CompiledField | None:
+        """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
+        offsets = [x for x in map(spec.args.get, ("start", "end")) if x and not isinstance(x, str)]
+        if spec.text("kind").upper() != "RANGE" or len(order.expressions) != 1 or not offsets:
+            return None
+        key = self.value(order.expressions[0].this).exact()
+        return key if key.type.is_exact else None
+
+    def _frame(self, spec: Node, is_decimal: bool) -> str:
+        def word(name: str, *allowed: str) -> str:
+            if (found := str(spec.text(name)).upper()) not in allowed:
+                raise self._error(spec, f"invalid window frame; expected {' or '.join(allowed)}")
+            return found
+
+        def bound(name: str) -> str:
+            node = spec.args.get(name) or "CURRENT ROW"
+            if node == "CURRENT ROW" and not spec.args.get(f"{name}_side"):
+                return "CURRENT ROW"
+            offset = word(name, "UNBOUNDED") if isinstance(node, str) else self._offset(node, is_decimal)
+            return f"{offset} {word(f'{name}_side', 'PRECEDING', 'FOLLOWING')}"
+
+        sql = f" {word('kind', 'ROWS', 'RANGE', 'GROUPS')} BETWEEN {bound('start')} AND {bound('end')}"
+        if spec.args.get("exclude"):
+            sql += f" EXCLUDE {word('exclude', 'CURRENT ROW', 'GROUP', 'TIES', 'NO OTHERS')}"
+        return sql
+
+    def _offset(self, node: Node, is_decimal: bool) -> str:
+        expression = self.expression(node)
+        if is_decimal:
+            constant = self._constant(expression)
+            if isinstance(constant, float):
+                expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
+            offset = self._bound(expression)[0]
+            return _widened(offset) if offset.type.is_exact else f"({offset.sql})"
+        parts = []
+        for unit, amount in parts_of(expression):
+            op, factor = UNITS[unit]
+            steps = steps_of(factor, unit, cast(Constant, self._constant(amount)))
+            parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
+        return f"({' + '.join(parts) or self._bound(expression)[0].sql})"

@@ -1,0 +1,160 @@
+"""Applies the actions of ALTER TABLE to a schema in PostgreSQL's passes, instead of as they are written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from dataclasses import replace as with_fields
+from enum import IntEnum, auto
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.definitions import Alteration, prepared_schema
+from crescando.client.alteration.dependents import cascaded, in_use
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.expressions.expression import Expr
+from crescando.client.integrity.checks import canonical_check
+from crescando.constraints import Check
+from crescando.errors import CrescandoError, NotSupportedError, TypeMismatchError
+from crescando.query.ddl.changes import Change
+from crescando.query.ddl.sequences import require_own_sequences
+from crescando.schema import ColumnDef, TableSchema
+
+
+class Pass(IntEnum):
+    """The order of the actions. Those of one pass keep their written order."""
+
+    DROP = auto()
+    TYPE = auto()
+    COLUMN = auto()
+    ATTRIBUTE = auto()
+    COLUMN_CONSTRAINT = auto()
+    CONSTRAINT = auto()
+    OTHER = auto()
+    RENAME = auto()
+
+
+@dataclass
+class Draft:
+    """An `Alteration` in progress. The mappings are keyed by column id, since actions can rename columns."""
+
+    dispatcher: Dispatcher
+    catalog: Catalog
+    old: TableSchema
+    alteration: Alteration
+    using: dict[int, Expr] = field(default_factory=dict)
+    added: dict[int, ColumnDef] = field(default_factory=dict)
+    restarts: dict[int, int] = field(default_factory=dict)
+
+    @property
+    def table(self) -> TableSchema:
+        """The definition after the actions so far."""
+        return self.alteration.table
+
+    @table.setter
+    def table(self, table: TableSchema) -> None:
+        self.alteration = with_fields(self.alteration, table=table)
+
+    def apply(self, change: Change) -> None:
+        """Change the definition."""
+        self.table = change(self.table, self.catalog)
+
+    def drop(self, change: Change, part: str, behavior: str) -> None:
+        """Remove a column or constraint, which `part` names in errors.
+
+        CASCADE drops what depends on it, and RESTRICT refuses. With neither, only the final definition has to
+        satisfy the dependent objects, so a later action can replace a key.
+        """
+        before = self.table
+        self.apply(change)
+        if not behavior:
+            return
+        # Until a rename, only this action's removals count, not those that an earlier one left open.
+        names = {each.id: each.name for each in self.old.columns}
+        is_renamed = before.name != self.old.name or any(
+            names.get(x.id, x.name) != x.name for x in before.columns
+        )
+        after = cascaded(self.dispatcher, self.catalog, self.old if is_renamed else before, self.alteration)
+        if behavior == "restrict" and after != self.alteration:
+            raise in_use(part, self.old, self._first_removed(after))
+        self.alteration = after
+
+    def _first_removed(self, after: Alteration) -> str:
+        before = {each.id: each for each in (*self.catalog.values(), self.table, *self.alteration.referrers)}
+        for table in (after.table, *after.referrers):
+            for key in before[table.id].constraints:
+                if key not in table.constraints:
+                    return f"foreign key {key.name!r} of table {table.name!r}"
+        return f"view {after.views[len(self.alteration.views)].name!r}"
+
+    def finished(self) -> Alteration:
+        """Return the alteration, or raise if the definition is invalid."""
+        require_own_sequences(self.table, self.catalog)
+        self._require_valid_checks()
+        table = prepared_schema(self.table)
+        added = {x.name: self._filler(x) for x in table.columns if x.id in self.added}
+        return with_fields(
+            self.alteration,
+            table=table,
+            using={x.name: self.using[x.id] for x in table.columns if x.id in self.using},
+            added=added,
+            restarts={
+                x.name: self.restarts[x.id] for x in table.columns if x.id in self.restarts and x.identity
+            },
+        )
+
+    def _require_valid_checks(self) -> None:
+        """Refuse a change of type under which an existing check would have to be rewritten."""
+        retyped = {
+            x.name for x in self.table.columns if (self.old.column_by_id(x.id) or x).type is not x.type
+        }
+        for check in self.table.enforced:
+            if isinstance(check, Check) and retyped.intersection(check.columns):
+                try:
+                    canonical_check(check.expression, self.table)
+                except TypeMismatchError as error:
+                    raise NotSupportedError(
+                        f"check {check.name!r} of table {self.old.name!r} cannot be converted to the new "
+                        f"type ({error}); drop it and add it again in the same statement"
+                    ) from None
+
+    def _filler(self, column: ColumnDef) -> ColumnDef:
+        """An added column is filled with the default of its own clause, but by its final identity counter."""
+        own = self.added[column.id]
+        if own.identity is None or column.identity is None:
+            return own
+        start = self.restarts.get(column.id, own.identity.start)
+        return replace(own, identity=replace(column.identity, start=start))
+
+
+class Step(NamedTuple):
+    """An action, or the part of one that belongs to one pass."""
+
+    order: Pass
+    run: Callable[[Draft], None]
+
+
+def planned(steps: Sequence[Step], dispatcher: Dispatcher, old: TableSchema, catalog: Catalog) -> Alteration:
+    """Apply steps pass by pass.
+
+    The written order applies to the statements that PostgreSQL rejects: those with RENAME, and those that are
+    valid only in that order, such as one that changes the type of a column that it adds.
+    """
+
+    def applied(ordered: Sequence[Step]) -> Alteration:
+        draft = Draft(dispatcher, catalog, old, Alteration(old))
+        for step in ordered:
+            step.run(draft)
+        return draft.finished()
+
+    in_passes = sorted(steps, key=lambda step: step.order)
+    if in_passes[-1].order is Pass.RENAME or in_passes == steps:
+        return applied(steps)
+    try:
+        return applied(in_passes)
+    except CrescandoError:
+        with suppress(CrescandoError):
+            return applied(steps)
+        raise

@@ -1,0 +1,102 @@
+"""Writes a schema as the DDL that creates it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from crescando.client.expressions.lexer import STRING
+from crescando.client.expressions.type_names import type_name
+from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
+from crescando.engine.expressions.python_values import python_value
+from crescando.query.ddl.cursor import string_literal
+from crescando.query.ddl.sequences import NEXTVAL
+from crescando.query.parsing import quote_name
+from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
+
+
+def create_table_statement(schema: TableSchema) -> str:
+    """Return CREATE TABLE and any CREATE INDEX for a schema, without the last semicolon.
+
+    What SQL cannot declare is a comment.
+    """
+    table, lines = quote_name(schema.name), list(map(_column, schema.columns))
+    if schema.primary_key:
+        label = schema.primary_key_name and f"CONSTRAINT {quote_name(schema.primary_key_name)} "
+        lines.append(f"{label}PRIMARY KEY {_names(schema.primary_key)}")
+    indexes = []
+    # A referenced key must exist as soon as its table does.
+    referenced = [set(each.key.references) for each in schema.referenced_by]
+    for each in schema.constraints:
+        if isinstance(each, Unique) and each.is_index and set(each.columns) not in referenced:
+            text = f"CREATE UNIQUE INDEX {quote_name(each.name)} ON {table} {_names(each.columns)}"
+            indexes.append(text + " NOT ENFORCED" * (not each.is_enforced))
+        else:
+            lines.append((each.name and f"CONSTRAINT {quote_name(each.name)} ") + _constraint(each))
+    for index in schema.indexes:
+        where = index.where and f" WHERE {index.where}"
+        indexes.append(
+            f"CREATE INDEX {quote_name(index.name)} ON {table} ({', '.join(index.elements)}){where}"
+        )
+    text = f"CREATE TABLE {table} (\n    " + ",\n    ".join(lines) + "\n)" + _placement(schema)
+    return ";\n".join([text, *indexes])
+
+
+def _names(names: Iterable[str]) -> str:
+    return f"({', '.join(map(quote_name, names))})"
+
+
+def _column(column: ColumnDef) -> str:
+    declared = "" if column.declared.startswith(NEXTVAL) else column.declared.upper()
+    if "SERIAL" in declared:
+        if column.identity == Identity():
+            return f"{quote_name(column.name)} {declared} NOT NULL"
+        declared = ""  # ALTER TABLE has changed or removed the identity that the name implies.
+    text = f"{quote_name(column.name)} {declared or type_name(column.type)}"
+    text += " NOT NULL" * (not column.nullable)
+    if column.default:
+        is_simple = re.fullmatch(rf"{STRING}|[-\w.]+(?:\(\))?", column.default)
+        text += f" DEFAULT {column.default}" if is_simple else f" DEFAULT ({column.default})"
+    if (identity := column.identity) is not None:
+        text += f" GENERATED {'ALWAYS' if identity.is_always else 'BY DEFAULT'} AS IDENTITY"
+        if (identity.start, identity.step) != (1, 1):
+            text += f" (START WITH {identity.start} INCREMENT BY {identity.step})"
+    return text
+
+
+def _constraint(constraint: Constraint) -> str:
+    if isinstance(constraint, Unique):
+        text = f"UNIQUE {_names(constraint.columns)}"
+    else:
+        text = f"CHECK ({constraint.expression})" if isinstance(constraint, Check) else _reference(constraint)
+        text += " NOT VALID" * (not constraint.is_valid)
+    return text + " NOT ENFORCED" * (not constraint.is_enforced)
+
+
+def _reference(key: ForeignKey) -> str:
+    text = f"FOREIGN KEY {_names(key.columns)} REFERENCES {quote_name(key.table)}"
+    if key.references:
+        text += f" {_names(key.references)}"
+    for event, action in (("DELETE", key.on_delete), ("UPDATE", key.on_update)):
+        text += f" ON {event} {action.upper()}" * (action != "no action")
+    return text + " DEFERRABLE INITIALLY DEFERRED" * key.is_deferred
+
+
+def _placement(schema: TableSchema) -> str:
+    partition, key = schema.partition, schema.partition_key
+    if isinstance(partition, RangePartition):
+        low, high = (_bound(schema.column(key).type, each) for each in (partition.low, partition.high))
+        return f" PARTITION BY RANGE ({quote_name(key)}) FROM {low} TO {high}"
+    text = f" PARTITION BY HASH ({quote_name(key)})" if key and (key,) != schema.primary_key[:1] else ""
+    if isinstance(partition, CustomPartition):
+        return f"{text} /* placed by {str(partition.plugin).replace('*/', '* /')} */"
+    return f"{text} /* salt {partition.salt} */" if partition.salt else text
+
+
+def _bound(kind: DataType, value: Any) -> str:
+    if type(value) is int and not kind.is_number:
+        with suppress(OverflowError, ValueError):
+            value = str(python_value(kind, value))
+    return string_literal(value) if isinstance(value, str) else repr(value)

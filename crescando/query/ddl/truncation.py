@@ -1,0 +1,91 @@
+"""TRUNCATE TABLE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.changes import listed_tables, require_table
+from crescando.client.alteration.copies import create_copy, on_copy, with_identities
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.locks import table_of
+from crescando.errors import DeadlineError, RefusedError, StatementError, TableChangedError
+from crescando.schema import TableSchema
+from crescando.transactions.dispatcher import TransactionDispatcher
+
+
+def truncate_tables(
+    dispatcher: Dispatcher,
+    names: Iterable[str],
+    cascade: bool,
+    restart_identity: bool,
+    timeout_s: float | None,
+) -> None:
+    """Empty all of these tables or none; with `cascade`, also the tables that reference them.
+
+    Each is replaced by an empty copy. A transaction deletes the rows instead, so that it can roll back.
+    """
+    names = list(names)
+    statement = SchemaChange(dispatcher, timeout_s, f"the truncation of {listed_tables(names)}")
+    if isinstance(dispatcher, TransactionDispatcher):
+        _delete_rows(dispatcher, statement, names, cascade, restart_identity)
+        return
+    statement.announce(names)
+
+    def attempt(catalog: Catalog) -> None:
+        with statement.locking(_truncated(catalog, names, cascade)) as held:
+            tables = list(held.values())
+            statement.commit([_empty_copy(statement, each, restart_identity) for each in tables], tables)
+
+    statement.run(attempt)
+
+
+def _delete_rows(
+    transaction: TransactionDispatcher,
+    statement: SchemaChange,
+    names: Sequence[str],
+    cascade: bool,
+    restart_identity: bool,
+) -> None:
+    while True:
+        statement.result(statement.backend.refresh_catalog())
+        tables = _truncated(transaction.catalog(), names, cascade)
+        if restart_identity and any(column.identity for table in tables for column in table.columns):
+            raise StatementError("RESTART IDENTITY cannot be rolled back; run it outside a transaction")
+        queued = transaction.truncate(tables)
+        try:
+            with suppress(TableChangedError):
+                statement.wait(queued.outcome_steps())
+                return
+        except DeadlineError:
+            queued.withdraw(is_abandoned=True)
+            raise
+
+
+def _truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[TableSchema]:
+    """Return the tables to empty."""
+    tables = [require_table(table_of(catalog, name)) for name in dict.fromkeys(names)]
+    seen = set(names)
+    for table in tables:
+        for each in (each for each in table.referenced_by if each.table not in seen):
+            if not cascade:
+                raise RefusedError(
+                    f"table {table.name!r} cannot be truncated, because foreign key {each.key.name!r} of "
+                    f"table {each.table!r} references it; truncate both, or use TRUNCATE ... CASCADE"
+                )
+            seen.add(each.table)
+            tables.append(catalog[each.table])
+    return tables
+
+
+def _empty_copy(statement: SchemaChange, table: TableSchema, restart_identity: bool) -> TableSchema:
+    from crescando.client.execution.defaults import restart
+
+    copy = create_copy(statement, table, table)
+    if restart_identity and any(each.identity for each in table.columns):
+        copy = with_identities(statement, table, copy)
+        for column in copy.columns:
+            if column.identity:
+                statement.wait(restart(statement.backend, copy, column))
+    return on_copy(table, copy)

@@ -1,0 +1,613 @@
+"""Runs the statements of one dispatcher: the plan cache, retries after schema changes, and worker threads.
+
+A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
+and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
+later statements join it until it is empty, so that a session reads its own writes.
+Between BEGIN and its end, statements go to the transaction's
+dispatcher. A dispatcher belongs to a transaction if it is not its own `home`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from html import escape
+from itertools import count
+from typing import Any, NoReturn
+
+from crescando.client.binder.normalize import KEY_LENGTH_MAX
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import string_column
+from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.params import detached
+from crescando.client.expressions.parameters import by_key
+from crescando.client.futures.promise import Waitable
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Steps, checked_timeout
+from crescando.client.futures.workers import WorkerPool
+from crescando.errors import (
+    ClosedError,
+    DeadlineError,
+    NotSupportedError,
+    OperationError,
+    PredicateError,
+    StatementError,
+    TableChangedError,
+)
+from crescando.protocol.requests import ReadInterruptedError
+from crescando.protocol.result_block import ResultPage
+from crescando.query.control import Control, parse_control
+from crescando.query.ddl import plan_ddl
+from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
+from crescando.query.description import Description
+from crescando.query.inference import infer
+from crescando.query.insert import InsertPlan
+from crescando.query.joined_writes import plan_update_or_delete
+from crescando.query.joins import JoinScheduler, SharedJoin, plan_join
+from crescando.query.literals import lift
+from crescando.query.one_position import run_at_one_position
+from crescando.query.parsing import Parsed, parse
+from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
+from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
+from crescando.query.select import plan_query
+from crescando.query.writes import WritePlan
+from crescando.schema import DataType, TableSchema
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.retry import finish, retrying
+from crescando.types import Position
+
+CACHED_LENGTH_MAX = 1 << 15
+"""Characters above which a statement is neither cached nor parsed by the caller of ``sql_nowait``."""
+
+READERS = 8
+"""Queries of a session and its subsessions that run in workers at a time."""
+
+
+class QueryWorkers:
+    """What runs the queries of a session and its subsessions that are more than one read."""
+
+    def __init__(self) -> None:
+        self.readers = WorkerPool(READERS, "crescando-sql-read", is_daemon=True)
+        self.joins = JoinScheduler()
+
+
+def plan_statement(context: PlanContext) -> SqlPlan:
+    """Plan any statement but the EXPLAIN before it."""
+    tree = context.parsed.tree
+    if context.parsed.ddl is not None:
+        return plan_ddl(context)
+    if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
+        return _LockingQuery(context, plan_query(context, tree))
+    if tree.key in ("insert", "update", "delete"):
+        return (InsertPlan if tree.key == "insert" else plan_update_or_delete)(context, tree)
+    if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
+        raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
+    return plan_join(context, tree) or plan_query(context, tree)
+
+
+class _LockingQuery(SqlPlan):
+    """A query with FOR UPDATE or FOR SHARE. In place of a lock, a transaction validates it at every level."""
+
+    def __init__(self, context: PlanContext, query: SqlPlan) -> None:
+        super().__init__(context)
+        self._query = query.guard_names()
+
+    def run(self, run: StatementRun, params: Params) -> Any:
+        with _writing(run.dispatcher):
+            return self._query.run(run, params)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._query.explain(run, params)
+
+
+def _writing(dispatcher: Dispatcher) -> AbstractContextManager[None]:
+    return dispatcher.writing() if isinstance(dispatcher, TransactionDispatcher) else nullcontext()
+
+
+class _PlanLines(Answer, frozen=True, eq=False, gc=False):
+    """The result of EXPLAIN, which prints without truncation."""
+
+    def __repr__(self) -> str:
+        return "\n".join(self.column("plan"))
+
+    def _repr_html_(self) -> str:
+        return f"<pre>{escape(repr(self))}</pre>"
+
+
+class _Explain(SqlPlan):
+    def __init__(self, context: PlanContext) -> None:
+        super().__init__(context)
+        self._parsed = context.parsed
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        lines = plan_statement(PlanContext(run.dispatcher.home, self._parsed, run.catalog())).explain(
+            run, params
+        )
+        page = ResultPage.of((), ("plan",), (string_column(DataType.STRING, lines, None),))
+        return _PlanLines(Position(0), Position(0), page)
+
+
+@dataclass(slots=True)
+class _SharedEntry:
+    """The cache entry of statements that differ only in their lifted literals."""
+
+    catalog: Catalog
+    plan: SqlPlan | None = None
+    is_planned: bool = False
+    recent: deque[int] = field(default_factory=lambda: deque(maxlen=32))
+    """Hashes of the latest statements, to recognize one that repeats."""
+
+
+class _LiftedPlan(SqlPlan):
+    """A shared plan with the literals of one statement as its parameters."""
+
+    is_immediate = True
+
+    def __init__(self, plan: SqlPlan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
+        self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
+        self._plan, self._text, self._literals = plan, text, literals
+
+    def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
+        context = PlanContext(dispatcher.home, parse(self._text), self.catalog, self.is_exact)
+        return plan_statement(context).guard_names()
+
+    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        if not params:
+            with suppress(StatementError):  # The error must quote the user's statement and constants.
+                return self._plan.submit(dispatcher, self._literals)
+        return self.as_written(dispatcher).submit(dispatcher, params)
+
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
+        if not params:
+            with suppress(StatementError):
+                return self._plan.submit_atomic(dispatcher, self._literals)
+        return self.as_written(dispatcher).submit_atomic(dispatcher, params)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        if not (run.is_atomic and self.is_write):
+            return super().run(run, params)
+        if not params:
+            with suppress(StatementError):
+                return self._plan.run(run, self._literals)
+        return self.as_written(run.dispatcher).run(run, params)
+
+
+class Executor:
+    """Runs SQL statements through a dispatcher. It is thread-safe."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._transaction: TransactionDispatcher | None = None
+        self._queued: dict[Future[Any], StatementRun] = {}
+        self._reading: dict[Future[Any], StatementRun] = {}
+        self._commits: set[Future[Any]] = set()
+        """The commits that have been sent without a worker, and whose outcome is still unknown."""
+        # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
+        self._queue = WorkerPool(1, "crescando-sql", is_daemon=dispatcher.home is not dispatcher)
+        shared = dispatcher.root.shared
+        workers: QueryWorkers = shared.get("sql") or shared.setdefault("sql", QueryWorkers())
+        self._readers, self._joins = workers.readers, workers.joins
+        self._is_closed = False
+
+    @property
+    def transaction(self) -> TransactionDispatcher | None:
+        """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
+        return self._transaction
+
+    def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
+        """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
+        params = _copied(params)
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        if (control := parse_control(text)) is not None:
+            run = StatementRun(self._dispatcher, seconds)
+            run.may_change = True
+            return self._blocking(run, self._control(control, params, seconds))
+        run = StatementRun(self._transaction or self._dispatcher, seconds)
+        if is_atomic is not None and run.dispatcher.home is run.dispatcher:
+            run.is_atomic = is_atomic
+        return self._blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
+
+    def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
+        """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
+        sets, seconds = (
+            list(map(_copied, params_list)),
+            checked_timeout(timeout_s, self._dispatcher.timeout_s),
+        )
+
+        def in_transaction(dispatcher: Dispatcher) -> int:
+            run = StatementRun(dispatcher, seconds)
+            return int(
+                self._blocking(run, partial(self._retrying, text, run, partial(_write_many, run, sets)))
+            )
+
+        dispatcher = self._transaction or self._dispatcher
+        return (
+            retrying(dispatcher, in_transaction, seconds)
+            if dispatcher.home is dispatcher
+            else in_transaction(dispatcher)
+        )
+
+    def _blocking(self, run: StatementRun, action: Callable[[], Any]) -> Any:
+        run.dispatcher.check_usable()
+        try:
+            if self._queued and wait(self._queued.copy(), run.left_s).not_done:
+                raise run.expired()
+            return action()
+        except DeadlineError as error:
+            run.abandon()
+            if error.applied == "no":
+                raise
+            if not run.is_ddl and (run.dispatcher.home is not run.dispatcher or not run.may_change):
+                raise run.expired() from None
+            raise DeadlineError(
+                f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "
+                "a write that was already sent may still take effect"
+            ) from None
+        except KeyboardInterrupt:
+            run.abandon()
+            raise
+
+    def _control(self, control: Control, params: Params, timeout_s: float) -> Callable[[], None]:
+        """Validate a control statement, switch dispatchers, and return the remaining work.
+
+        That work must follow the statements that are queued for the workers.
+        """
+        verb, home = control.verb, self._dispatcher.home
+        if params:
+            raise StatementError(f"{verb.upper()} takes no parameters")
+        own = self._dispatcher if isinstance(self._dispatcher, TransactionDispatcher) else None
+        if own is None and self._dispatcher is not home:
+            raise StatementError(f"{verb.upper()} cannot run on a pinned snapshot; run it on the store")
+        if own is not None and verb in ("begin", "commit", "rollback"):
+            raise StatementError(
+                f"{verb.upper()} cannot run inside this transaction; end it through its object"
+            )
+        self._dispatcher.check_usable()
+        with home.lock:
+            current = own or self._transaction
+            if current is not None and verb == "begin":
+                raise StatementError("cannot BEGIN: a transaction is already open; end it first")
+            if verb == "begin":
+                self._transaction = TransactionDispatcher(home, home.timeout_s, None, control.mode())
+                return lambda: None
+            if current is None:
+                raise StatementError(f"cannot {verb.upper()}: no transaction is open; run BEGIN first")
+            if verb in ("commit", "rollback"):
+                self._transaction = None
+
+        def commit() -> None:
+            finish(current, current.commit_steps(), timeout_s)
+
+        if verb == "set transaction":
+            return lambda: current.set_mode(control.mode(current.mode))
+        if verb in ("commit", "rollback"):
+            return commit if verb == "commit" else current.rollback
+        return current.savepoint(verb, control.name)
+
+    def _submit_control(self, control: Control, params: Params) -> StatementHandle:
+        ending = self._transaction
+        action = self._control(control, params, self._dispatcher.timeout_s)
+        if ending is not None and control.verb == "commit":
+            if ending.is_small and not self._queued:
+                return self._submit_commit(ending)
+            return self._defer_commit(ending, action)
+        if self._queued:
+            return self._defer(self._dispatcher, self._queue, self._queued, lambda _: action())
+        done = Future[None]()
+        action()
+        done.set_result(None)
+        return StatementHandle(StatementRun(self._dispatcher, 0.0), done)
+
+    def _defer_commit(
+        self, transaction: TransactionDispatcher, commit: Callable[[], None]
+    ) -> StatementHandle:
+        def work(run: StatementRun) -> None:
+            run.track(transaction)
+            commit()
+
+        return self._defer(self._dispatcher, self._queue, self._queued, work)
+
+    def _submit_commit(self, transaction: TransactionDispatcher) -> StatementHandle:
+        """Begin a commit in the caller's thread. It needs a worker only if it must read before it is sent."""
+        steps, done = transaction.commit_steps(), Future[None]()
+        done.set_running_or_notify_cancel()
+
+        def advance() -> Waitable | None:
+            try:
+                awaited = next((each for each in steps if not each.done()), None)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                transaction.rollback()
+                done.set_exception(error)
+                return None
+            if awaited is None:
+                transaction.rollback()
+                done.set_result(None)
+            return awaited
+
+        def resume_after(awaited: Waitable | None) -> None:
+            if awaited is not None:
+                awaited.add_done_callback(lambda _: resume_after(advance()))
+
+        if (awaited := advance()) is None or transaction.is_commit_sent:
+            self._commits.add(done)
+            done.add_done_callback(self._commits.discard)
+            resume_after(awaited)
+            run = StatementRun(self._dispatcher, 0.0)
+            run.track(transaction)
+            return StatementHandle(run, done)
+
+        def rest() -> Steps[None]:
+            yield awaited
+            yield from steps
+
+        timeout_s = self._dispatcher.timeout_s
+        return self._defer_commit(transaction, lambda: finish(transaction, rest(), timeout_s))
+
+    def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
+        """Start a statement and return its handle; see `Session.sql_nowait`."""
+        dispatcher = self._transaction or self._dispatcher
+        if type(params) is not tuple:
+            params = _copied(params)
+        is_exact = planned_for is not None
+        is_cached = isinstance(text, str) and _key(text, is_exact) in dispatcher.statements
+        if not is_cached and (control := parse_control(text)) is not None:
+            return self._submit_control(control, params)
+        if not self._queued and not (isinstance(text, str) and len(text) > CACHED_LENGTH_MAX):
+            catalog = verified(dispatcher.catalog(), planned_for)
+            found = self._lookup(text, catalog, is_exact)
+            try:
+                plan = found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact)
+                if plan.is_immediate and not dispatcher.atomic_statements:
+                    return plan.submit(dispatcher, params)
+                if plan.is_immediate and (handle := plan.submit_atomic(dispatcher, params)) is not None:
+                    return handle
+                # In a transaction, a query must not see the writes that follow it.
+                if not plan.is_write and dispatcher.home is dispatcher:
+                    return self._query(dispatcher, text, detached(params), plan, planned_for)
+                if isinstance(plan, SharedJoin) and dispatcher.may_bypass():
+                    handle = self._query(dispatcher.home, text, detached(params), plan, planned_for)
+                    return dispatcher.track(handle)
+            except StatementError as error:
+                if not _may_be_stale(error):
+                    raise
+        params = detached(params)
+        return self._defer(
+            dispatcher,
+            self._queue,
+            self._queued,
+            lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
+            planned_for,
+        )
+
+    def catalog(self) -> Catalog:
+        """Return the tables that the next statement would be planned for."""
+        return (self._transaction or self._dispatcher).catalog()
+
+    def describe(self, text: str, given: ParameterTypes | None) -> Description:
+        """Describe a statement; see `Session.describe`."""
+        self._dispatcher.check_usable()
+        if parse_control(text) is not None:
+            return Description((), ())
+        parsed, catalog = parse(text), self.catalog()
+        keys = parameter_keys(parsed)
+        if parsed.ddl is None and parsed.tree.key in ("insert", "update", "delete"):
+            self._plan(parse(text), catalog, False)  # Planning may change the tree.
+        types = infer(parsed, catalog, given_types(keys, given))
+        return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
+
+    def wait_for_queue(self, timeout_s: float | None) -> None:
+        """Wait until the queued statements have completed or been sent."""
+        wait([*self._queued.copy(), *self._commits.copy()], timeout_s)
+
+    def close(self, timeout_s: float) -> None:
+        """Wait for the workers, then cancel what is left."""
+        closing, self._is_closed = StatementRun(self._dispatcher, timeout_s), True
+        for pending in (self._queued, self._reading):
+            if pending is self._reading:  # A join may still move on to a reader.
+                self._joins.close(closing)
+            wait(pending.copy(), closing.left_s)
+            for run in pending.copy().values():
+                run.cancel()
+        if self._transaction is not None:
+            self._transaction.rollback()
+
+    def _lookup(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
+        """Return the cached plan, or else the parsed statement."""
+        cache = self._dispatcher.statements
+        plan: SqlPlan | None = cache.get(_key(text, is_exact)) if isinstance(text, str) else None
+        if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
+            return self._lifted(text, catalog, is_exact) or parse(text)
+        plan.catalog = catalog
+        return plan
+
+    def _lifted(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
+        """Return the plan that a statement shares with an earlier one that had other literals."""
+        if not isinstance(text, str) or (lifted := lift(text)) is None:
+            return None
+        key = "lifted", lifted[0], is_exact
+        entry: _SharedEntry | None = self._dispatcher.statements.get(key)
+        if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
+            # The first statement runs as written, so one whose constants never change is parsed only once.
+            self._dispatcher.cache(key, _SharedEntry(catalog))
+            return None
+        entry.catalog = catalog
+        if not entry.is_planned:
+            with suppress(StatementError, RecursionError):
+                shared = plan_statement(
+                    PlanContext(self._dispatcher.home, parse(lifted[0]), catalog, is_exact)
+                ).guard_names()
+                if isinstance(shared, SharedJoin) or (
+                    isinstance(shared, RequestPlan) and shared.is_immediate
+                ):
+                    entry.plan = shared
+            entry.is_planned = True
+        if entry.plan is None:
+            return None
+        plan: SqlPlan
+        if isinstance(entry.plan, SharedJoin):
+            plan = entry.plan.with_literals(text, lifted[1])
+        else:
+            plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
+        if hash(text) in entry.recent.copy():
+            self._dispatcher.cache(_key(text, is_exact), plan)
+        entry.recent.append(hash(text))
+        return plan
+
+    def _plan(self, parsed: Parsed, catalog: Catalog, is_exact: bool) -> SqlPlan:
+        context = PlanContext(self._dispatcher.home, parsed, catalog, is_exact)
+        try:
+            plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
+        except RecursionError:
+            raise parsed.error(None, "the statement is nested too deeply; simplify it") from None
+        # A long statement without parameters is bulk data and is unlikely to run again.
+        if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
+            self._dispatcher.cache(_key(parsed.text, is_exact), plan)
+        return plan
+
+    def _retrying(self, text: str, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
+        """Apply `action` to the plan, and again if it failed without effect and may now succeed."""
+        is_exact, attempts = run.planned_for is not None, count()
+        while True:
+            attempt = next(attempts)
+            catalog = verified(run.dispatcher.catalog(), run.planned_for)
+            found = self._lookup(text, catalog, is_exact)
+            try:
+                return action(found if isinstance(found, SqlPlan) else self._plan(found, catalog, is_exact))
+            except ReadInterruptedError:
+                if attempt:
+                    raise
+            except StatementError as error:
+                is_repeatable = isinstance(error, TableChangedError) and attempt < RESENDS_MAX
+                if not (is_repeatable or (_may_be_stale(error) and not attempt)):
+                    raise
+                with suppress(OperationError):  # The statement's own error is the more useful one.
+                    run.catalog()
+                if run.dispatcher.catalog() == catalog:
+                    raise
+
+    def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
+        """Hold the queue only until later statements are certain to see this one's changes."""
+        run.check()
+        submit = plan.submit_atomic if run.is_atomic else plan.submit
+        if plan.is_immediate and (handle := submit(run.dispatcher, params)) is not None:
+            return run.track(handle)
+        if plan.is_write or run.dispatcher.home is not run.dispatcher:
+            return self._execute(run, params, plan)
+        return run.track(self._query(run.dispatcher, text, params, plan, run.planned_for))
+
+    def _execute(self, run: StatementRun, params: Params, plan: SqlPlan) -> Any:
+        if plan.is_immediate:
+            return plan.run(run, params)
+        if isinstance(plan, SharedJoin):
+            return self._joins.run(plan, run, params)
+        run.is_ddl = plan.is_write and not isinstance(plan, WritePlan)
+        if run.is_ddl and run.planned_for:
+            verified(run.catalog(), run.planned_for)
+        subqueries = plan.subplans()
+        with _writing(run.dispatcher) if plan.is_write else nullcontext():
+            if len(subqueries) > 1:
+                return run_at_one_position(plan, subqueries, run, params)
+            return plan.run(run, params)
+
+    def _query(
+        self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan, planned_for: PlannedFor | None
+    ) -> Any:
+        read = partial(self._read, dispatcher, text, params, planned_for)
+        return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
+
+    def _read(
+        self, dispatcher: Dispatcher, text: str, params: Params, planned_for: PlannedFor | None
+    ) -> StatementHandle:
+        return self._defer(
+            dispatcher,
+            self._readers,
+            self._reading,
+            lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
+            planned_for,
+        )
+
+    def _defer(
+        self,
+        dispatcher: Dispatcher,
+        pool: WorkerPool,
+        pending: dict[Future[Any], StatementRun],
+        action: Callable[[StatementRun], Any],
+        planned_for: PlannedFor | None = None,
+    ) -> StatementHandle:
+        dispatcher.check_usable()
+        if self._is_closed and pool is self._queue:  # A queued query may still move on to a reader.
+            raise ClosedError("the session is closed; open a new one")
+        # As with every handle, a timeout ends the wait and not the statement.
+        run, future = StatementRun(dispatcher, TIMEOUT_S_MAX - 1, planned_for), Future[Any]()
+        handle = dispatcher.track(StatementHandle(run, future))
+        pending[future] = run
+        future.add_done_callback(pending.pop)
+        pool.submit(future, partial(action, run))
+        return handle
+
+
+class UnbatchableError(StatementError):
+    """The statement cannot take several sets of parameters in one request."""
+
+
+def _write_many(run: StatementRun, sets: list[Params], plan: SqlPlan) -> int:
+    if isinstance(plan, _LiftedPlan):
+        plan = plan.as_written(run.dispatcher)
+    if not isinstance(plan, WritePlan) or plan.returning or not plan.is_immediate:
+        raise UnbatchableError(
+            "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
+            "parameters; execute the statement once for each"
+        )
+    if not sets:
+        return 0
+    requests = plan.requests(sets)
+    run.check()
+    flights = run.dispatcher.send(requests, [_BatchSource(plan)] * len(requests), requests)
+    handle = run.dispatcher.track(WriteHandle(run.dispatcher, plan.schema, (), flights))
+    run.track(handle)
+    return handle.result(run.left_s).affected
+
+
+@dataclass(frozen=True, slots=True)
+class _BatchSource:
+    """The `Rebindable` of `_write_many`, whose requests cannot be rebound one by one."""
+
+    plan: WritePlan
+
+    @property
+    def skips_duplicates(self) -> bool:
+        return self.plan.skips_duplicates
+
+    @property
+    def checks_skipped_rows(self) -> bool:
+        return self.plan.checks_skipped_rows
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        return self.plan.schemas
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        # `Executor._retrying` plans the statement again.
+        raise TableChangedError
+
+
+def _key(text: str, is_exact: bool) -> Hashable:
+    """Return the key of a plan in the statement cache."""
+    return ("exact", text) if is_exact else text
+
+
+def _may_be_stale(error: StatementError) -> bool:
+    """Return whether an outdated catalog can cause an error."""
+    return type(error) not in (PredicateError, NotSupportedError)
+
+
+def _copied(params: Any) -> Params:
+    """Copy parameters, since a worker or a second attempt reads them after the call has returned."""
+    if params is None or type(params) in (tuple, list):
+        return tuple(params or ())
+    return dict(params) if type(params) is dict else by_key(params)

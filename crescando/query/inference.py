@@ -1,0 +1,300 @@
+"""Infers the types of a statement's parameters from their context, as PostgreSQL does.
+
+The query compiler resolves the names and passes each expression to `_Inference.visit`. A parameter takes the
+first type that is found for it.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any
+
+from crescando.client.binder.bind import Binder
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
+from crescando.client.expressions.interval import parts_of
+from crescando.client.expressions.translate import COMPARISONS, Node
+from crescando.errors import StatementError
+from crescando.query.analytic import Cancellation
+from crescando.query.analytic.compiler import QueryCompiler
+from crescando.query.analytic.scalars import ScalarCompiler, argument_types
+from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
+from crescando.query.parsing import Parsed
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT32, DataType.FLOAT64, DataType.STRING
+
+_SAMPLES: dict[DataType | None, Any] = {
+    None: None,
+    DataType.BOOL: True,
+    DataType.STRING: "1",
+    DataType.BYTES: b"1",
+    DataType.DATE: dt.date(2000, 1, 1),
+    DataType.TIMESTAMP: dt.datetime(2000, 1, 1, tzinfo=dt.UTC),
+    DataType.TIMESTAMP_NTZ: dt.datetime(2000, 1, 1),
+}
+
+_Types = tuple[DataType | None, ...]
+
+
+def _each(operators: str, *kinds: DataType | None) -> dict[str, _Types]:
+    return dict.fromkeys(operators.split(), kinds)
+
+
+_ARGUMENTS = {
+    **_each("and or not is_true is_false is_unknown", _BOOL),
+    **_each("like ilike concat lower upper length starts_with ends_with contains reverse", _STRING),
+    **_each("trim ltrim rtrim replace strpos", _STRING),
+    **_each("substr left right repeat", _STRING, _INT),
+    **_each("lpad rpad", _STRING, _INT, _STRING),
+    **_each("split_part", _STRING, _STRING, _INT),
+    **_each("abs floor ceil sign sqrt power", _FLOAT),
+    **_each("round trunc", _FLOAT, _INT),
+    **_each("date_add", DataType.DATE, _INT),
+    **_each("date_diff", DataType.DATE),
+    **_each("add_months add_micros", DataType.TIMESTAMP, DataType.INT64),
+    **_each("micros_between", DataType.TIMESTAMP),
+}
+"""The argument types of operators; the last one also stands for all further arguments."""
+
+_ARITHMETIC = frozenset({"+", "-", "*", "%", "div", "floordiv", "truediv", "neg"})
+_CHOOSING = frozenset({"coalesce", "greatest", "least", "nullif"})
+_COMPARING = frozenset(COMPARISONS.values())
+
+
+def sample(kind: DataType | None) -> Any:
+    """Return a value that a parameter of this type can have."""
+    if kind is None or not kind.is_number:
+        return _SAMPLES[kind]
+    return Decimal(1).scaleb(-kind.scale) if kind.is_decimal else 1.0 if kind.is_float else 1
+
+
+def list_keys(parsed: Parsed) -> set[int | str]:
+    """Return the parameters that take a list, as in ``x IN $1``."""
+    fields = (each.args.get("field") for each in parsed.tree.walk() if each.key == "in")
+    return {parsed.keys[int(each.this)] for each in fields if each and each.key == "placeholder"}
+
+
+def infer(parsed: Parsed, catalog: Catalog, given: Mapping[int | str, DataType]) -> dict[int | str, DataType]:
+    """Return `given` with the types that the statement implies. Errors end the search."""
+    if parsed.tree is None or given.keys() >= set(parsed.keys):
+        return dict(given)
+    inference = _Inference(parsed, given)
+    with suppress(StatementError, RecursionError):
+        _Compiler(parsed, catalog, inference).statement(parsed.tree)
+    return inference.types
+
+
+class _Inference:
+    """The `types` found so far, and `values` of those types for the compiler."""
+
+    def __init__(self, parsed: Parsed, given: Mapping[int | str, DataType]) -> None:
+        self.types: dict[int | str, DataType] = {}
+        self._lists = list_keys(parsed)
+        self.values: dict[int | str, Any] = {key: () if key in self._lists else None for key in parsed.keys}
+        self._leaves: Mapping[str, CompiledField] = {}
+        for key, kind in given.items():
+            self.assign(key, kind)
+
+    def assign(self, key: int | str, kind: DataType | None) -> None:
+        """Assign a type to a parameter, unless it has one."""
+        if kind is not None and key not in self.types:
+            self.types[key] = kind
+            # A string may have to spell a date or another value; NULL adapts in the same places.
+            if kind is not _STRING and key not in self._lists:
+                self.values[key] = sample(kind)
+
+    def visit(self, expression: Expr, leaves: Mapping[str, CompiledField], wanted: DataType | None) -> None:
+        """Type the parameters of an expression over `leaves`, whose context expects the type `wanted`."""
+        self._leaves = leaves
+        self._type(expression, wanted)
+
+    def _type(self, term: Expr, wanted: DataType | None) -> DataType | None:
+        """Type the parameters below a term, and return its own type; None if it adapts to its context."""
+        if isinstance(term, Placeholder):
+            self.assign(term.key, wanted)
+            return self.types.get(term.key)
+        if isinstance(term, ColumnName):
+            leaf = self._leaves[term.name]
+            return None if leaf.constant is None else leaf.type
+        if isinstance(term, InList):
+            items = [term.values] if isinstance(term.values, Placeholder) else term.values
+            listed = [each if isinstance(each, Expr) else Literal(each) for each in items]
+            # One constant gives the type as well as thousands.
+            constants = [each for each in listed if isinstance(each, Literal) and each.value is not None]
+            self._unify([term.term, *constants[:1], *(x for x in listed if isinstance(x, Placeholder))], None)
+            return _BOOL
+        if isinstance(term, Literal):
+            if term.value is None:
+                return None
+            if type(term.value) is int and abs(term.value) < 1 << 31:
+                return _INT
+        elif isinstance(term, Call) and not self._call(term, wanted):
+            return None
+        return self._bound_type(term)
+
+    def _call(self, call: Call, wanted: DataType | None) -> bool:
+        """Type the arguments of a call, and return whether they determine its type."""
+        op, args = call.op, call.args
+        if op == "case":
+            for condition in args[:-1:2]:
+                self._type(condition, _BOOL)
+            return self._unify([*args[1::2], args[-1]], wanted) is not None
+        if op in _CHOOSING:
+            return self._unify(args, wanted) is not None
+        if op in _ARITHMETIC:
+            return self._arithmetic(op, args, wanted)
+        if op in _COMPARING:
+            self._unify(args, None)
+            return True
+        kinds: _Types = _ARGUMENTS.get(op, (None,))
+        if op == "cast":
+            kinds = (call.target,)
+        elif op.startswith(("extract_", "trunc_")):
+            kinds = (DataType.TIMESTAMP,)
+        elif parts_of(call):
+            kinds = (_INT,)
+        for at, each in enumerate(args):
+            # As in PostgreSQL, the operand of a cast gives its own operands no type.
+            is_direct = op != "cast" or isinstance(each, Placeholder)
+            if self._type(each, kinds[min(at, len(kinds) - 1)] if is_direct else None) is None:
+                self._type(each, kinds[0] if op == "cast" else None)
+        return True
+
+    def _arithmetic(self, op: str, args: Sequence[Expr], wanted: DataType | None) -> bool:
+        kinds = [self._type(each, None) for each in args]
+        known = next(filter(None, kinds), None)
+        if any(map(parts_of, args)):
+            is_time = wanted is not None and not wanted.is_number
+            known = (wanted if is_time else DataType.TIMESTAMP) if op in ("+", "-") else _INT
+        elif known is DataType.DATE and op == "+":
+            known = _INT
+        for each, kind in zip(args, kinds, strict=True):
+            if kind is None and (known or wanted):
+                self._type(each, known or wanted)
+        return (known or wanted) is not None
+
+    def _unify(self, terms: Sequence[Expr], wanted: DataType | None) -> DataType | None:
+        """Assign to the terms without a type that of the first other one, or else `wanted`."""
+        kinds = [self._type(each, None) for each in terms]
+        pairs = list(zip(terms, kinds, strict=True))
+        # A literal adapts to a column, so it decides only if nothing else does.
+        ranked = [x for term, x in pairs if not isinstance(term, Literal)] + [wanted, *kinds]
+        shared = next(filter(None, ranked), None)
+        for term, kind in pairs:
+            if kind is None and shared is not None:
+                self._type(term, shared)
+        return shared
+
+    def _bound_type(self, term: Expr) -> DataType | None:
+        if isinstance(term, Call) and (term.op in _COMPARING or term.op in ("and", "or", "not")):
+            return _BOOL
+        columns = tuple(ColumnDef(name, x.type, True, n) for n, (name, x) in enumerate(self._leaves.items()))
+        with suppress(StatementError):
+            return Binder(TableSchema("query", columns, ""), self.values).projection(term).type
+        return None
+
+
+class _Compiler(QueryCompiler):
+    """Walks a statement for its parameters. The SQL that it generates is not used."""
+
+    def __init__(self, parsed: Parsed, catalog: Catalog, inference: _Inference) -> None:
+        super().__init__(parsed, catalog, inference.values, Cancellation(), expands_views=False)
+        self._inference, self._context.on_expression = inference, inference.visit
+
+    def statement(self, node: Node) -> None:
+        """Visit every expression of a statement."""
+        for each in node.walk():
+            if each.key in ("limit", "offset", "fetch"):
+                self._expect([each.expression or each.args.get("count")], [DataType.INT64])
+            elif each.key == "anonymous":
+                self._expect(each.expressions, argument_types(each))
+        if node.key in ("insert", "update", "delete"):
+            self._write(node)
+        self.outputs(node)
+
+    def _expect(self, nodes: Iterable[Node], kinds: Iterable[DataType | None]) -> None:
+        """Type those of `nodes` that are just a parameter."""
+        for node, kind in zip(nodes, kinds, strict=False):
+            while node is not None and node.key in ("paren", "alias"):
+                node = node.this
+            if node is not None and node.key == "placeholder":
+                self._inference.assign(self._parsed.keys[int(node.this)], kind)
+
+    def _values(self, node: Node, scope: NameScope) -> Query:
+        query = super()._values(node, scope)
+        for row in node.expressions:
+            self._expect(row.expressions, _types_of(query))
+        return query
+
+    def _set_operation(self, root: Node, scope: NameScope) -> Query:
+        query = super()._set_operation(root, scope)
+        self._expect_outputs(root, _types_of(query))
+        return query
+
+    def _expect_outputs(self, query: Node, kinds: Sequence[DataType | None]) -> None:
+        pending = [query]
+        while pending:
+            node = pending.pop()
+            if node.key != "select":
+                pending += filter(None, (node.this, node.expression))
+            elif not node.is_star:
+                self._expect(node.expressions, kinds)
+
+    def _write(self, node: Node) -> None:
+        outer = self._with(node.args.get("with_"), NameScope(self._parsed))[1]
+        is_listed = node.this.key == "schema"
+        source = target = self._item(node.this.this if is_listed else node.this, NameScope(self._parsed))
+        if node.key == "insert":
+            names = node.this.expressions if is_listed else ()
+            self._inserted(node.expression, self._column_types(names, target), outer)
+            if not (node := node.args.get("conflict")):
+                return
+            outer = outer.over(FromItem(tables=(("excluded", target.fields),)))
+        for other in [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or ():
+            source = source.joined(",", self._item(other, outer))
+        scalars = ScalarCompiler(self._context, outer.over(source))
+        for each in node.expressions:
+            columns = each.this.expressions if each.this.key == "tuple" else [each.this.unnest()]
+            kinds, value = self._column_types([x.this for x in columns], target), each.expression
+            if len(columns) == 1 and value.key != "tuple":
+                self._stored_values(scalars, [value], kinds)
+            elif value.key == "subquery":
+                self._inserted(value, kinds, scalars.scope)
+            else:
+                self._stored_values(scalars, value.expressions, kinds)
+        if where := node.args.get("where"):
+            scalars.expect(where.this, _BOOL)
+
+    def _column_types(self, names: Sequence[Node], table: FromItem) -> list[DataType | None]:
+        fields = [find_field(self._parsed, name, table.fields) for name in names] or table.fields
+        return [each.type if each else None for each in fields]
+
+    def _inserted(self, source: Node, kinds: Sequence[DataType | None], scope: NameScope) -> None:
+        if source and source.key == "values":
+            scalars = ScalarCompiler(self._context, scope.over(FromItem()))
+            for row in source.expressions:
+                rows = row.expressions[0].meta.get("value") if row.expressions else None
+                if not isinstance(rows, list):
+                    self._stored_values(scalars, row.expressions, kinds)
+                    continue
+                for cells in rows:
+                    for cell, kind in zip(cells, kinds, strict=False):
+                        if isinstance(cell, Placeholder):
+                            self._inference.assign(cell.key, kind)
+        elif source:
+            self._expect_outputs(source, kinds)
+            self._query(source, scope)
+
+    def _stored_values(
+        self, scalars: ScalarCompiler, nodes: Sequence[Node], kinds: Sequence[DataType | None]
+    ) -> None:
+        for node, kind in zip(nodes, kinds, strict=False):
+            scalars.expect(node, kind)
+
+
+def _types_of(query: Query) -> list[DataType | None]:
+    return [None if each.constant is None else each.type for each in query.fields]

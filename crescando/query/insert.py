@@ -1,0 +1,368 @@
+"""Plans INSERT. All rows take effect at one log position: as one request, or else as a bulk load."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from crescando.client.binder.sizes import bytes_of_all, checked_size
+from crescando.client.binder.template import Params, Template
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.rows import Rows
+from crescando.client.bulk.tickets import LoadRuleName, LoadTicket, LoadWriteName, make_begin
+from crescando.client.data.answer import Answer
+from crescando.client.data.arrow import arrow_table
+from crescando.client.data.coercion import coerced, coerced_column
+from crescando.client.data.columns import (
+    column_from_list,
+    null_column,
+    take,
+)
+from crescando.client.data.constant import AssumedUtc
+from crescando.client.data.intake import TypedRows, fillable
+from crescando.client.data.sources import is_generated
+from crescando.client.execution.batches import combine_writes
+from crescando.client.execution.defaults import supplied_error, with_defaults
+from crescando.client.execution.inserts import insert_shape, load_requests, row_plan
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
+from crescando.client.expressions.parameters import NOW, current_time
+from crescando.client.expressions.translate import Node
+from crescando.client.write_batch import BATCH_ROWS_MAX
+from crescando.engine.statement.shape import Kind
+from crescando.engine.validate import with_name_check
+from crescando.errors import (
+    NotSupportedError,
+    SqlError,
+    TableChangedError,
+    TransactionTooLargeError,
+    TypeMismatchError,
+    counted,
+)
+from crescando.protocol.requests import Arbiters, Request
+from crescando.query.conflict import ConflictScope, ConflictUpdate, Excluded
+from crescando.query.plans import ParamValues, PlanContext, constant
+from crescando.query.running import StatementRun
+from crescando.query.translate import check_args
+from crescando.query.writes import WritePlan, WriteScope
+from crescando.schema import DataType
+from crescando.types import NAMELESS
+
+LEASE_S = 300.0
+"""How long the staged rows of a client that has died stay in memory."""
+
+_DEFAULT = object()
+"""The keyword DEFAULT in a row."""
+
+
+class InsertPlan(WritePlan):
+    """An INSERT or REPLACE."""
+
+    _arbiters: Arbiters | None = None
+
+    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
+        """Translate the statement."""
+        understood = (
+            "this",
+            "expression",
+            "default",
+            "alternative",
+            "ignore",
+            "conflict",
+            "returning",
+            "with_",
+        )
+        check_args(context.parsed, node, *understood)
+        self.target(context, node, table)
+        scope = ConflictScope(context, table, self.subqueries)
+        listed = node.this.expressions if node.this is not table else []
+        self._targets = tuple(map(scope.column_name, listed)) or scope.names
+        name, n_uses = Counter(self._targets).most_common(1)[0]
+        if n_uses > 1:
+            raise context.parsed.error(listed[0], f"column {name!r} is named twice")
+        for column in self.schema.columns:
+            if not (column.nullable or is_generated(column) or column.name in self._targets):
+                raise TypeMismatchError(
+                    f"column {column.name!r} is NOT NULL and has no default; supply a value"
+                )
+        self._kind = Kind.INSERT
+        self._columns = tuple(x for x in self.schema.columns if x.name in self._targets or is_generated(x))
+        self._update: ConflictUpdate | None = None
+        self._conflict(scope, node)
+        indexes = {name: index for index, name in enumerate(self._targets)}
+        self._indexes = [indexes.get(column.name) for column in self._columns]
+        self._has_default = False
+        self._source(WriteScope(context, None, self.subqueries), node)
+        self._identities(node.meta.get("overriding"))
+        self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
+        self._bytes_max = context.dispatcher.backend.request_bytes_max
+        shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
+        # Any schema change alters a statement that refers to columns without naming them.
+        names_all = len(listed) == len(self._columns) and not node.args.get("alternative")
+        names_all &= not (self.schema.has_rules or self.is_exact)
+        self._shape = (
+            with_name_check(shape, self.schema) if names_all else msgspec.structs.replace(shape, names=-1)
+        )
+        self._row_plan = None
+        omitted = [x for x, index in zip(self._columns, self._indexes, strict=True) if index is None]
+        is_filled = self._has_default or any(map(is_generated, omitted))
+        if len(self._rows) == 1 and self._update is None and self._arbiters is None and not is_filled:
+            self._row_plan = row_plan(self._shape, self.schema, self._columns, self._bytes_max)
+            self._row = [None if index is None else self._rows[0][index] for index in self._indexes]
+            keys: list[Any] = [cell.key if isinstance(cell, Placeholder) else None for cell in self._row]
+            # If the row consists of exactly the statement's parameters, it is a selection of them.
+            self._row_keys = keys if set(keys) == set(self.keys) else []
+            self._key_set = set(self.keys)
+            self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
+
+    def _identities(self, overriding: str | None) -> None:
+        """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
+        for at, (column, index) in enumerate(zip(self._columns, self._indexes, strict=True)):
+            if column.identity is None or index is None or overriding == "system":
+                continue
+            if overriding == "user":
+                self._indexes[at] = None
+            elif column.identity.is_always and (
+                self._query is not None or any(row[index] is not _DEFAULT for row in self._rows)
+            ):
+                raise supplied_error(self.schema, column)
+
+    def _conflict(self, scope: ConflictScope, node: Node) -> None:
+        error, primary, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
+        action = "IGNORE" if node.args.get("ignore") else (node.args.get("alternative") or "").upper()
+        if action not in ("", "IGNORE", "REPLACE") or (action and clause):
+            raise error(None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported")
+        if clause:
+            check_args(scope.parsed, clause, "action", "conflict_keys", "constraint", "expressions", "where")
+            action = clause.text("action").upper()
+            if action != "DO UPDATE" and (action != "DO NOTHING" or clause.args.get("where")):
+                raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
+        if not action:
+            return
+        keys, self.checks_skipped_rows = scope.arbiters(clause), action != "IGNORE"  # As in SQLite.
+        if keys and keys != (primary,):
+            self._arbiters = Arbiters(keys, replaces=action == "REPLACE")
+        if action == "REPLACE" and primary:
+            self._kind, self._columns = Kind.UPSERT, self.schema.columns
+        self.skips_duplicates = action != "REPLACE" and self._arbiters is None
+        if action != "DO UPDATE":
+            return
+        if not keys:
+            raise error(clause, f"ON CONFLICT needs a primary key, and table {self.schema.name!r} has none")
+        if len(keys) > 1:
+            raise error(clause, "the table has several unique keys; write ON CONFLICT (columns) DO UPDATE")
+        (key,), assignments, where = keys, scope.assignments(clause), scope.clause(clause, "where")
+        for name in key:
+            term = assignments.get(name)
+            if isinstance(term, ColumnName) and term.name == name:
+                del assignments[name]  # The old and the proposed row have the same key.
+        if not assignments.keys().isdisjoint(key):
+            # The insert must skip a key even though the update has freed it.
+            self._arbiters, self.skips_duplicates = Arbiters(keys), False
+        is_copy = all(isinstance(term, Excluded) and term.name == name for name, term in assignments.items())
+        is_whole = {*assignments, *key} == {column.name for column in self._columns}
+        if is_copy and is_whole and where is None and self._arbiters is None:
+            self._kind = Kind.UPSERT
+            return
+        spare = next((name for name in scope.names if name not in primary), key[0])
+        unchanged = ((spare, ColumnName(spare)),)
+        template = Template(
+            Kind.UPDATE, where, assignments=self.coercing(assignments) or unchanged, returning=self.returning
+        )
+        self._update = ConflictUpdate(self._home, self.schema, template, key)
+
+    def _source(self, scope: WriteScope, node: Node) -> None:
+        source = node.expression
+        self._rows: list[list[Any]] = []
+        self._query: Placeholder | None = None
+        if bool(source) == bool(node.args.get("default")):
+            raise scope.parsed.error(node, "INSERT takes VALUES, a query or DEFAULT VALUES")
+        if not source:
+            self._rows, self._has_default = [[_DEFAULT] * len(self._targets)], True
+        elif source.key != "values":
+            self._query = scope.subquery(source)
+        else:
+            check_args(scope.parsed, source, "expressions")
+            for item in source.expressions:
+                plain = item.expressions[0].meta.get("value") if item.expressions else None
+                for row in (
+                    plain if isinstance(plain, list) else [[self._value(scope, x) for x in item.expressions]]
+                ):
+                    self._rows.append(row)
+                    if len(row) != len(self._targets):
+                        raise scope.parsed.error(item, self._mismatch(f"row {len(self._rows)}", len(row)))
+
+    def _value(self, scope: WriteScope, node: Node) -> object:
+        if node.key == "literal" and node.meta.get("value", "") is None:
+            self._has_default = True
+            return _DEFAULT
+        return scope.expression(node)
+
+    def _mismatch(self, what: str, n_values: int) -> str:
+        return (
+            f"{what} has {counted(n_values, 'value')}, but INSERT INTO {self.schema.name} expects "
+            f"{len(self._targets)}: {', '.join(self._targets)}"
+        )
+
+    def request(self, params: Any) -> Request:
+        """Return the request that writes all rows."""
+        plan = self._row_plan
+        if plan is not None and self._row_keys:
+            kind = type(params)
+            fits = (
+                len(params) == self._n_positional
+                if kind is tuple
+                else kind is dict and params.keys() == self._key_set
+            )
+            if fits and (request := plan.request(map(params.__getitem__, self._row_keys))) is not None:
+                return request
+        values = self.with_coerced(params)
+        values.setdefault(NOW.key, current_time())
+        if plan is not None:
+            row = [
+                _cell(cell, column.type, values)
+                for cell, column in zip(self._row, self._columns, strict=True)
+            ]
+            if (request := plan.request(row)) is not None:
+                return request
+        intake = self._intake(values)
+        parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+        requests = [msgspec.structs.replace(each, shape=self._shape) for each in parts]
+        if self._update is not None:
+            requests = self._update.around(requests, intake, values)
+        if self._arbiters is not None:
+            requests[0] = msgspec.structs.replace(requests[0], arbiters=self._arbiters)
+        return requests[0] if len(requests) == 1 else checked_size(combine_writes(requests), self._bytes_max)
+
+    def requests(self, params_list: Sequence[Any]) -> list[Request]:
+        """Return one insert of all rows, if their order allows it."""
+        if self._update is not None or len(params_list) == 1:
+            return super().requests(params_list)
+        sets, now = list(map(self.values, params_list)), current_time()
+        for values in sets:
+            values.setdefault(NOW.key, now)
+        intake = self._intake(*sets)
+        if not self._may_merge(intake):
+            return super().requests(params_list)
+        parts = load_requests(self._kind, self.schema, intake, (), self._bytes_max, by_position=True)
+        writes = [msgspec.structs.replace(each, shape=self._shape, arbiters=self._arbiters) for each in parts]
+        return [combine_writes(writes)]
+
+    def _may_merge(self, intake: TypedRows) -> bool:
+        """Return whether one statement with all rows triggers the same actions as separate ones."""
+        schema, replaces = self.schema, self._arbiters is not None and self._arbiters.replaces
+        actions = {x for each in schema.referenced_by for x in (each.key.on_delete, each.key.on_update)}
+        if actions <= {"no action"} or (self._kind is Kind.INSERT and not replaces):
+            return True
+        if replaces:
+            return False
+        columns = dict(zip((each.name for each in intake.definitions), intake.columns, strict=True))
+        return len(Rows(columns).only(schema.primary_key).distinct()) == intake.n_rows
+
+    def _intake(self, *sets: ParamValues) -> TypedRows:
+        answer: Answer | None = None if self._query is None else sets[0][self._query.key]
+        if answer is not None and len(answer.names) != len(self._targets):
+            raise SqlError(self._mismatch("each row of the query", len(answer.names)))
+        n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
+        definitions, columns, omitted = [], [], {}
+        for column, index in zip(self._columns, self._indexes, strict=True):
+            if index is None:
+                if is_generated(column):
+                    continue
+                columns.append(null_column(column, n_rows))
+            elif answer is None:
+                if self._has_default and any(is_default := [row[index] is _DEFAULT for row in self._rows]):
+                    omitted[column.name] = np.array(is_default * len(sets))
+                cells = [_cell(row[index], column.type, values) for values in sets for row in self._rows]
+                columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
+            else:
+                columns.append(coerced_column(answer._columns[index], fillable(column, False)))
+            definitions.append(column)
+            is_float_key = column.name == self.schema.partition_key and column.type.is_float
+            if is_float_key and np.isnan(columns[-1].values).any():
+                raise TypeMismatchError(f"column {column.name!r} is the partition key and cannot take NaN")
+        rows = TypedRows(n_rows, tuple(definitions), tuple(columns), omitted)
+        return with_defaults(self.schema, rows, sets[0][NOW.key]) if self.schema.has_rules else rows
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Run the query, if any, and write the rows."""
+        if self.is_immediate:
+            return super().run(run, params)
+        values = self.resolved(run, params)
+        return self.specialized(values).write(run, values)
+
+    def write(self, run: StatementRun, values: ParamValues) -> Any:
+        """Write the rows, given the results of the subqueries."""
+        answer = None if self._query is None else values[self._query.key]
+        is_small = len(self._rows if answer is None else answer) <= BATCH_ROWS_MAX
+        if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
+            return super().run(run, values)
+        if run.dispatcher.home is not run.dispatcher:
+            raise TransactionTooLargeError(
+                f"an INSERT in a transaction can have at most {BATCH_ROWS_MAX:,} rows or "
+                f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
+            )
+        if self.returning or self._update is not None or self._arbiters is not None:
+            raise NotSupportedError(
+                f"{'RETURNING' if self.returning else 'this ON CONFLICT'} is not supported for more "
+                f"than {BATCH_ROWS_MAX:,} rows or {self._bytes_max >> 21} MiB; insert the rows in parts"
+            )
+        values.setdefault(NOW.key, current_time())
+        # A load is bound to one schema version and is not resent. A lock changes only the version.
+        current = run.catalog().get(self.schema.name)
+        if current is None or (current.id, current.columns) != (self.schema.id, self.schema.columns):
+            raise TableChangedError
+        return self._load(run, values)
+
+    def _load(self, run: StatementRun, values: ParamValues) -> WriteResult:
+        dispatcher, schema, intake = run.dispatcher, self.schema, self._intake(values)
+        write: LoadWriteName = "upsert" if self._kind is Kind.UPSERT else "insert"
+        rule: LoadRuleName = "keep" if self.skips_duplicates and write == "insert" else "fail"
+        job, given = f"{NAMELESS}sql-{dispatcher.nonce().hex()}", [column.name for column in self._columns]
+        begin, names = make_begin(
+            schema, job=job, epoch=None, write=write, rule=rule, columns=given, lease_s=LEASE_S
+        )
+        number, _ = run.wait(dispatcher.backend.begin_load(begin))
+        ticket = LoadTicket(
+            number,
+            schema.name,
+            schema.id,
+            schema.version,
+            job,
+            begin.epoch,
+            write,
+            rule,
+            names,
+            LEASE_S,
+            False,
+        )
+        with Load(dispatcher, ticket, schema) as load, StagedPart(dispatcher, ticket, schema, 0, 0) as part:
+            for start in range(0, intake.n_rows, BATCH_ROWS_MAX):
+                run.check()
+                rows = np.arange(start, min(start + BATCH_ROWS_MAX, intake.n_rows))
+                part.write(arrow_table(names, [take(column, rows) for column in intake.columns]), run.left_s)
+            receipt = part.finish(run.left_s)
+            run.check()
+            done = load.commit([receipt], run.left_s)
+        return WriteResult(done.position, intake.n_rows - done.kept, 0, None, (done.position,))
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the write."""
+        what = "Update or insert" if self._update else self._kind.value.capitalize()
+        rows = counted(len(self._rows), "row") if self._query is None else "the rows of a query"
+        return [f"{what} {rows} into {self.schema.name} at one log position", *super().explain(run, params)]
+
+
+def _cell(cell: Any, kind: DataType, values: ParamValues) -> Any:
+    if isinstance(cell, Expr):
+        value = constant(cell, values, "VALUES")
+        # now() fits both timestamp types, as it does in SET.
+        is_instant = (
+            kind is DataType.TIMESTAMP_NTZ and isinstance(cell, Call) and getattr(value, "tzinfo", None)
+        )
+        cell = AssumedUtc.of(value) if is_instant else value
+    return None if cell is _DEFAULT else coerced(cell, kind)

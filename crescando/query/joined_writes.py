@@ -1,0 +1,470 @@
+"""UPDATE ... FROM, DELETE ... USING, and writes with correlated subqueries.
+
+One query selects the target rows and their new values. One ordinary UPDATE or DELETE then finds these rows
+again and takes the values from lists, with the operator ``lookup``. Both run in one transaction.
+
+A row is identified by its primary key or, without one, by all its columns that the statement reads. Rows that
+agree in those are treated the same, so duplicates need no special handling.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any, NoReturn
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.binder.sizes import checked_size
+from crescando.client.binder.template import Params, ReturnedColumn, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.coercion import coerced_column
+from crescando.client.data.columns import null_column, take
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions.expression import ColumnName, Expr, resolve
+from crescando.client.expressions.translate import Node
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.values import from_column
+from crescando.engine.statement.functions import LOOKUP
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Apply, Assignment, Column, ColumnRef, Kind, Parameter, Term
+from crescando.errors import (
+    ReadFailedError,
+    SqlError,
+    TableChangedError,
+    TransactionTooLargeError,
+    counted,
+)
+from crescando.protocol.requests import Request
+from crescando.query.analytic import FUNCTIONS
+from crescando.query.analytic.extracts import KEYS_MAX
+from crescando.query.correlation import outer_column
+from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
+from crescando.query.running import StatementRun
+from crescando.query.select import plan_query
+from crescando.query.translate import AGGREGATES, TableScope, check_args, name_of
+from crescando.query.writes import (
+    ReturningScope,
+    Subqueries,
+    UpdateOrDelete,
+    WritePlan,
+    WriteScope,
+    failed_after_write,
+)
+from crescando.schema import DataType
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.layout import TableLayout, condition, hashable, shifted
+from crescando.transactions.overlay import CHANGED_MAX
+from crescando.transactions.retry import retrying
+from crescando.types import FULL_RING
+
+_QUERIES = ("subquery", "values", "select", "union", "intersect", "except")
+
+_END = "\0end"
+"""The name of the output that follows each group of the query's outputs, whose width ``*`` leaves open."""
+
+
+def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
+    """Plan an UPDATE or DELETE."""
+    is_joined = bool(node.args.get("from_") or node.args.get("using"))
+    is_joined |= any(_is_row_subquery(each) for each in node.expressions)
+    queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in _QUERIES]
+    if queries and node.this and not is_joined:
+        scope = TableScope(context.parsed, context.catalog, node.this)
+        is_joined = any(outer_column(each, context.catalog, [scope.label], scope.names) for each in queries)
+    return (JoinedWrite if is_joined else UpdateOrDelete)(context, node)
+
+
+def _is_row_subquery(item: Node) -> bool:
+    return bool(item.key == "eq" and item.this.key == "tuple" and item.expression.key == "subquery")
+
+
+def _inputs(node: Node) -> list[Node]:
+    """Return a write's assigned values and its WHERE clause."""
+    values = [each.expression for each in node.expressions if each.key == "eq"]
+    return [*values, node.args["where"]] if node.args.get("where") else values
+
+
+def _own_nodes(root: Node) -> Iterator[Node]:
+    """Walk an expression without entering its subqueries."""
+    yield from root.walk(prune=lambda each: each.key in _QUERIES)
+
+
+def _sources(node: Node) -> list[Node]:
+    """Return copies of the comma-separated items of FROM or USING, each with its own joins."""
+    listed = [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or []
+    items: list[Node] = []
+    for first in listed:
+        items.append(first := first.copy())
+        for join in first.args.pop("joins", None) or ():
+            if any(value for name, value in join.args.items() if name != "this"):
+                items[-1].append("joins", join)
+            else:
+                items.append(join.this)
+    return items
+
+
+@dataclass(frozen=True, slots=True)
+class _JoinKeys:
+    """The values that an equijoin allows in a column of the target.
+
+    If they are few, the query reads only those rows, so that writers of other rows cause no conflict.
+    """
+
+    context: PlanContext
+    column: Node
+    type: DataType
+    query: SqlPlan
+
+    @staticmethod
+    def of(context: PlanContext, node: Node, scope: TableScope) -> _JoinKeys | None:
+        from sqlglot import exp
+
+        def uses_target(each: Node) -> bool:
+            return outer_column(each, context.catalog, [scope.label], scope.names) is not None
+
+        sources, where = _sources(node), node.args.get("where")
+        if len(sources) != 1 or not where or uses_target(sources[0]):
+            return None
+        whole = where.this.unnest()
+        conjuncts = list(whole.flatten()) if whole.key == "and" else [whole]
+        pairs = [(each.this, each.expression) for each in conjuncts if each.key == "eq"]
+        for own, other in (*pairs, *(pair[::-1] for pair in pairs)):
+            if not (own.key == other.key == "column" and uses_target(own)) or uses_target(other):
+                continue
+            if (name := resolve(name_of(context.parsed, own.this), scope.names)) in scope.names:
+                select = exp.Select(expressions=[other.copy()], distinct=exp.Distinct())
+                select.set("joins", sources[0].args.pop("joins", None))
+                select.set("from_", exp.From(this=sources[0]))
+                select.set("with_", node.args["with_"].copy() if node.args.get("with_") else None)
+                select = select.where(*(x.copy() for x in conjuncts if not uses_target(x))).limit(
+                    KEYS_MAX + 1
+                )
+                return _JoinKeys(context, own, scope.schema.column(name).type, plan_query(context, select))
+        return None
+
+    def restricted(self, select: Node, run: StatementRun, params: Params) -> SqlPlan | None:
+        """Return `select` restricted to the current values, unless they are many or of another type."""
+        from sqlglot import exp
+
+        keys: Answer = self.query.run(run, params)
+        kind = keys.types[0]
+        if len(keys) > KEYS_MAX or not (kind is self.type or (kind.is_integer and self.type.is_integer)):
+            return None
+        listed = exp.Literal.number(0)
+        listed.meta["value"] = tuple(key for (key,) in keys.rows()) or (None,)
+        return plan_query(self.context, select.where(exp.In(this=self.column.copy(), expressions=[listed])))
+
+
+class _JoinedReturning(ReturningScope):
+    """Translates RETURNING. The columns of other tables, in `foreign`, come from the query."""
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        super().__init__(context, node.this, node.key == "delete")
+        self._has_sources = bool(node.args.get("from_") or node.args.get("using"))
+        self.foreign: list[Node] = []
+
+    def _is_foreign(self, column: Node) -> bool:
+        name, known = (column.args["table"], self.qualifiers()) if column.table else (column.this, self.names)
+        is_clock = name.name.lower() in ("current_date", "current_timestamp")
+        return self._has_sources and not is_clock and resolve(name_of(self.parsed, name), known) not in known
+
+    def expression(self, node: Node) -> Expr:
+        if node.key != "column" or not self._is_foreign(node):
+            return super().expression(node)
+        self.foreign.append(node.copy())
+        return ColumnName(f"{len(self.foreign) - 1}.0")
+
+    def items(self, nodes: Sequence[Node]) -> Iterator[tuple[str, Expr] | int]:
+        """Yield each output, or the index in `foreign` of a ``*`` that stands for several."""
+        for node in nodes:
+            is_other = node.key == "column" and node.is_star and self._is_foreign(node)
+            if not is_other:
+                yield from self.outputs([node])
+            if is_other or (node.key == "star" and self._has_sources):
+                self.foreign.append(node.copy())
+                yield len(self.foreign) - 1
+
+
+class JoinedWrite(WritePlan):
+    """An UPDATE or DELETE whose rows or values depend on a join with other rows."""
+
+    def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
+        """Translate the statement."""
+        parsed = context.parsed
+        check_args(parsed, node, "this", "expressions", "where", "returning", "with_", "from_", "using")
+        if not table:
+            raise parsed.error(node, "expected a table name")
+        scope = WriteScope(context, table, Subqueries(None))
+        self.schema, self._kind = scope.schema, Kind(node.key)
+        self._check(scope, node)
+        constants: dict[str, Expr] = {}
+        self._selected: list[tuple[tuple[str, ...], Node]] = []
+        for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():
+            if len(names) > 1 or any(each.key in ("column", *_QUERIES) for each in value.walk()):
+                self._selected.append((names, value))
+            else:
+                constants[names[0]] = scope.assigned(names[0], value)
+        self._identity = self.schema.primary_key or self._columns_read(node)
+        foreign = self._prepare_returning(context, node)
+        # The selected columns are bound as ``c = c``; `_request` substitutes their values.
+        unchanged = tuple((name, ColumnName(name)) for names, _ in self._selected for name in names)
+        template = Template(
+            self._kind, None, assignments=unchanged + self.coercing(constants), returning=self.returning
+        )
+        self._binding = Binding(context.dispatcher, template, self.schema)
+        self._tree = self._select(node, scope.label, foreign)
+        self._query, self._join_keys = plan_query(context, self._tree), _JoinKeys.of(context, node, scope)
+        self._is_bare_star = [each.key == "star" for each in foreign]
+        self.subqueries.count = 1
+
+    def _check(self, scope: WriteScope, node: Node) -> None:
+        error = scope.parsed.error
+        for each in (each for root in _inputs(node) for each in _own_nodes(root)):
+            if each.key == "window" or (each.key == "anonymous" and each.this in AGGREGATES | FUNCTIONS):
+                raise error(each, "an aggregate or window function is not allowed here; use a subquery")
+        for cte in node.args["with_"].expressions if node.args.get("with_") else ():
+            if cte.alias.lower() == self.schema.name.lower():
+                raise error(
+                    cte, "a WITH query with the name of the written table is not supported; rename it"
+                )
+        for each in (each for root in _sources(node) for each in _own_nodes(root)):
+            if each.key in ("table", "subquery", "values") and each.alias_or_name == scope.label:
+                raise error(each, f"the table name {scope.label!r} is used twice; give one of them an alias")
+
+    def _columns_read(self, node: Node) -> tuple[str, ...]:
+        """Return at least the columns that the query can read."""
+        roots = [*_inputs(node), *_sources(node)]
+        columns = [each for root in roots for each in root.walk() if each.key == "column"]
+        words = {each.name.lower() for each in columns}
+        names = self.schema.column_names
+        return tuple(name for name in names if name.lower() in words or "*" in words) or names[:1]
+
+    def _prepare_returning(self, context: PlanContext, node: Node) -> list[Node]:
+        """Translate RETURNING, and return its columns of other tables."""
+        self._outputs: list[tuple[str, Expr] | int] = []
+        if not (clause := node.args.get("returning")):
+            return []
+        check_args(context.parsed, clause, "expressions")
+        scope = _JoinedReturning(context, node)
+        self._outputs += scope.items(clause.expressions)
+        identity = (ReturnedColumn(f"id.{name}", name, True) for name in self._identity)
+        self.returning = (*identity, *scope.columns.values())
+        return scope.foreign
+
+    def _select(self, node: Node, label: str, foreign: Sequence[Node]) -> Node:
+        """Build the query. Its groups of outputs are the identity, each of `_selected`, and `foreign`."""
+        from sqlglot import exp
+
+        def column(table: str, name: str) -> Node:
+            return exp.column(name, table, quoted=True)
+
+        def alias(name: str) -> Node:
+            return exp.TableAlias(this=exp.to_identifier(name, quoted=True))
+
+        def star(table: str) -> Node:
+            return exp.Column(this=exp.Star(), table=exp.to_identifier(table, quoted=True))
+
+        joins = [exp.Join(this=each, kind="CROSS") for each in _sources(node)]
+        groups = [[column(label, name) for name in self._identity]]
+        for number, (names, value) in enumerate(self._selected):
+            if len(names) == 1:
+                groups.append([value.copy()])
+                continue
+            # One join, so that all values come from the same row; the count reveals a second one.
+            relation, rows = f"\0row {number}", exp.Subquery(this=value.copy(), alias=alias("\0rows"))
+            count = exp.Window(this=exp.Anonymous(this="count", expressions=[exp.Star()]), over="OVER")
+            padding = [_hidden("\0padding") for _ in names]  # Lets `_new_values` report too few columns.
+            counted_rows = exp.Select(expressions=[count, exp.Star(), *padding], from_=exp.From(this=rows))
+            lateral = exp.Lateral(this=exp.Subquery(this=counted_rows), alias=alias(relation))
+            hidden = [exp.to_identifier(f"\0{number}.{n}", quoted=True) for n in range(len(names) + 1)]
+            lateral.args["alias"].set("columns", hidden)
+            joins.append(exp.Join(this=lateral, side="LEFT", on=exp.true()))
+            groups.append([star(relation)])
+        groups += ([each] for each in foreign)
+        select = exp.Select(
+            expressions=[each for group in groups for each in (*group, _hidden(_END))],
+            from_=exp.From(this=node.this.copy()),
+            joins=joins,
+        )
+        if joins:  # A row with several partners is written once.
+            select.set("distinct", exp.Distinct(on=exp.Tuple(expressions=[x.copy() for x in groups[0]])))
+        for name in ("where", "with_"):
+            if node.args.get(name):
+                select.set(name, node.args[name].copy())
+        return select
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Run the query and the write in the caller's transaction, or else in their own."""
+        home = run.dispatcher
+        if home.home is not home:
+            return self._execute(run, params, has_own_transaction=False)
+
+        def attempt(dispatcher: TransactionDispatcher) -> WriteResult:
+            catalog, run.dispatcher = dispatcher.catalog(), dispatcher
+            plan = self if catalog.get(self.schema.name) == self.schema else self.replanned(catalog)
+            try:
+                with dispatcher.writing():
+                    result = plan._execute(run, params, has_own_transaction=True)
+            finally:
+                run.dispatcher = home
+            run.check()
+            run.track(dispatcher)
+            return result
+
+        return retrying(home, attempt, run.left_s)
+
+    def _execute(self, run: StatementRun, params: Params, *, has_own_transaction: bool) -> WriteResult:
+        dispatcher: Dispatcher = run.dispatcher
+        values = self.with_coerced(params)
+        restricted = self._join_keys and self._join_keys.restricted(self._tree, run, params)
+        answer: Answer = (restricted or self._query).run(run, params)
+        if dispatcher.catalog().get(self.schema.name) != self.schema:
+            self.rebind(params, dispatcher.catalog())
+        if len(answer) > CHANGED_MAX:
+            raise TransactionTooLargeError(
+                f"a write with a join or a correlated subquery can change at most {CHANGED_MAX:,} rows of "
+                f"table {self.schema.name!r}; change them in parts"
+            )
+        ends = [-1, *(at for at, name in enumerate(answer.names) if name == _END)]
+        groups = [
+            list(zip(answer.names[start + 1 : stop], answer._columns[start + 1 : stop], strict=True))
+            for start, stop in pairwise(ends)
+        ]
+        identity, *assigned = ([each for _, each in group] for group in groups[: len(self._selected) + 1])
+        seed = int.from_bytes(dispatcher.nonce()[:7])
+        request = self._request(values, seed, identity, list(self._new_values(assigned)))
+        foreign = groups[len(self._selected) + 1 :]
+
+        def outputs(returned: Answer) -> Answer:
+            return self._returned(returned, values, seed, identity, foreign)
+
+        if self.returning:  # Type errors must be reported before the write.
+            empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
+            outputs(Answer.of(answer.position, tuple(each.name for each in self.returning), empty))
+        run.check()
+        flight = dispatcher.send_one(request, self, params)
+        handle = dispatcher.track(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        result: WriteResult = run.track(handle).result(run.left_s)
+        try:
+            return result if result.returned is None else replace(result, returned=outputs(result.returned))
+        except ReadFailedError as error:
+            raise (error if has_own_transaction else failed_after_write(error, result)) from None
+
+    def _new_values(self, groups: Sequence[Sequence[Column]]) -> Iterator[Column]:
+        """Yield the values of each selected column, in its type."""
+        for (names, _), group in zip(self._selected, groups, strict=True):
+            columns = group
+            if len(names) > 1:
+                counts, *columns = group[: -len(names)]
+                if len(columns) != len(names):
+                    raise SqlError(
+                        f"the subquery must return {counted(len(names), 'column')}, not {len(columns)}"
+                    )
+                if (most := max(map(int, filter(None, counts.to_list())), default=0)) > 1:
+                    raise ReadFailedError(f"a subquery used as a row returned {most} rows; use LIMIT 1")
+            for name, column in zip(names, columns, strict=True):
+                # The write itself rejects NULL, as any other UPDATE does.
+                yield coerced_column(column, replace(self.schema.column(name), nullable=True))
+
+    def _request(
+        self, values: ParamValues, seed: int, identity: Sequence[Column], assigned: Sequence[Column]
+    ) -> Request:
+        """Return the write of the rows with this `identity`."""
+        schema, hashes = self.schema, _hashes(seed, identity)
+        request = self._binding.request(values)
+        parameters = list(request.parameters)
+
+        def parameter(value: Any, kind: DataType) -> Parameter:
+            parameters.append(value)
+            return Parameter(len(parameters) - 1, kind, isinstance(value, tuple))
+
+        refs = [ColumnRef(each.id, each.type) for each in map(schema.column, self._identity)]
+        hashed = Apply("row_hash", (parameter(seed, DataType.INT64), *refs), DataType.INT64)
+        where: Term | None
+        if not len(hashes):
+            where = parameter(False, DataType.BOOL)
+        elif schema.primary_key:
+            keys = list(map(hashable, zip(*(each.to_list() for each in identity), strict=True)))
+            where, listed = TableLayout(schema).key_predicate(keys, seed)
+            assert where is not None
+            where = shifted(where, len(parameters))
+            parameters += listed
+        else:
+            where = condition("in", hashed, parameter(tuple(hashes.tolist()), DataType.INT64))
+        assignments, all_keys = list(request.shape.assignments), None
+        for at, column in enumerate(assigned):
+            # A key that is not listed yields NULL.
+            if column.valid is None:
+                listed_keys = all_keys = all_keys or parameter(tuple(hashes.tolist()), DataType.INT64)
+            else:
+                listed_keys = parameter(tuple(hashes[column.valid].tolist()), DataType.INT64)
+            known = parameter(tuple([x for x in column.to_list() if x is not None]), column.type)
+            term = Apply(LOOKUP, (hashed, listed_keys, known), column.type)
+            assignments[at] = Assignment(assignments[at].column, term)
+        shape = replace(request.shape, where=where, assignments=tuple(assignments), names=-1)
+        is_everywhere = carries_positions(schema) or not len(hashes)
+        ranges = (FULL_RING,) if is_everywhere else key_ranges(schema, where, tuple(parameters))
+        request = replace(request, shape=shape, parameters=tuple(parameters), ranges=ranges)
+        return checked_size(request, self._home.backend.request_bytes_max)
+
+    def _returned(
+        self,
+        returned: Answer,
+        values: ParamValues,
+        seed: int,
+        identity: Sequence[Column],
+        foreign: Sequence[Sequence[tuple[str, Column]]],
+    ) -> Answer:
+        """Evaluate RETURNING on the written rows, joined with the query's columns of other tables."""
+        names, columns = list(returned.names), list(returned._columns)
+        if foreign:
+            hashes = _hashes(seed, identity)
+            order = np.argsort(hashes)
+            rows = order[np.searchsorted(hashes[order], _hashes(seed, columns[: len(identity)]))]
+            for number, group in enumerate(foreign):
+                names += (f"{number}.{at}" for at in range(len(group)))
+                columns += (take(column, rows) for _, column in group)
+        outputs: list[tuple[str, Expr]] = []
+        for item in self._outputs:
+            if not isinstance(item, int):
+                outputs.append(item)
+                continue
+            # The query's ``*`` also has the target's columns and those of row subqueries.
+            first = len(self.schema.columns) if self._is_bare_star[item] else 0
+            listed = list(enumerate(foreign[item]))[first:]
+            outputs += ((name, ColumnName(f"{item}.{at}")) for at, (name, _) in listed if name[:1] != "\0")
+        evaluator = RowEvaluator(names, columns, "RETURNING", values)
+        labels, terms = zip(*outputs, strict=True)
+        return Answer.of(returned.position, labels, list(map(evaluator.compute, terms)))
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        """Refuse, since the query must run again too; the executor then plans the statement anew."""
+        raise TableChangedError
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the write and its query."""
+        what = f"{self._kind.value.capitalize()} {self.schema.name} by ({', '.join(self._identity)})"
+        return [f"{what}, in one transaction with its query", *indented(self._query.explain(run, params))]
+
+
+def _hidden(name: str) -> Node:
+    """Return a constant output."""
+    from sqlglot import exp
+
+    return exp.Alias(this=exp.true(), alias=exp.to_identifier(name, quoted=True))
+
+
+def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:
+    """Return what ``row_hash`` gives for each row."""
+    if not len(columns[0]):
+        return np.zeros(0, np.int64)
+    hashed = hash_rows([as_value([seed], DataType.INT64), *map(from_column, columns)])
+    return hashed.broadcast(len(columns[0])).data

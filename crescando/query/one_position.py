@@ -1,0 +1,107 @@
+"""Make the subqueries of a write see one database state, by reading at consecutive log positions.
+
+Subqueries do not depend on each other. Each is first started only to collect its reads, which are then sent
+together. When the write runs its subqueries, they receive these outcomes instead of reading again. If the
+joint read fails, they read separately and may see different states. The write has a later log position.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.client.execution.dispatcher import Dispatcher, Rebindable, SentOperation
+from crescando.client.execution.handles import read_together
+from crescando.errors import ReadFailedError, ReadLostError, TableChangedError
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query.plans import SqlPlan
+from crescando.query.running import StatementRun
+
+
+def run_at_one_position(
+    write: SqlPlan, subqueries: Iterable[SqlPlan], run: StatementRun, params: Params
+) -> Any:
+    """Execute a write after reading its subqueries together.
+
+    If that read fails or is lost, the subqueries run separately and may see different states.
+    """
+    dispatcher = run.dispatcher
+    try:
+        run.dispatcher = collector = _ReadCollector(dispatcher)
+        for each in subqueries:
+            with suppress(_Collected):
+                each.run(run, params)
+        run.dispatcher, requests = dispatcher, collector.requests
+        if len(requests) > 1:
+            # The fallback lets each subquery report its own error, or read an oversized table in pages.
+            with suppress(ReadFailedError, ReadLostError):
+                outcomes = run.track(read_together(dispatcher, requests)).result(run.left_s)
+                run.dispatcher = _Replayer(run, requests, outcomes)
+        return write.run(run, params)
+    finally:
+        run.dispatcher = dispatcher
+
+
+class _Collected(Exception):  # noqa: N818  # A signal, not an error.
+    """Ends a subquery whose reads are known."""
+
+
+class _ReadInterceptor(Dispatcher):
+    """A dispatcher that passes all reads to `outcomes` instead of sending them."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        super().__init__(dispatcher.backend, dispatcher.timeout_s)
+        self._dispatcher = dispatcher
+
+    @property
+    def home(self) -> Dispatcher:
+        return self._dispatcher.home
+
+    def check_usable(self) -> None:
+        self._dispatcher.check_usable()
+
+    def outcomes(self, requests: Sequence[Request]) -> list[ReadOutcome]:
+        raise NotImplementedError
+
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> SentOperation:
+        sent = SentOperation(None, None, self.home)
+        sent.fulfil(self.outcomes([request])[0])
+        return sent
+
+    def fetch_tables(self, fetch: Any) -> Any:
+        return fetch.pages(self.outcomes(fetch.requests(self.home)))
+
+
+class _ReadCollector(_ReadInterceptor):
+    """Records a subquery's reads, then ends it with `_Collected`."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        super().__init__(dispatcher)
+        self.requests: list[Request] = []
+
+    def outcomes(self, requests: Sequence[Request]) -> list[ReadOutcome]:
+        self.requests += requests
+        raise _Collected
+
+
+class _Replayer(_ReadInterceptor):
+    """Returns the collected reads' outcomes in order, then restores the real dispatcher for the write."""
+
+    def __init__(
+        self, run: StatementRun, requests: Sequence[Request], outcomes: Sequence[ReadOutcome]
+    ) -> None:
+        super().__init__(run.dispatcher)
+        self._run, self._remaining = run, deque(zip(requests, outcomes, strict=True))
+
+    def outcomes(self, requests: Sequence[Request]) -> list[ReadOutcome]:
+        found = []
+        for request in requests:
+            if not self._remaining or self._remaining[0][0].shape != request.shape:
+                raise TableChangedError
+            found.append(self._remaining.popleft()[1])
+        if not self._remaining:
+            self._run.dispatcher = self._dispatcher
+        return found

@@ -1,0 +1,214 @@
+"""Base classes of SQL plans. A plan is a statement resolved for one catalog; `executor` runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+import msgspec
+import numpy as np
+
+from crescando.client.binder.normalize import Uncacheable
+from crescando.client.binder.template import Params, Prepared, Template
+from crescando.client.execution.clauses import RowEvaluator
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.merge import Finish
+from crescando.client.expressions.expression import Expr, Literal, Placeholder
+from crescando.client.expressions.parameters import bindings
+from crescando.client.expressions.translate import Node
+from crescando.client.prepared import shared_plan
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column, Shape
+from crescando.errors import StatementError, TableChangedError
+from crescando.protocol.requests import Explanations, Request
+from crescando.query.parsing import Parsed, parse
+from crescando.query.running import StatementRun
+from crescando.schema import DataType, TableSchema
+
+ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
+"""The input of expressions that have no table."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanContext:
+    """What a statement is planned with.
+
+    A plan that `is_exact` runs only on these versions of its tables, and is not planned again in flight.
+    """
+
+    dispatcher: Dispatcher
+    parsed: Parsed
+    catalog: Catalog
+    is_exact: bool = False
+
+
+class ParamValues(dict[int | str, Any]):
+    """Checked parameter values by key, and the results of a statement's earlier steps."""
+
+
+class SqlPlan:
+    """A planned statement.
+
+    Attributes
+    ----------
+    is_immediate : bool
+        Whether `submit` is available: the statement needs no result before it can be sent.
+    is_write : bool
+        Whether it changes rows or tables.
+    needs_duckdb : bool
+        Whether it is a query that only DuckDB can run.
+    """
+
+    is_immediate = False
+    is_write = False
+    needs_duckdb = False
+
+    def __init__(self, context: PlanContext) -> None:
+        self.catalog, self.is_exact = context.catalog, context.is_exact
+        self.keys = context.parsed.keys
+
+    def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Send the statement without blocking and return its handle."""
+        raise NotImplementedError
+
+    def submit_atomic(self, dispatcher: Dispatcher, params: Any) -> Any:
+        """Like `submit`, but all-or-nothing. Send nothing and return None if that needs a worker."""
+        return self.submit(dispatcher, params)
+
+    def run(self, run: StatementRun, params: Any) -> Any:
+        """Execute the statement and return its result."""
+        run.check(is_change=self.is_write)
+        return run.track(self.submit(run.dispatcher, params)).result(run.left_s)
+
+    def subplans(self) -> Collection[SqlPlan]:
+        """Return the plans of a write's subqueries."""
+        subqueries = getattr(self, "subqueries", None)
+        return () if subqueries is None else subqueries.plans.values()
+
+    def guard_names(self) -> Self:
+        """Make requests stale when a new column could take over one of the statement's names."""
+        for each in self.subplans():
+            each.guard_names()
+        return self
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        """Describe the execution without starting it."""
+        raise NotImplementedError
+
+    def values(self, params: Params | ParamValues) -> ParamValues:
+        """Check the caller's parameters against the statement's."""
+        return params if isinstance(params, ParamValues) else ParamValues(bindings(self.keys, params))
+
+
+class RequestPlan(SqlPlan):
+    """A plan that ends in one request. As its `Rebindable`, it plans again if the table changes in flight."""
+
+    is_immediate = True
+    schema: TableSchema
+    _binding: Binding
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        super().__init__(context)
+        self._names = _input_names(node) if node.key == "select" else set()
+        self._home, self._text = context.dispatcher, context.parsed.text
+        # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
+        self._node = None if node is context.parsed.tree else node
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        """The schema that the plan was made for."""
+        return (self.schema,)
+
+    def replanned(self, catalog: Catalog) -> Self:
+        """Return the plan for another catalog."""
+        if self.is_exact:
+            raise TableChangedError
+        parsed = parse(self._text)
+        return type(self)(PlanContext(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
+
+    def bound(self, template: Template) -> Binding:
+        """Return the binding of a template on the plan's table."""
+        binding = Binding(self._home, template, self.schema)
+        # A write may contain the defaults of this version.
+        binding.is_for_one_version = self.is_exact or (self.is_write and self.schema.has_rules)
+        return binding
+
+    def guard_names(self) -> Self:
+        """See `SqlPlan.guard_names`."""
+        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
+        if not self._names.issubset(self.schema.column_names):
+            self._binding.is_for_one_version = True
+        return super().guard_names()
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
+        """See `Rebindable.rebind`."""
+        raise NotImplementedError
+
+
+def _input_names(select: Node) -> set[str]:
+    """Return the names in a query that refer to a column if one exists."""
+    aliases = {each.alias for each in select.expressions if each.key == "alias"}
+    return {
+        each.name
+        for each in select.walk()
+        if each.key == "column"
+        and each.this.key == "identifier"
+        and not (each.parent.key == "ordered" and each.name in aliases and not each.table)
+    }
+
+
+class Binding:
+    """Makes the requests of a template. Templates that differ only in constants share their plans."""
+
+    is_for_one_version = False
+    """Whether every schema change makes the requests stale, even one that leaves their columns alone."""
+
+    def __init__(self, dispatcher: Dispatcher, template: Template, schema: TableSchema) -> None:
+        self.keys = template.keys()
+        self._shapes: tuple[Shape, Shape] | None = None
+        self._written = template, schema, dispatcher.backend.request_bytes_max
+        try:
+            self._prepared, self._constants = shared_plan(dispatcher, template, schema)
+        except (StatementError, Uncacheable):
+            self._prepared, self._constants = Prepared(*self._written), ()
+
+    def request(self, params: Any) -> Request:
+        """Return the request for exactly the template's parameters, or `ParamValues` that include them."""
+        if type(params) is ParamValues:
+            params = {key: params[key] for key in self.keys}
+        try:
+            request = self._prepared.request(params, self._constants)
+        except StatementError:
+            if not self._constants:
+                raise
+            request = None
+        if request is None:
+            # Bound as written, the error quotes the user's constants instead of placeholders.
+            request = Prepared(*self._written).request(params)
+        if not self.is_for_one_version:
+            return request
+        # Shapes are cached by identity, so each is replaced only once.
+        shapes = self._shapes
+        if shapes is None or shapes[0] is not request.shape:
+            shapes = self._shapes = request.shape, msgspec.structs.replace(request.shape, names=-1)
+        return msgspec.structs.replace(request, shape=shapes[1])
+
+
+def constant(expression: Expr, values: ParamValues, clause: str) -> Any:
+    """Evaluate an expression that has no columns."""
+    if isinstance(expression, Literal):
+        return expression.value
+    if isinstance(expression, Placeholder):
+        return values[expression.key]
+    return python_values(RowEvaluator([""], ONE_ROW, clause, values).compute(expression))[0]
+
+
+def access_paths(run: StatementRun, request: Request) -> list[str]:
+    """Return each storage process's plan for a request, as indented lines."""
+    return indented(str(Explanations(run.wait(run.dispatcher.backend.explain(request)))).splitlines())
+
+
+def indented(lines: Sequence[str]) -> list[str]:
+    """Nest lines of EXPLAIN one level deeper."""
+    return [f"  {line}" for line in lines]

@@ -1,0 +1,615 @@
+"""Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
+
+Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
+order are evaluated in the client, where the groups are complete, as is a SELECT without FROM. Joins,
+subqueries, windows and set operations are planned for DuckDB (`analytic`). Where possible, a view is
+*merged*: its expressions replace its columns, and the query takes over its clauses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+import numpy as np
+
+from crescando.client.binder.arguments import with_sort_keys
+from crescando.client.binder.template import AggregateCall, Params, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take
+from crescando.client.data.constant import INT64_MAX, Numeral
+from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import ReadHandle
+from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    InList,
+    Literal,
+    Ordering,
+    Placeholder,
+    call,
+    connect,
+    identity_of,
+    resolve,
+)
+from crescando.client.expressions.parameters import placeholders
+from crescando.client.expressions.translate import Node
+from crescando.engine.expressions.values import from_column, sort_keys
+from crescando.engine.statement.shape import Column, Kind
+from crescando.errors import PredicateError, TableChangedError
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.query import analytic
+from crescando.query.expansion import opened
+from crescando.query.information_schema import is_system_table, system_columns
+from crescando.query.plans import (
+    ONE_ROW,
+    ParamValues,
+    PlanContext,
+    RequestPlan,
+    SqlPlan,
+    access_paths,
+    constant,
+)
+from crescando.query.running import StatementHandle, StatementRun
+from crescando.query.translate import AGGREGATES, COMPARISONS, TableScope, name_of
+from crescando.schema import DataType, TableSchema
+from crescando.types import Position
+
+_AGGREGATE = "aggregate_"
+"""Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""
+
+_LIMIT = Placeholder("\0limit")
+
+_MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
+"""Bounds on a merged expression, which can double with each level of views."""
+
+S = TypeVar("S", bound="Select")
+
+# fmt: off
+_ANALYTIC = frozenset({
+    "cube", "groupingsets", "join", "lateral", "qualify", "rollup", "select", "subquery", "values", "window",
+    "with", "withingroup",
+})
+# fmt: on
+
+
+class UnmergeableError(Exception):  # A signal, not an error.
+    """The query reads a view or system table in a way that needs DuckDB."""
+
+
+def plan_query(context: PlanContext, node: Node) -> SqlPlan:
+    """Plan a query. Only its syntax and that of its views select the path; a mistake causes no fallback."""
+    if node.key != "select" or any(is_analytic(each) for each in node.walk() if each is not node):
+        return _AnalyticPlan(context, node)
+    if not node.args.get("from_"):
+        return _ConstantQuery(context, node)
+    with suppress(UnmergeableError):
+        select = Select(context, node)
+        return (_SystemQuery if is_system_table(select.schema) else _TableQuery)(context, node, select)
+    return _AnalyticPlan(context, node)
+
+
+def is_analytic(node: Node) -> bool:
+    """Return whether a node is syntax that one read cannot evaluate."""
+    if node.key == "anonymous":
+        return node.this in analytic.FUNCTIONS and node.this not in AGGREGATES
+    if node.key == "distinct":
+        return bool(node.args.get("on")) or node.parent.name in ("sum", "avg")
+    return node.key in _ANALYTIC
+
+
+class _AnalyticPlan(SqlPlan):
+    needs_duckdb = True
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        super().__init__(context)
+        self._query = analytic.AnalyticQuery(context.parsed, node)
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        cancellation = run.track(analytic.Cancellation())
+        return self._query.run(run.dispatcher, params, run.left_s, cancellation, run.planned_for)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return self._query.explain(run.dispatcher, params)
+
+
+class Select(TableScope):
+    """The clauses of a SELECT as expressions over its table's columns."""
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        args = node.args
+        super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
+        self.items: list[tuple[str, Expr]] = []
+        self.view: Select | None = None
+        """The query of a merged view that is the only source."""
+        self._context, self.node = context, node
+        clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
+        self._check_args(node, *clauses, *self._sources(node))
+        if not node.expressions:
+            raise self._error(node, "SELECT needs at least one output column")
+        self.is_distinct = bool(args.get("distinct"))
+        self.items = self.outputs(node.expressions)
+        self.where: Expr | None = None if self.view is None else self.view.where
+        self.group_by: list[Expr]
+        self.having: Expr | None
+        if self.view is not None and self.view.is_grouped:
+            self._filter_groups(self.view, self.clause(node, "where"))
+        else:
+            self._where(node)
+            self.group_by = self._group_by(args["group"]) if args.get("group") else []
+            self.having = self.clause(node, "having")
+        self.order_by: list[Ordering] = []
+        if args.get("order"):
+            self._check_args(args["order"], "expressions")
+            self.order_by = list(map(self._ordering, args["order"].expressions))
+        self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
+        self.has_limit, self.has_offset = bool(args.get("limit")), bool(args.get("offset"))
+        terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
+        self.is_grouped = bool(self.group_by) or self.having is not None or any(map(has_aggregate, terms))
+        if (view := self.view) is not None:
+            self.is_grouped |= view.is_grouped
+            self.order_by = self.order_by or (view.order_by if _keeps_rows(node) else [])
+            if view.has_limit or view.has_offset:
+                self.bounds, self.has_limit, self.has_offset = view.bounds, view.has_limit, view.has_offset
+
+    def _sources(self, node: Node) -> tuple[str, ...]:
+        """Translate what the query reads, and return the names of the further clauses that this took."""
+        if self.schema.view:
+            self._terms = self._merge(self.schema, _single_table, node)[1]
+        if self.view is not None:
+            self.schema = self.view.schema
+        return ()
+
+    def _merge(
+        self, view: TableSchema, translate: Callable[[PlanContext, Node], S], node: Node
+    ) -> tuple[S, dict[str, Expr]]:
+        """Return the query of a view that `node` reads, and the expression behind each column.
+
+        Raises `UnmergeableError` if `node` cannot take over the view's clauses.
+        """
+        with opened(view, self._context.catalog) as (parsed, catalog):
+            if parsed.tree.key != "select" or not parsed.tree.args.get("from_"):
+                raise UnmergeableError
+            query = translate(PlanContext(self._context.dispatcher, parsed, catalog), parsed.tree)
+        if query.is_distinct and not query.is_grouped:
+            query.group_by, query.is_grouped, query.is_distinct = [x for _, x in query.items], True, False
+        is_alone = not any(is_analytic(each) for each in node.walk() if each is not node)
+        is_plain = is_alone and _keeps_rows(node)
+        is_projection = is_plain and not any(map(node.args.get, ("where", "order", "limit", "offset")))
+        if (
+            query.is_distinct
+            or (query.is_grouped and not is_plain)
+            or ((query.has_limit or query.has_offset) and not is_projection)
+            or not all(_is_small(term) for _, term in query.items)
+        ):
+            raise UnmergeableError
+        if is_alone:
+            self.view = query
+        pairs = zip(view.columns, query.items, strict=True)
+        return query, {column.name: _typed(term, column.type) for column, (_, term) in pairs}
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        """Return a column of the table, or the expression behind a column of the view."""
+        return super().reference(qualifier, name) if self.view is None else self._terms[name]
+
+    def _where(self, node: Node) -> None:
+        if (predicate := self.clause(node, "where")) is not None:
+            if has_aggregate(predicate):
+                raise self._error(node.args["where"], "aggregates are not allowed in WHERE; use HAVING")
+            self._filter_rows(predicate)
+
+    def _filter_rows(self, predicate: Expr) -> None:
+        self.where = _both(self.where, predicate)
+
+    def _filter_groups(self, view: Select, predicate: Expr | None) -> None:
+        """Take over the groups of a view. Storage applies the conditions on their keys."""
+        self.group_by, self.having = view.group_by, view.having
+        for each in () if predicate is None else conjuncts(predicate):
+            # HAVING, or a condition on an aggregate, may guard one that can fail.
+            if view.group_by and not has_aggregate(each) and _is_comparison(each):
+                self._filter_rows(each)
+            else:
+                self.having = _both(self.having, each)
+
+    def primary_key(self, column: str) -> Sequence[str]:
+        """Return the primary key of a column's table."""
+        return self.schema.primary_key
+
+    def expression(self, node: Node) -> Expr:
+        """See `TableScope.expression`."""
+        function = node.this if node.key == "filter" else node
+        if function.key != "anonymous" or function.this not in AGGREGATES:
+            return super().expression(node)
+        self._check_args(function, "this", "expressions")
+        name, args = function.this, function.expressions
+        if len(args) == 1 and args[0].key == "distinct":
+            name, args = "count_distinct" if name == "count" else name, args[0].expressions
+        if len(args) != 1:
+            hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
+            raise self._error(node, f"{function.this}() takes one argument{hint}")
+        if args[0].key == "star" and name != "count":
+            raise self._error(node, "only count(*) takes *; pass a column")
+        if args[0].key == "star":
+            self._check_args(args[0])
+        term = Literal(1) if args[0].key == "star" else self.expression(args[0])
+        if function is not node:
+            term = call("case", self.clause(node, "expression"), term, None)
+        if has_aggregate(term):
+            raise self._error(node, "aggregates cannot be nested")
+        return call(_AGGREGATE + name, term)
+
+    def column(self, qualifier: str, identifier: Node) -> Expr:
+        """Return a column of the table, or else an output."""
+        is_column = qualifier or resolve(name_of(self.parsed, identifier), self.names) in self.names
+        aliased = None if is_column else self._output(identifier)
+        return super().column(qualifier, identifier) if aliased is None else aliased
+
+    def _output(self, identifier: Node) -> Expr | None:
+        wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
+        terms = {identity_of(term): term for name, term in self.items if name == wanted}
+        if len(terms) > 1:
+            raise self._error(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
+        return next(iter(terms.values()), None)
+
+    def _key(self, node: Node, clause: str) -> Expr:
+        """Translate a grouping or sort key, in which an integer is an output position."""
+        term = self.expression(node)
+        if not node.is_number or not isinstance(term, Literal) or type(term.value) is not int:
+            return term
+        if not 1 <= term.value <= len(self.items):
+            problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
+            raise self._error(node, problem)
+        return self.items[term.value - 1][1]
+
+    def _group_by(self, node: Node) -> list[Expr]:
+        self._check_args(node, "expressions", "all")
+        if node.args.get("all") and not node.expressions:
+            return [term for _, term in self.items if not has_aggregate(term)]
+        items = [
+            each
+            for item in node.expressions
+            for each in (item.expressions if item.key == "tuple" else [item])
+        ]
+        keys = [self._key(each, "GROUP BY") for each in items]
+        if not keys or any(map(has_aggregate, keys)):
+            raise self._error(node, "GROUP BY takes one or more expressions without aggregates")
+        return keys
+
+    def _ordering(self, node: Node) -> Ordering:
+        self._check_args(node, "this", "desc", "nulls_first")
+        # Here alone, an output name takes precedence over a column.
+        term = self._output(node.this.this) if node.this.key == "column" and not node.this.table else None
+        term = self._key(node.this, "ORDER BY") if term is None else term
+        return Ordering(term, bool(node.args.get("desc")), bool(node.args.get("nulls_first")))
+
+    def _row_count(self, node: Node | None) -> Expr:
+        if not node:
+            return Literal(None)
+        self._check_args(node, "expression", "direction", "count", "limit_options")
+        if node.args.get("limit_options"):
+            self._check_args(node.args["limit_options"], "rows")
+        count = node.args.get("count") or node.expression
+        return TableScope(self.parsed, {}, None).expression(count) if count else Literal(1)
+
+
+def _single_table(context: PlanContext, node: Node) -> Select:
+    if any(is_analytic(each) for each in node.walk() if each is not node):
+        raise UnmergeableError
+    return Select(context, node)
+
+
+def _keeps_rows(node: Node) -> bool:
+    """Return whether a SELECT neither groups its rows nor removes duplicates."""
+    has_calls = any(each.key == "anonymous" and each.this in AGGREGATES for each in node.walk())
+    return not has_calls and not any(map(node.args.get, ("distinct", "group", "having")))
+
+
+def _typed(term: Expr, kind: DataType) -> Expr:
+    """Keep the constants in a view's column from adapting to the expression around it.
+
+    As in a subquery, a column that is only NULL or a decimal literal still adapts.
+    """
+    if isinstance(term, Literal):
+        return term if term.value is None or isinstance(term.value, Numeral) else term.cast(kind)
+    return term.cast(kind) if kind.is_float and not isinstance(term, ColumnName) else term
+
+
+def _both(first: Expr | None, second: Expr) -> Expr:
+    return second if first is None else connect("and", first, second)
+
+
+def conjuncts(predicate: Expr) -> Sequence[Expr]:
+    """Return the operands of an AND, or else the predicate alone."""
+    return predicate.args if isinstance(predicate, Call) and predicate.op == "and" else (predicate,)
+
+
+def _is_comparison(term: Expr) -> bool:
+    """Return whether a condition only compares columns and constants, and so cannot fail."""
+    is_test = isinstance(term, InList) or (isinstance(term, Call) and term.op in COMPARISONS.values())
+    return is_test and not any(each.children() for each in term.children())
+
+
+def _is_small(term: Expr) -> bool:
+    level, n_nodes = [term], 0
+    for _ in range(_MERGED_DEPTH_MAX):
+        level = [child for each in level for child in each.children()]
+        n_nodes += len(level)
+        if n_nodes > _MERGED_NODES_MAX:
+            break
+    return not level
+
+
+def _sees_rows(node: Node) -> bool:
+    return node.key in ("where", "group") or (node.key == "anonymous" and node.this in AGGREGATES)
+
+
+def has_aggregate(term: Expr) -> bool:
+    """Return whether an expression of a `Select` contains an aggregate."""
+    is_aggregate = isinstance(term, Call) and term.op.startswith(_AGGREGATE)
+    return is_aggregate or any(map(has_aggregate, term.children()))
+
+
+def row_bounds(terms: tuple[Expr, Expr], values: ParamValues) -> tuple[int, int | None]:
+    """Evaluate OFFSET and LIMIT."""
+    offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
+    for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
+        if count is not None and (type(count) is not int or count < 0):
+            raise PredicateError(f"{clause} must be a non-negative integer or NULL, not {count!r}")
+    return offset or 0, limit
+
+
+class GroupClauses:
+    """The keys and aggregates that a grouped or DISTINCT query reads, and the client's clauses."""
+
+    def __init__(self, select: Select) -> None:
+        self.names = tuple(name for name, _ in select.items)
+        outputs = [term for _, term in select.items]
+        self.keys = {identity_of(key): key for key in (select.group_by if select.is_grouped else outputs)}
+        self.aggregates: dict[str, AggregateCall] = {}
+        self._bound: BoundTerms = {}
+        if not select.names:
+            self.keys = {}
+        self._spellings = set(map(repr, self.keys.values()))
+        if select.is_distinct:
+            shown = set(map(repr, outputs))
+            if not all(_depends_on(each.term, shown) for each in select.order_by):
+                problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
+                raise select.parsed.error(select.node.args["order"], problem)
+        self.outputs = [self._over_groups(term, select) for term in outputs]
+        self.having = None if select.having is None else self._over_groups(select.having, select)
+        self.order = [
+            key for each in select.order_by for key in each.sort_keys(self._over_groups(each.term, select))
+        ]
+        self.is_distinct = select.is_distinct and select.is_grouped
+        if not self.keys and not self.aggregates:
+            self.aggregates[""] = AggregateCall("count", None)
+
+    def _over_groups(self, term: Expr, select: Select) -> Expr:
+        """Rewrite an expression over rows as one over groups, whose columns are named by `identity_of`."""
+        name = identity_of(term)
+        if isinstance(term, (Literal, Placeholder)):
+            return term
+        if name in self.keys or repr(term) in self._spellings:
+            # ``x * 1.50`` may be selected with the key ``x * 1.5``, but has a value and type of its own.
+            self.keys.setdefault(name, term)
+            return ColumnName(name)
+        if isinstance(term, InList):
+            return InList(self._over_groups(term.term, select), term.values)
+        if isinstance(term, ColumnName):
+            key = select.primary_key(term.name)
+            if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
+                uses = (
+                    x
+                    for x in select.node.dfs(prune=_sees_rows)
+                    if x.key == "column" and x.name.lower() == term.name.lower()
+                )
+                shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
+                problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
+                raise select.parsed.error(next(uses, select.node), problem)
+            self.keys[name] = term  # The primary key determines it.
+            return ColumnName(name)
+        assert isinstance(term, Call)
+        if not term.op.startswith(_AGGREGATE):
+            return Call(term.op, tuple(self._over_groups(arg, select) for arg in term.args), term.target)
+        function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
+        counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
+        self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
+        return ColumnName(name)
+
+    @property
+    def is_count(self) -> bool:
+        """Whether the result is just one count."""
+        is_plain = list(map(type, self.outputs)) == [ColumnName] and self.having is None and not self.keys
+        return is_plain and [each.function for each in self.aggregates.values()] == ["count"]
+
+    def terms(self) -> list[Expr]:
+        """Return the expressions that the client evaluates."""
+        return [
+            *self.outputs,
+            *(term for term, _ in self.order),
+            *(() if self.having is None else (self.having,)),
+        ]
+
+    def finish(self, values: ParamValues, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
+        """Build the result of a read."""
+        if isinstance(outcome, Resent):
+            return outcome.answer()
+        columns = self.apply(values, offset, limit, merged_groups(outcome))
+        return Answer.of(outcome.position, self.names, columns, outcome.latest)
+
+    def apply(
+        self, values: ParamValues, offset: int, limit: int | None, columns: Sequence[Column]
+    ) -> Sequence[Column]:
+        """Return the output columns, given the keys and aggregates."""
+        rows = RowEvaluator(
+            [*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values, self._bound
+        )
+        rows = rows.where(self.having)
+        outputs = list(map(rows.compute, self.outputs))
+        keys = [(rows.compute(term), is_descending) for term, is_descending in self.order]
+        ties = rows.columns[: len(self.keys)]
+        if self.is_distinct and rows.n_rows > 1:
+            words = [word for each in outputs for word in sort_keys(from_column(each), is_descending=False)]
+            first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
+            ties = outputs = [take(column, first) for column in outputs]
+            keys = [(take(column, first), is_descending) for column, is_descending in keys]
+        if keys or offset or limit is not None:
+            keys += [(column, False) for column in ties]
+        return sort_and_slice(outputs, keys, limit, offset)
+
+
+def _depends_on(term: Expr, known: set[str]) -> bool:
+    if repr(term) in known:
+        return True
+    is_input = isinstance(term, ColumnName) or (isinstance(term, Call) and term.op.startswith(_AGGREGATE))
+    return not is_input and all(_depends_on(child, known) for child in term.children())
+
+
+class _TableQuery(RequestPlan):
+    """A SELECT on one table."""
+
+    def __init__(self, context: PlanContext, node: Node, select: Select | None = None) -> None:
+        super().__init__(context, node)
+        select = select or Select(context, node)
+        self.schema, self._bounds = select.schema, select.bounds
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+        is_fixed = all(isinstance(term, Literal) for term in select.bounds)
+        offset, limit = row_bounds(select.bounds, ParamValues()) if is_fixed else (0, None)
+        if groups is None:
+            template = self._rows_template(select)
+            if select.has_limit:
+                wanted = Literal(_rows_needed(offset, limit)) if is_fixed else _LIMIT
+                template = replace(template, order=self._order, limit=wanted)
+        else:
+            template = Template(
+                Kind.READ,
+                select.where,
+                aggregates=tuple((f"a{n}", each) for n, each in enumerate(groups.aggregates.values())),
+                group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
+            )
+            is_fixed = is_fixed and not placeholders(groups.terms())
+        self._binding = self.bound(template)
+        # Replacing or dropping a view gives its tables a new version.
+        self._binding.is_for_one_version |= select.view is not None
+        # Usually all parameters belong to the request, and one function builds every result.
+        is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
+        self._finish = self._finisher(ParamValues(), offset, limit) if is_fixed else None
+
+    def _rows_template(self, select: Select) -> Template:
+        self._n_outputs = len(select.items)
+        self._order: tuple[tuple[int, bool], ...] = ()
+        # Output names are hidden from the sort keys, which are already resolved.
+        template = Template(Kind.READ, select.where, tuple(("", term) for _, term in select.items))
+        if select.order_by:
+            template, self._order = with_sort_keys(template, select.order_by, select.schema)
+        return replace(template, outputs=(*select.items, *template.outputs[self._n_outputs :]))
+
+    def _finisher(self, values: ParamValues, offset: int, limit: int | None) -> Finish[Answer]:
+        if self._groups is None:
+            return rows_answer(self._n_outputs, self._order, offset, limit)
+        if self._groups.is_count and not offset and limit != 0:
+            return partial(count_row_answer, self._groups.names)
+        return partial(self._groups.finish, values, offset, limit)
+
+    def _bind(self, params: Params) -> tuple[Request, Finish[Answer]]:
+        if self._finish is not None:
+            return self._binding.request(params), self._finish
+        values = self.values(params)
+        offset, limit = row_bounds(self._bounds, values)
+        values[_LIMIT.key] = _rows_needed(offset, limit)
+        return self._binding.request(values), self._finisher(values, offset, limit)
+
+    def submit(self, dispatcher: Dispatcher, params: Params) -> ReadHandle[Answer]:
+        request, finish = self._bind(params)
+        return dispatcher.track(ReadHandle(self._home, finish, dispatcher.send_one(request, self, params)))  # type: ignore[arg-type]
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
+        with suppress(UnmergeableError):
+            new = self.replanned(catalog)
+            # A view may now read another table. The dispatcher looks up the old one for a further resend.
+            if self.schema.name in catalog and not is_system_table(new.schema):
+                return new._bind(inputs)
+        raise TableChangedError
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        what = "Read" if self._groups is None else "Aggregate"
+        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self._bind(params)[0])]
+
+
+def _rows_needed(offset: int, limit: int | None) -> int:
+    return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
+
+
+class _SystemQuery(SqlPlan):
+    """A SELECT on one table of ``information_schema``, evaluated in the client on a fresh catalog."""
+
+    def __init__(self, context: PlanContext, node: Node, select: Select) -> None:
+        super().__init__(context)
+        self._select = select
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
+        # No table's version would reveal that a view has been replaced.
+        if select.view is not None:
+            raise UnmergeableError
+        if groups and (groups.keys or any(x.term is not None for x in groups.aggregates.values())):
+            raise UnmergeableError
+
+    def run(self, run: StatementRun, params: Params) -> Answer:
+        select, values = self._select, self.values(params)
+        offset, limit = row_bounds(select.bounds, values)
+        inputs = system_columns(select.schema, select.names, run.catalog())
+        rows = RowEvaluator(select.names, inputs, "SELECT", values).where(select.where)
+        if self._groups is None:
+            order = [key for each in select.order_by for key in each.sort_keys(each.term)]
+            keys = [(rows.compute(term), is_descending) for term, is_descending in order]
+            columns: Sequence[Column] = sort_and_slice(
+                [rows.compute(x) for _, x in select.items], keys, limit, offset
+            )
+        else:
+            count = Column(DataType.INT64, np.array([rows.n_rows], np.int64))
+            columns = self._groups.apply(values, offset, limit, [count] * len(self._groups.aggregates))
+        return Answer.of(Position(0), tuple(name for name, _ in select.items), columns)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return [f"Evaluate {self._select.schema.name} in the client"]
+
+
+class _ConstantQuery(SqlPlan):
+    """A SELECT without FROM, evaluated on one row in the client."""
+
+    is_immediate = True
+
+    def __init__(self, context: PlanContext, node: Node) -> None:
+        super().__init__(context)
+        select = Select(context, node)
+        self._bounds, self._groups = select.bounds, GroupClauses(select)
+        where = Literal(True) if select.where is None else select.where
+        # An aggregate without GROUP BY returns a row even if WHERE is false.
+        self._where = None if select.is_grouped and not select.group_by else select.where
+        self._aggregates = [_of_one_row(each, where) for each in self._groups.aggregates.values()]
+
+    def submit(self, dispatcher: Dispatcher, params: Params) -> StatementHandle:
+        dispatcher.check_usable()
+        values, done = self.values(params), Future[Answer]()
+        row = RowEvaluator([""], ONE_ROW, "SELECT", values).where(self._where)
+        columns = self._groups.apply(
+            values, *row_bounds(self._bounds, values), [*map(row.compute, self._aggregates)]
+        )
+        done.set_result(Answer.of(Position(0), self._groups.names, columns))
+        return StatementHandle(StatementRun(dispatcher, 0.0), done)
+
+    def explain(self, run: StatementRun, params: Params) -> list[str]:
+        return ["Evaluate in the client"]
+
+
+def _of_one_row(aggregate: AggregateCall, where: Expr) -> Expr:
+    value = call("case", where, 1 if aggregate.term is None else aggregate.term, None)
+    if aggregate.function.startswith("count"):
+        return call("case", value.is_null(), 0, 1)
+    return value / 1 if aggregate.function == "avg" else value + 0 if aggregate.function == "sum" else value

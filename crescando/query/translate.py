@@ -1,0 +1,200 @@
+"""Extends the expression `Translator` for SQL planners: resolves table and column names in the catalog."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import (
+    ColumnName,
+    Expr,
+    Literal,
+    call,
+    resolve,
+)
+from crescando.client.expressions.translate import (
+    AGGREGATES,
+    COMPARISONS,
+    Node,
+    Translator,
+    check_args,
+    name_of,
+)
+from crescando.errors import UnknownColumnError, UnknownTableError
+from crescando.query import information_schema
+from crescando.query.expansion import visible_names
+from crescando.query.parsing import Parsed
+from crescando.schema import TableSchema
+
+__all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
+
+NAME_MAX = 200
+"""Characters of an output name that is taken from the statement's source."""
+
+_NAMESPACE = {"current_schema": information_schema.SCHEMA, "current_database": information_schema.DATABASE}
+
+
+def output_name(item: Node) -> str:
+    """Return the name of a select item: its alias, its column's name, or else its source."""
+    if item.key in ("alias", "column"):
+        return str(item.alias_or_name)
+    return re.sub(r"\s*\n\s*|\0", " ", item.meta.get("source", "?column?")[:NAME_MAX])
+
+
+def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
+    """Return the schema of a table, or raise `UnknownTableError`."""
+    schema = catalog.get(name.name) or catalog.get(resolve(name, tuple(catalog)))
+    if schema is None:
+        raise UnknownTableError(name.name, tuple(catalog))
+    return schema
+
+
+def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
+    """Return the table or view that a table node names, which may be one of ``information_schema``."""
+    name, namespace = name_of(parsed, table.this), table.db.lower()
+    if namespace in ("", information_schema.SCHEMA, "main"):
+        return find_table(name, catalog)
+    if namespace != information_schema.NAME:
+        raise parsed.error(table, f"the schema name {table.db!r} is not supported; all tables are in public")
+    if (exact := resolve(name, tuple(information_schema.TABLES))) not in information_schema.TABLES:
+        known = ", ".join(information_schema.TABLES)
+        raise parsed.error(table, f"information_schema.{exact} is not supported; it has {known}")
+    return information_schema.TABLES[exact]
+
+
+def label_of(schema: TableSchema) -> str:
+    """Return the name that qualifies the columns of a table without an alias."""
+    return schema.name.partition(".")[2] if information_schema.is_system_table(schema) else schema.name
+
+
+def check_column(parsed: Parsed, node: Node) -> None:
+    """Refuse a column reference that has more than a table name before it, except ``information_schema``."""
+    check_args(parsed, node, "this", "table", "db" if node.db.lower() == information_schema.NAME else "")
+
+
+def is_constant_query(node: Node) -> bool:
+    """Check for ``(SELECT literal)``, whose type adapts like that of the literal."""
+    if node.key != "subquery" or node.this.key != "select":
+        return False
+    clauses = [name for each in (node, node.this) for name, value in each.args.items() if value]
+    items = [each.unalias().key for each in node.this.expressions]
+    return clauses == ["this", "expressions"] and items in (["literal"], ["null"])
+
+
+def _is_written(table: Node) -> bool:
+    target = table.parent if table.parent is not None and table.parent.key == "schema" else table
+    return target.arg_key == "this" and target.parent.key in ("insert", "update", "delete")
+
+
+class StatementTranslator(Translator):
+    """Translates the scalar expressions of a statement. Subclasses resolve columns."""
+
+    _misplaced_aggregate = "the aggregate {0}() is not allowed here"
+
+    def expression(self, node: Node) -> Expr:
+        """Return a node as an expression, or raise `SqlError`."""
+        if is_constant_query(node):
+            return self.expression(node.this.expressions[0].unalias())
+        if node.key == "anonymous" and node.this in _NAMESPACE and not node.expressions:
+            return Literal(_NAMESPACE[node.this])
+        return super().expression(node)
+
+
+class TableScope(StatementTranslator):
+    """Translates expressions over one table, or none, resolving columns to their exact names.
+
+    Attributes
+    ----------
+    label : str
+        The name that qualifies the table's columns.
+    table_name : str
+        The table or view that the statement names.
+    """
+
+    def __init__(self, parsed: Parsed, catalog: Catalog, table: Node | None) -> None:
+        super().__init__(parsed)
+        self.schema = TableSchema("", (), "")
+        self.label = ""
+        if table is not None:
+            if table.key != "table" or table.this is None or table.this.key != "identifier":
+                raise parsed.error(table, "expected a table name")
+            check_args(parsed, table, "this", "db", "alias")
+            if table.args.get("alias"):
+                check_args(parsed, table.args["alias"], "this")
+            self.schema = named_table(parsed, table, catalog)
+            self.label = table.alias or label_of(self.schema)
+            is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
+            if not is_stored and _is_written(table):
+                problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
+                raise parsed.error(table, problem)
+        self.table_name = self.schema.name
+        self.names = visible_names(self.schema, catalog)
+
+    def expression(self, node: Node) -> Expr:
+        """Return a node as an expression, or raise `StatementError`."""
+        if node.key != "column":
+            return super().expression(node)
+        name = name_of(self.parsed, node.this)
+        is_clock = name.name.lower() in ("current_date", "current_timestamp") and not name.is_quoted
+        if is_clock and not node.table and resolve(name, self.names) not in self.names:
+            return call(name.name.lower())
+        return self.column(self.qualifier(node), node.this)
+
+    def qualifiers(self) -> Sequence[str]:
+        """Return the names that may precede a column."""
+        return (self.label,)
+
+    def qualifier(self, node: Node) -> str:
+        """Return the one of `qualifiers` that a column has, or an empty string."""
+        check_column(self.parsed, node)
+        if not node.args.get("table"):
+            return ""
+        name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())
+        if name not in self.qualifiers():
+            hint = self.label and f"; did you mean {self.label!r}?"
+            raise self._error(node, f"there is no table or alias {name!r} here{hint}")
+        return name
+
+    def column(self, qualifier: str, identifier: Node) -> Expr:
+        """Return what a column reference means."""
+        return self.reference(qualifier, self.column_name(identifier))
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        """Return the expression for a column of the table."""
+        return ColumnName(name)
+
+    def column_name(self, identifier: Node) -> str:
+        """Return the exact name of a column of the table."""
+        name = resolve(name_of(self.parsed, identifier), self.names)
+        if name in self.names:
+            return name
+        if not self.names:
+            raise self._error(identifier, f"there is no column {name!r} here; a string takes single quotes")
+        hint = "if you mean a string, use single quotes" if identifier.quoted else ""
+        raise UnknownColumnError(name, self.table_name, self.names, hint)
+
+    def clause(self, owner: Node, name: str) -> Expr | None:
+        """Return the predicate of a WHERE or HAVING clause, if there is one."""
+        node = owner.args.get(name)
+        if not node:
+            return None
+        self._check_args(node, "this")
+        return self.expression(node.this)
+
+    def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
+        """Return the names and expressions of a SELECT or RETURNING list."""
+        outputs: list[tuple[str, Expr]] = []
+        for item in items:
+            star = item.this if item.key == "column" else item
+            if star.key == "star":
+                self._check_args(star)
+                if not self.names:
+                    raise self._error(item, "SELECT * needs a FROM clause")
+                qualifier = "" if star is item else self.qualifier(item)
+                outputs += ((name, self.reference(qualifier, name)) for name in self.names)
+            elif item.key == "column":
+                outputs.append((resolve(name_of(self.parsed, item.this), self.names), self.expression(item)))
+            else:
+                outputs.append((output_name(item), self.expression(item.unalias())))
+        return outputs

@@ -1,0 +1,198 @@
+"""CREATE VIEW and DROP VIEW. A view is a `TableSchema` with a query, typed columns and no rows.
+
+The planners expand views (`expansion`), and the catalog protects what they use (`crescando.routing.views`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace as with_fields
+
+from msgspec.structs import replace
+
+from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.locks import require_unlocked
+from crescando.client.expressions.expression import ColumnName, resolve
+from crescando.errors import OUTDATED, RefusedError, SqlError, StatementError, UnknownTableError, counted
+from crescando.query.analytic import Cancellation
+from crescando.query.analytic.compiler import QueryCompiler
+from crescando.query.analytic.database import database
+from crescando.query.describe import describe
+from crescando.query.expansion import opened
+from crescando.query.joins import plan_join
+from crescando.query.parsing import Parsed, parse, quote_name
+from crescando.query.plans import PlanContext
+from crescando.query.running import StatementRun, verified
+from crescando.query.select import plan_query
+from crescando.query.tokens import Scanner
+from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
+
+
+def create_view(
+    run: StatementRun,
+    name: ColumnName,
+    columns: Sequence[ColumnName],
+    statement: str,
+    start: int,
+    *,
+    may_replace: bool = False,
+    may_exist: bool = False,
+) -> None:
+    """Create or replace a view whose query is ``statement[start:]``; `columns` rename its first outputs."""
+    parsed = _query_of(statement, start)
+    run.dispatcher.before_ddl(None)
+    change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        exact = resolve(name, tuple(verified(catalog, run.planned_for)))
+        if (old := catalog.get(exact)) is not None:
+            if may_exist:
+                return
+            if not (may_replace and old.view):
+                kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
+                raise RefusedError(f"a {kind} named {exact!r} already exists{hint}")
+        view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, start)
+        sources = [catalog[each] for each in sources_of(catalog, [view])]
+        require_unlocked(sources)
+        if old is not None:
+            new = _replacement(old, view)
+            if new != old:
+                _before_change(run, catalog, [old])
+                change.commit([new, *sources])  # The unchanged sources make it fail if they are outdated.
+            return
+        run.check()
+        try:
+            created = run.wait(run.dispatcher.backend.create_table(view))
+        except RefusedError:
+            if exact not in (catalog := run.catalog()):
+                raise
+            attempt(catalog)  # Another session has taken the name.
+            return
+        # The catalog accepts a new view unchecked, so that a restore can create views in any order.
+        after = run.catalog()
+        if not all(_still_serves(each, after.get(each.name)) for each in sources):
+            if exact in after and after[exact].id == created.id:
+                change.commit((), [after[exact], *dependent_views(after.values(), exact)])
+            raise RefusedError(OUTDATED)
+
+    change.run(attempt)
+
+
+def _still_serves(before: TableSchema, after: TableSchema | None) -> bool:
+    """Return whether a query that was valid on a table still is, and no change is under way."""
+    if after is None or after.locked_by or after.primary_key != before.primary_key:
+        return False
+    return {(x.name, x.type) for x in before.columns} <= {(x.name, x.type) for x in after.columns}
+
+
+def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSchema]) -> None:
+    """Let a transaction refuse or prepare for the new versions that the tables below these views will get."""
+    for name in sources_of(catalog, views):
+        run.dispatcher.before_ddl(name)
+    run.check()
+
+
+def _query_of(statement: str, start: int) -> Parsed:
+    """Parse the query so that errors point into the whole statement."""
+    try:
+        parsed = with_fields(parse(" " * start + statement[start:]), text=statement)
+    except SqlError as error:
+        raise type(error)(error.message, statement, error.position) from None
+    if parsed.ddl is not None or parsed.is_explain or parsed.tree.key in ("insert", "update", "delete"):
+        raise SqlError("expected SELECT, WITH or VALUES as the query of a view", statement, start)
+    if parsed.keys or parsed.locks:
+        problem = "parameters are" if parsed.keys else "FOR UPDATE and FOR SHARE are"
+        raise parsed.error(parsed.tree, f"{problem} not supported in a view")
+    return parsed
+
+
+def _defined(context: PlanContext, name: str, renamed: Sequence[ColumnName], start: int) -> TableSchema:
+    """Validate a query and return its view."""
+    parsed, catalog = context.parsed, context.catalog
+    outputs, names = describe(parsed, catalog), list[str]()
+    if len(renamed) > len(outputs):
+        raise StatementError(
+            f"view {name!r} names {len(renamed)} columns, but its query has {counted(len(outputs), 'column')}"
+        )
+    for at, output in enumerate(outputs):
+        column = resolve(renamed[at], names) if at < len(renamed) else output.name
+        if column in names:
+            raise StatementError(f"view {name!r} has two columns named {column!r}; give one of them an alias")
+        names.append(column)
+    sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
+    query = parsed.text[start:]
+    query = query[: Scanner(query).tokens[-1].start].strip()  # Without a final semicolon or comment.
+    columns = tuple(ColumnDef(each, output.type) for each, output in zip(names, outputs, strict=True))
+    view = TableSchema(name, columns, "", view=query, view_sources=sources)
+    view.validate()
+    with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.
+        program = QueryCompiler(inner, visible, {}, Cancellation()).program(inner.tree)
+    if _needs_duckdb(context):
+        database().check(program)
+    return view
+
+
+def _needs_duckdb(context: PlanContext) -> bool:
+    """Plan a query. The compiler leaves the rules of grouping to the native planners or to DuckDB."""
+    tree = context.parsed.tree
+    return plan_join(context, tree) is None and plan_query(context, tree).needs_duckdb
+
+
+def is_readable(dispatcher: Dispatcher, catalog: Catalog, view: TableSchema) -> bool:
+    """Return whether a view's query is valid on these tables."""
+    parsed = parse(f"SELECT * FROM {quote_name(view.name)}")
+    try:
+        if _needs_duckdb(PlanContext(dispatcher.home, parsed, catalog)):
+            database().check(QueryCompiler(parsed, catalog, {}, Cancellation()).program(parsed.tree))
+    except StatementError:
+        return False
+    return True
+
+
+def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
+    """Return the new definition of a view, which as in PostgreSQL can only append columns."""
+    for at, column in enumerate(old.columns):
+        if [(x.name, x.type) for x in view.columns[at : at + 1]] != [(column.name, column.type)]:
+            raise StatementError(
+                f"view {old.name!r} must keep {column.name!r} ({column.type.value}) as column {at + 1}; "
+                "add new columns at the end, or drop the view first"
+            )
+    columns = (*old.columns, *view.columns[len(old.columns) :])
+    return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
+
+
+def drop_views(
+    run: StatementRun, names: Sequence[ColumnName], *, may_be_missing: bool = False, cascade: bool = False
+) -> None:
+    """Drop views in one step; with `cascade`, also the views that use them."""
+    run.dispatcher.before_ddl(None)
+    change = SchemaChange(run.dispatcher, run.left_s, f"the removal of view {names[0].name!r}")
+
+    def attempt(catalog: Catalog) -> None:
+        if views := _dropped(catalog, names, may_be_missing, cascade):
+            _before_change(run, catalog, views)
+            change.commit((), views)
+
+    change.run(attempt)
+
+
+def _dropped(
+    catalog: Catalog, names: Sequence[ColumnName], may_be_missing: bool, cascade: bool
+) -> list[TableSchema]:
+    views: list[TableSchema] = []
+    for name in (resolve(each, tuple(catalog)) for each in names):
+        if name not in catalog:
+            if may_be_missing:
+                continue
+            raise UnknownTableError(name, tuple(each.name for each in catalog.values() if each.view))
+        if not catalog[name].view:
+            raise StatementError(f"{name!r} is a table, not a view; use DROP TABLE")
+        views += [catalog[name], *(dependent_views(catalog.values(), name) if cascade else ())]
+    return list({each.name: each for each in views}.values())
+
+
+def create_view_statement(view: TableSchema) -> str:
+    """Return the CREATE VIEW for a view, without a semicolon."""
+    columns = ", ".join(map(quote_name, view.column_names))
+    return f"CREATE VIEW {quote_name(view.name)} ({columns}) AS\n{view.view}"

@@ -1,0 +1,77 @@
+"""The public pinned snapshot, which adds queries to the parts and the lease of `bulk.pin`."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from crescando.client.binder.template import Params
+from crescando.client.bulk import pin
+from crescando.client.bulk.queries import PinnedDispatcher
+from crescando.client.bulk.snapshot import Snapshot
+from crescando.client.data.answer import Answer
+from crescando.client.table import Table
+from crescando.errors import PluginError
+from crescando.protocol.pins import PinReplicas
+
+if TYPE_CHECKING:
+    from crescando.query.executor import Executor
+
+
+class Pinned(pin.Pinned):
+    """A leased snapshot of tables at one log position, returned by `Session.pin`.
+
+    Leaving a ``with`` block closes it.
+
+    Attributes
+    ----------
+    ticket : PinTicket
+        Identifies the snapshot to `Session.read_pinned` in any session or process.
+    """
+
+    @classmethod
+    def _of(cls, pinned: pin.Pinned) -> Pinned:
+        return cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
+
+    def table(self, name: str) -> Table:
+        """Return a read-only table whose queries see the snapshot.
+
+        Raises
+        ------
+        UnknownTableError
+            If the table is not in the snapshot.
+        PluginError
+            If the store's engine or version cannot run queries on a pin.
+        """
+        self.ticket.schema(name)
+        return Table(self._queries, name)
+
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Answer:
+        """Execute a query on the snapshot; see `Session.sql` and `table`.
+
+        Raises
+        ------
+        StatementError
+            If the statement is not a valid query of the pinned tables.
+        SnapshotExpiredError
+            If the snapshot has expired or is closed.
+        """
+        answer: Answer = self._executor.run(text, params, timeout_s)
+        return answer
+
+    @cached_property
+    def _executor(self) -> Executor:
+        from crescando.query.executor import Executor
+
+        return Executor(self._queries)
+
+    @cached_property
+    def _queries(self) -> PinnedDispatcher:
+        if not (self._holdings and all(each.is_readable for each in self._holdings.values())):
+            raise PluginError(
+                "the store's engine or version cannot run queries on a pinned snapshot; use read_pinned"
+            )
+        replicas = PinReplicas(self.ticket.pin, self.ticket.lease_s)
+        for process, holding in self._holdings.items():
+            replicas.add(process, holding)
+        return PinnedDispatcher(self._dispatcher, Snapshot(self._dispatcher, replicas))

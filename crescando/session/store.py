@@ -1,0 +1,1127 @@
+"""Sessions and stores, the objects that an application opens and closes.
+
+A session is one ordered stream of operations over one backend. A store is a default session that also
+opens other sessions and owns the resources started for it. Those are injected, so this module does not
+depend on how a cluster is built.
+"""
+
+from __future__ import annotations
+
+import inspect
+import threading
+import time
+from asyncio import _get_running_loop
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+import msgspec
+
+from crescando.client.alteration import alter_table, prepared_schema
+from crescando.client.binder.arguments import Columns, Where
+from crescando.client.binder.template import Params
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.pin import LEASE_S_DEFAULT, pin, read_pinned
+from crescando.client.bulk.tickets import (
+    LoadRuleName,
+    LoadTicket,
+    LoadWriteName,
+    check_ticket,
+    make_begin,
+    with_job,
+)
+from crescando.client.data.answer import Answer
+from crescando.client.data.inference import schema_from
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.dispatcher import Catalog, Dispatcher
+from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
+from crescando.client.execution.sql_types import SqlHandle, SqlResult
+from crescando.client.execution.subsessions import ReadOnlyDispatcher, SubsessionDispatcher, refuse_change
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.futures.workers import in_thread
+from crescando.client.prepared import BoundOperation, submit_many
+from crescando.client.table import Table
+from crescando.client.write_batch import WriteBatch
+from crescando.constraints import Constraint
+from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
+from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.query.description import Description
+from crescando.registry import Choice
+from crescando.schema import DataType, Partition, TableSchema
+from crescando.session.interactive import SerializableTransaction
+from crescando.session.pinned_snapshot import Pinned
+from crescando.transactions.atomic.order import SessionOrder
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.mode import Mode
+from crescando.transactions.retry import retrying, retrying_async
+from crescando.types import LoadId
+
+if TYPE_CHECKING:
+    from crescando.query.executor import Executor
+
+C = TypeVar("C")
+T = TypeVar("T")
+
+CLOSE_TIMEOUT_S = 10.0
+"""Default time for which `close` waits for operations in flight."""
+
+
+def checked_atomic(atomic_statements: object) -> bool:
+    """Return the argument, or raise `SpecError` if it is not a bool: the string "false" would be true."""
+    if not isinstance(atomic_statements, bool):
+        raise SpecError(f"atomic_statements must be True or False, not {atomic_statements!r}")
+    return atomic_statements
+
+
+def _is_table(schema: TableSchema) -> bool:
+    return not (schema.view or schema.is_hidden)
+
+
+def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:
+    return tuple(sorted(name for name, schema in catalog.items() if is_listed(schema)))
+
+
+class _VisibleSchemas:
+    """Removes the hidden tables from catalogs, and returns one object for as long as they are equal."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[Catalog | None, Catalog] = None, {}
+
+    def of(self, catalog: Catalog) -> Catalog:
+        known, visible = self._latest
+        if catalog is not known:
+            new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
+            visible = visible if new == visible else new
+            self._latest = catalog, visible
+        return visible
+
+
+class Session:
+    """An ordered stream of operations, opened with `Store.session`.
+
+    Writes take effect in submission order, and reads see the session's earlier writes. All methods are
+    thread-safe. A session is a context manager for both ``with`` and ``async with``.
+
+    Every ``timeout_s`` argument is in seconds and, unless stated otherwise, defaults to the session's
+    timeout. Methods ending in ``_nowait`` return a handle that can be awaited.
+
+    Attributes
+    ----------
+    name : str
+        The session's name.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        name: str = "default",
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+        *,
+        atomic_statements: bool = False,
+    ) -> None:
+        backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+        self._open(Dispatcher(backend, backend.timeout_s), name, atomic_statements)
+
+    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool) -> None:
+        self._dispatcher = dispatcher
+        dispatcher.atomic_statements = atomic_statements
+        dispatcher.order = SessionOrder(dispatcher)
+        self.name = name
+        self._subsessions: set[Session] = set()
+        self._visible = _VisibleSchemas()
+        self._executor: Executor | None = None
+        self._on_close: Callable[[], None] | None = None
+
+    def subsession(
+        self, *, timeout_s: float | None = None, read_only: bool = False, atomic_statements: bool = True
+    ) -> Session:
+        """Open a lightweight session over this session's connection, for example one per client of a server.
+
+        A subsession has its own transaction and its own order of statements, so it never waits for those of
+        another. It adds no thread or cluster member, and shares this session's batches and worker threads.
+        Those with equal timeouts also share cached plans and the reads of joins.
+
+        Closing this session closes its subsessions. One that is closed from an event loop cancels its
+        unfinished statements instead of waiting for them.
+
+        Parameters
+        ----------
+        timeout_s : float, optional
+            Its default timeout. Defaults to this session's.
+        read_only : bool
+            Whether writes, loads and DDL raise `ReadOnlyError`. Subsessions of such a session inherit this.
+        atomic_statements : bool
+            Whether a SQL statement that fails changes nothing.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store, store.subsession() as first, store.subsession() as second:
+        ...     first.sql("CREATE TABLE items (id INTEGER PRIMARY KEY)")
+        ...     first.sql("BEGIN")
+        ...     _ = first.sql("INSERT INTO items VALUES (1)")
+        ...     second.sql("SELECT count(*) FROM items").rows()
+        [(0,)]
+        """
+        kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
+        dispatcher = kind(self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        opened = _Subsession(self, dispatcher, checked_atomic(atomic_statements))
+        with self._dispatcher.lock:
+            self._dispatcher.check_usable()
+            self._subsessions.add(opened)
+        return opened
+
+    # SQL.
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
+        """Execute one SQL statement and return its result.
+
+        Parameters
+        ----------
+        text : str
+            A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE. Between BEGIN
+            and COMMIT or ROLLBACK, all SQL statements of the session form one transaction.
+        params : sequence or mapping
+            Values for ``?`` or ``$1``, or for ``:name``.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        SqlResult
+            An `Answer` for a query or EXPLAIN, a `WriteResult` for a write, and None for DDL.
+
+        Raises
+        ------
+        StatementError
+            If the statement is invalid or not supported. Nothing has changed.
+        DeadlineError
+            If the timeout expires. Like KeyboardInterrupt, this cancels a query, but not a write that
+            has been sent.
+        OperationError
+            If execution fails. The error's ``applied`` attribute reports whether it took effect.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE items (id INTEGER PRIMARY KEY, stock INTEGER)")
+        ...     store.sql("INSERT INTO items VALUES (1, 5), (2, 0)").affected
+        ...     store.sql("SELECT id FROM items WHERE stock > ?", (0,)).rows()
+        2
+        [(1,)]
+        """
+        result: SqlResult = (self._executor or self._new_executor()).run(text, params, timeout_s)
+        return result
+
+    def sql_nowait(
+        self, text: str, params: Params = (), *, planned_for: Mapping[str, TableSchema | None] | None = None
+    ) -> SqlHandle:
+        """Like `sql`, but return an `SqlHandle` immediately.
+
+        Later SQL statements of this session see the statement's changes. An invalid statement raises its
+        error either here or from the handle.
+
+        A program that generates a statement from `schemas` passes the definitions that it used as
+        `planned_for`. The statement then runs only on exactly those. Otherwise it has no effect and raises
+        `TableChangedError`, after which `schemas` has the new definitions.
+        """
+        handle: SqlHandle = (self._executor or self._new_executor()).submit(text, params, planned_for)
+        return handle
+
+    def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
+        """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
+        return (self._executor or self._new_executor()).run_many(text, params_list, timeout_s)
+
+    def describe(
+        self,
+        text: str,
+        parameter_types: Sequence[DataType | None] | Mapping[str, DataType | None] | None = None,
+    ) -> Description:
+        """Return the types of a statement's parameters and result columns, without executing it.
+
+        It uses the definitions that `schemas` returns, and never waits for the cluster.
+
+        Parameters
+        ----------
+        text : str
+            Any statement that `sql` accepts. DDL is not validated.
+        parameter_types : sequence or mapping of DataType or None, optional
+            The types that the caller already knows, by position or by name. The others are inferred from
+            the statement, as in PostgreSQL.
+
+        Raises
+        ------
+        StatementError
+            If the statement is invalid or not supported.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE items (id BIGINT PRIMARY KEY, name TEXT)")
+        ...     described = store.describe("SELECT name FROM items WHERE id = $1")
+        >>> [each.value for each in described.parameters], [each.name for each in described.columns]
+        (['int64'], ['name'])
+        """
+        return (self._executor or self._new_executor()).describe(text, parameter_types)
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
+        return self._executor is not None and self._executor.transaction is not None
+
+    @property
+    def current_transaction(self) -> SerializableTransaction | None:
+        """The transaction that the SQL statement BEGIN has opened, if any, for the use of its tables.
+
+        Wait for the session's earlier statements before using it, and end it with SQL.
+        """
+        opened = None if self._executor is None else self._executor.transaction
+        return None if opened is None else SerializableTransaction(opened, self.table)
+
+    @property
+    def atomic_statements(self) -> bool:
+        """Whether a SQL statement that fails changes nothing, even outside a transaction."""
+        return self._dispatcher.atomic_statements
+
+    def _sql_as(self, text: str, params: Params, timeout_s: float | None, *, is_atomic: bool) -> Any:
+        """Like `sql`, for a DB-API connection that shares the session but has its own `atomic_statements`."""
+        return (self._executor or self._new_executor()).run(text, params, timeout_s, is_atomic)
+
+    def _new_executor(self) -> Executor:
+        from crescando.query.executor import Executor
+
+        self._dispatcher.check_usable()
+        with self._dispatcher.lock:
+            self._executor = self._executor or Executor(self._dispatcher)
+            return self._executor
+
+    def _drain_sql(self, end_s: float) -> None:
+        if self._executor is not None:
+            self._executor.close(max(0.0, end_s - time.monotonic()))
+        self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
+
+    def _close_subsessions(self, end_s: float) -> None:
+        for each in self._subsessions.copy():
+            each._close(end_s)
+
+    # Tables.
+    def table(self, name: str, *, timeout_s: float | None = None) -> Table:
+        """Return the table called `name`.
+
+        Raises
+        ------
+        UnknownTableError
+            If the table does not exist.
+        StatementError
+            If it is a view, which only SQL can read.
+        """
+        self._dispatcher.check_usable()
+        cached = self._dispatcher.backend.catalog().get(name)
+        if cached is not None and _is_table(cached):
+            return Table(self._dispatcher, name)
+        return self.table_nowait(name).result(timeout_s)
+
+    def table_nowait(self, name: str) -> ControlHandle[Table]:
+        """Look up a table in the cluster's catalog and return a handle; see `table`."""
+
+        def found(catalog: Catalog) -> Table:
+            if name not in catalog or catalog[name].is_hidden:
+                raise UnknownTableError(name, _names(catalog, _is_table))
+            if catalog[name].view:
+                raise StatementError(f"{name!r} is a view, not a table; use it in SQL")
+            return Table(self._dispatcher, name)
+
+        return self._fetch_catalog(found, f"the lookup of table {name!r}")
+
+    def tables(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
+        """Return the names of all tables, sorted. Views are not included."""
+        return self.tables_nowait().result(timeout_s)
+
+    def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
+        """Like `tables`, but return a handle."""
+        return self._fetch_catalog(lambda catalog: _names(catalog, _is_table), "the request to list tables")
+
+    def views(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
+        """Return the names of all views, sorted."""
+        handle = self._fetch_catalog(
+            lambda catalog: _names(catalog, lambda x: bool(x.view)), "the request to list views"
+        )
+        names: tuple[str, ...] = handle.result(timeout_s)
+        return names
+
+    def schemas(self) -> Mapping[str, TableSchema]:
+        """Return the cached definitions of all tables and views, by name, without waiting for the cluster.
+
+        The result is the same object until a definition changes, and must not be modified. After BEGIN, it
+        has the definitions that the transaction sees. It may lack a change that another connection has just
+        made; `schemas_nowait` does not.
+        """
+        catalog = self._dispatcher.catalog() if self._executor is None else self._executor.catalog()
+        return self._visible.of(catalog)
+
+    def schemas_nowait(self) -> ControlHandle[Mapping[str, TableSchema]]:
+        """Fetch the current definitions from the cluster, and return a handle for the new `schemas`."""
+        return self._fetch_catalog(lambda _: self.schemas(), "the request for the schemas")
+
+    def create_table(
+        self,
+        schema: TableSchema | str,
+        *,
+        like: object = None,
+        partition_key: str | None = None,
+        primary_key: str | Sequence[str] = (),
+        partition: Partition | Choice | None = None,
+        constraints: Iterable[Constraint] = (),
+        timeout_s: float | None = None,
+    ) -> Table:
+        """Create an empty table and wait until every process has it.
+
+        Parameters
+        ----------
+        schema : TableSchema or str
+            A complete schema, or a table name to use with `like`.
+        like : object, optional
+            A DataFrame or sample rows from which to infer the columns; see `schema_from`. No rows are
+            loaded or consumed.
+        partition_key : str, optional
+            The column that determines where a row is stored. Defaults to the first primary key column.
+        primary_key : str or sequence of str, optional
+            The columns that identify a row. Omit it for a table without a unique key.
+        partition : HashPartition, RangePartition, str or callable, optional
+            The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
+        constraints : iterable of Unique, Check or ForeignKey, optional
+            Constraints in addition to those of `schema`.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Table
+            The new table.
+
+        Raises
+        ------
+        SpecError
+            If the schema is invalid.
+        RefusedError
+            If the cluster rejects the request, for example because the table exists.
+        """
+        handle = self.create_table_nowait(
+            schema,
+            like=like,
+            partition_key=partition_key,
+            primary_key=primary_key,
+            partition=partition,
+            constraints=constraints,
+        )
+        return handle.result(timeout_s)
+
+    def create_table_nowait(
+        self,
+        schema: TableSchema | str,
+        *,
+        like: object = None,
+        partition_key: str | None = None,
+        primary_key: str | Sequence[str] = (),
+        partition: Partition | Choice | None = None,
+        constraints: Iterable[Constraint] = (),
+    ) -> ControlHandle[Table]:
+        """Like `create_table`, but return a handle."""
+        self._dispatcher.check_usable()
+        if isinstance(schema, str):
+            if like is None:
+                raise SpecError("pass a TableSchema, or a name and like=frame")
+            schema = schema_from(
+                schema, like, partition_key=partition_key, primary_key=primary_key, partition=partition
+            )
+        elif like is not None or partition_key is not None or primary_key or partition is not None:
+            raise SpecError(
+                "like, partition and the key arguments cannot be combined with a TableSchema; "
+                "omit them, or pass a table name"
+            )
+        if not isinstance(constraints, Iterable) or isinstance(constraints, str):
+            raise SpecError(f"constraints must be a list such as [Unique('email')], not {constraints!r:.200}")
+        schema = msgspec.structs.replace(schema, constraints=(*schema.constraints, *constraints))
+        future = self._dispatcher.backend.create_table(prepared_schema(schema))
+        return ControlHandle(
+            self._dispatcher,
+            future,
+            lambda made: Table(self._dispatcher, made.name),
+            f"the creation of table {schema.name!r}",
+        )
+
+    def drop_table(self, name: str, *, timeout_s: float | None = None) -> None:
+        """Drop a table with all its rows, and wait until every process has done so.
+
+        Raises
+        ------
+        UnknownTableError
+            If the table does not exist.
+        RefusedError
+            If a foreign key or a view depends on it.
+        """
+        self.table(name, timeout_s=timeout_s)
+        self.drop_table_nowait(name).result(timeout_s)
+
+    def drop_table_nowait(self, name: str) -> ControlHandle[None]:
+        """Like `drop_table`, but return a handle."""
+        self._dispatcher.check_usable()
+        future = self._dispatcher.backend.drop_table(name)
+        return ControlHandle(self._dispatcher, future, lambda _: None, f"the removal of table {name!r}")
+
+    def rename_table(self, old: str, new: str, *, timeout_s: float | None = None) -> Table:
+        """Rename a table and return it. No rows move, and the foreign keys that reference it follow.
+
+        Raises
+        ------
+        UnknownTableError
+            If `old` does not exist.
+        RefusedError
+            If `new` is in use, or a view uses the table.
+        """
+        self.table(old, timeout_s=timeout_s)
+        alter_table(self._dispatcher, old, lambda table: msgspec.structs.replace(table, name=new), timeout_s)
+        return Table(self._dispatcher, new)
+
+    # Operations.
+    def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
+        """Submit operations of different prepared statements as a batch, in order.
+
+        Operations of other sessions may run in between; `submit_write_batch` prevents that for writes.
+
+        Parameters
+        ----------
+        operations : sequence of BoundOperation
+            Results of ``prepared.bind(params)``, on any tables.
+
+        Returns
+        -------
+        list of ReadHandle or WriteHandle
+            One handle per operation, in the same order.
+        """
+        return submit_many(self._dispatcher, operations)
+
+    def run_transaction(
+        self,
+        function: Callable[[SerializableTransaction], T],
+        *,
+        timeout_s: float | None = None,
+        isolation: str | None = None,
+        read_only: bool = False,
+    ) -> T:
+        """Call ``function(tx)`` in a serializable transaction, commit it, and return the function's value.
+
+        After a conflict the function is called again, so it must have no other side effects. If it
+        raises, nothing is written and the exception propagates, unless inconsistent reads may have
+        caused it.
+
+        Parameters
+        ----------
+        function : callable
+            Reads and writes through a `SerializableTransaction`.
+        timeout_s : float, optional
+            Seconds for all attempts together. Defaults to the session's timeout.
+        isolation, read_only
+            As for `begin`. Without them, a function that has only read is retried on a snapshot.
+
+        Raises
+        ------
+        DeadlineError
+            If no attempt has committed in time.
+        OperationError
+            For other failures; see `SerializableTransaction.commit`.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> def withdraw(tx):
+        ...     [(euro,)] = tx.sql("SELECT euro FROM accounts WHERE id = 1")
+        ...     return euro >= 80 and tx.sql("UPDATE accounts SET euro = euro - 80 WHERE id = 1").affected
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE accounts (id INTEGER PRIMARY KEY, euro INTEGER)")
+        ...     _ = store.sql("INSERT INTO accounts VALUES (1, 100)")
+        ...     store.run_transaction(withdraw), store.run_transaction(withdraw)
+        (1, False)
+        """
+
+        def call(dispatcher: TransactionDispatcher) -> T:
+            value = function(SerializableTransaction(dispatcher, self.table))
+            if inspect.iscoroutine(value):
+                value.close()
+                raise StatementError(
+                    "the function is asynchronous; use await run_transaction_async(function)"
+                )
+            return value
+
+        self._dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        return retrying(self._dispatcher, call, seconds, Mode.of(isolation, read_only), replans=True)
+
+    async def run_transaction_async(
+        self,
+        function: Callable[[SerializableTransaction], Awaitable[T]],
+        *,
+        timeout_s: float | None = None,
+        isolation: str | None = None,
+        read_only: bool = False,
+    ) -> T:
+        """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
+        self._dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+
+        def call(dispatcher: TransactionDispatcher) -> Awaitable[T]:
+            value = function(SerializableTransaction(dispatcher, self.table))
+            if not inspect.isawaitable(value):
+                raise StatementError("the function is not asynchronous; use run_transaction(function)")
+            return value
+
+        return await retrying_async(self._dispatcher, call, seconds, Mode.of(isolation, read_only))
+
+    def begin(
+        self, *, timeout_s: float | None = None, isolation: str | None = None, read_only: bool = False
+    ) -> SerializableTransaction:
+        """Begin a transaction that the caller commits, and retries after `ConflictError`.
+
+        Parameters
+        ----------
+        timeout_s : float, optional
+            Seconds for each statement and for the commit; the transaction itself has no deadline.
+        isolation : {"serializable", "repeatable read", "read committed"}, optional
+            The first two read one snapshot. With the third, the commit validates only the reads of writes.
+            By default, the transaction is serializable and each statement reads the latest state.
+        read_only : bool
+            Whether to refuse writes. Unless the level is read committed, the transaction reads one snapshot.
+        """
+        self._dispatcher.check_usable()
+        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+        dispatcher = TransactionDispatcher(self._dispatcher, seconds, None, Mode.of(isolation, read_only))
+        return SerializableTransaction(dispatcher, self.table)
+
+    def write_batch(self) -> WriteBatch:
+        """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
+
+        The writes execute in order at one log position, so no read sees some of them without the others. If
+        the block raises an exception or a statement is invalid, nothing is written.
+
+        A write batch does not roll back. If a row is rejected, for example by a duplicate key or an overflow,
+        all other rows are still written. For all-or-nothing writes, or writes that depend on reads, use
+        `run_transaction`.
+
+        ``transaction`` is an alias of this method.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     seen = store.create_table("seen", like={"sensor": [1], "value": [0]}, primary_key="sensor")
+        ...     offline = store.create_table("offline", like={"sensor": [1]}, primary_key="sensor")
+        ...     _ = offline.insert({"sensor": 7})
+        ...     with store.write_batch() as batch:
+        ...         _ = batch.table("seen").upsert({"sensor": 7, "value": 21})
+        ...         _ = batch.table("offline").delete("sensor = 7")
+        ...     [each.affected for each in batch.handle.result()]
+        ...     seen.count(), offline.count()
+        [1, 1]
+        (1, 0)
+        """
+        return WriteBatch(self._dispatcher, self.table)
+
+    def submit_write_batch(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
+        """Submit prepared writes as one write batch and return its handle; see `write_batch`.
+
+        ``transact`` is an alias of this method.
+
+        Parameters
+        ----------
+        operations : sequence of BoundOperation
+            Results of ``prepared.bind(params)``, on any tables.
+        """
+        with self.write_batch() as batch:
+            batch.extend(operations)
+        return batch.handle
+
+    transaction = write_batch
+    transact = submit_write_batch
+
+    # Atomic loads.
+    def begin_load(
+        self,
+        table: str,
+        *,
+        job: str,
+        epoch: int | None = None,
+        write: LoadWriteName = "insert",
+        rule: LoadRuleName = "fail",
+        columns: Sequence[str] | None = None,
+        lease_s: float = 3600.0,
+        timeout_s: float | None = None,
+    ) -> Load:
+        """Begin an atomic bulk load: workers stage rows, and one commit publishes them all.
+
+        Parameters
+        ----------
+        table : str
+            The target table.
+        job : str
+            A name that makes retries idempotent: a job commits each epoch at most once. Open loads of the
+            same job, up to this epoch, are aborted.
+        epoch : int, optional
+            The run number of a recurring job. All epochs up to the highest committed one count as
+            committed. Pass ``crescando.types.AT_COMMIT`` to supply it later through `resume_load`.
+        write : str
+            ``"insert"``; ``"upsert"``, ``"update"`` or ``"delete"`` by primary key; or ``"overwrite"`` to
+            replace the table's contents.
+        rule : str
+            How an insert handles an existing key: ``"fail"`` aborts the load, ``"keep"`` keeps the old
+            row, and ``"replace"`` stores the new one.
+        columns : sequence of str, optional
+            The columns that every row supplies. Defaults to all columns, or to the key for a delete.
+        lease_s : float
+            The load is aborted after this many seconds without staging activity; see `Load.renew`.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Load
+            The open load. Pass its ticket to `stage`.
+
+        Raises
+        ------
+        StatementError
+            If the table, a column or another argument is invalid. No load is begun.
+        """
+        # Refresh the cached catalog, since the table may have been recreated.
+        self.table_nowait(table).result(timeout_s)
+        return self.begin_load_nowait(
+            table, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
+        ).result(timeout_s)
+
+    def begin_load_nowait(
+        self,
+        table: str,
+        *,
+        job: str,
+        epoch: int | None = None,
+        write: LoadWriteName = "insert",
+        rule: LoadRuleName = "fail",
+        columns: Sequence[str] | None = None,
+        lease_s: float = 3600.0,
+    ) -> ControlHandle[Load]:
+        """Like `begin_load`, but return a handle."""
+        schema = self.table(table).schema
+        begin, names = make_begin(
+            schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
+        )
+
+        def begun(found: tuple[LoadId, bool]) -> Load:
+            load, is_committed = found
+            version, epoch = schema.version, begin.epoch
+            ticket = LoadTicket(
+                load, table, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
+            )
+            return Load(self._dispatcher, msgspec.structs.replace(ticket, schema=schema), schema)
+
+        future = self._dispatcher.backend.begin_load(begin)
+        return ControlHandle(
+            self._dispatcher, future, begun, f"the request to begin a load into table {table!r}"
+        )
+
+    def resume_load(self, ticket: LoadTicket, *, job: str | None = None, epoch: int | None = None) -> Load:
+        """Return a `Load` begun in another session or process, in order to commit or abort it.
+
+        Parameters
+        ----------
+        ticket : LoadTicket
+            The load's ticket.
+        job : str, optional
+            The job name, if the load was begun with the epoch ``AT_COMMIT``.
+        epoch : int, optional
+            The epoch, in the same case.
+
+        Raises
+        ------
+        StatementError
+            If the ticket is invalid, or a job or epoch is passed for a load that already has them.
+        """
+        self._dispatcher.check_usable()
+        completed = with_job(ticket, job, epoch)
+        return Load(self._dispatcher, completed, self._schema_of(completed))
+
+    def stage(self, ticket: LoadTicket, partition: int, attempt: int) -> StagedPart:
+        """Begin staging one partition of a load. Any session of the cluster may do so.
+
+        Parameters
+        ----------
+        ticket : LoadTicket
+            The load's ticket.
+        partition : int
+            A number that identifies this part of the input.
+        attempt : int
+            The attempt number. A commit publishes one attempt per partition.
+
+        Returns
+        -------
+        StagedPart
+            A writer for the partition's rows.
+
+        Raises
+        ------
+        StatementError
+            If an argument is invalid, the job has already committed, or the table was recreated.
+        """
+        self._dispatcher.check_usable()
+        if not isinstance(ticket, LoadTicket):
+            raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
+        schema = self._schema_of(ticket)
+        check_ticket(ticket, schema, partition, attempt)
+        return StagedPart(self._dispatcher, ticket, schema, partition, attempt)
+
+    def _schema_of(self, ticket: LoadTicket) -> TableSchema:
+        if self._dispatcher.is_read_only:
+            refuse_change()
+        schema = self.table(ticket.table).schema
+        if schema.id != ticket.table_id or (ticket.schema is None and schema.version != ticket.version):
+            # The cached catalog may be older than the load.
+            schema = self.table_nowait(ticket.table).result().schema
+        return ticket.schema if ticket.schema is not None and schema.id == ticket.table_id else schema
+
+    # Pinned snapshots.
+    def pin(self, *tables: str, lease_s: float = LEASE_S_DEFAULT, timeout_s: float | None = None) -> Pinned:
+        """Pin a consistent snapshot of tables, which any session can then read in parts.
+
+        The snapshot includes this session's earlier writes. Pinning copies nothing, but data overwritten
+        afterwards stays in memory until the snapshot is closed or its lease expires.
+
+        Parameters
+        ----------
+        *tables : str
+            The table names.
+        lease_s : float
+            Seconds until an unused snapshot expires; at most one day. Reading renews the lease.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Pinned
+            The snapshot. Query it with its `table` and `sql`, or read its parts with `read_pinned`.
+
+        Raises
+        ------
+        UnknownTableError
+            If the table does not exist.
+        RefusedError
+            If a storage process has reached its limit for pinned snapshots.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     seats = store.create_table("seats", like={"no": [1], "seat": ["1A"]}, primary_key="no")
+        ...     _ = seats.insert([{"no": 7, "seat": "3C"}, {"no": 8, "seat": "9F"}])
+        ...     with store.pin("seats") as pinned:
+        ...         _ = seats.delete(None).result()
+        ...         for part in pinned.parts("seats"):
+        ...             for page in store.read_pinned(pinned.ticket, part, where="no > 7"):
+        ...                 print(page.rows())
+        [(8, '9F')]
+        """
+        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s))
+
+    def read_pinned(
+        self,
+        ticket: PinTicket,
+        part: PinnedPart,
+        *,
+        columns: Columns = None,
+        where: Where = None,
+        params: Params = (),
+        timeout_s: float | None = None,
+    ) -> Iterator[Answer]:
+        """Read one part of a pinned snapshot in pages. Each row appears once, in unspecified order.
+
+        Parameters
+        ----------
+        ticket : PinTicket
+            The snapshot's ticket.
+        part : PinnedPart
+            One of `Pinned.parts`.
+        columns, where, params
+            As for `Table.select`, using the schema at the time of the pin.
+        timeout_s : float, optional
+            Seconds to wait for each page. Defaults to the session's timeout.
+
+        Yields
+        ------
+        Answer
+            A few megabytes of rows. There is at least one page, which may be empty.
+
+        Raises
+        ------
+        SnapshotExpiredError
+            If no reachable replica still holds the part.
+        ReadFailedError
+            If an expression fails on a row. Earlier pages may already have been returned.
+        StatementError
+            If the statement is invalid. Nothing is sent.
+        """
+        return read_pinned(self._dispatcher, ticket, part, columns, where, params, timeout_s)
+
+    def in_flight(self) -> int:
+        """Return the number of submitted operations that have not completed."""
+        return self._dispatcher.in_flight
+
+    # Closing.
+    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
+        """Reject new work, wait up to `timeout_s` seconds for operations in flight, and disconnect.
+
+        Closing again, or in a forked child process, has no effect.
+        """
+        self._close(time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S))
+
+    def _close(self, end_s: float) -> None:
+        if self._dispatcher.is_forked:
+            return
+        self._drain_sql(end_s)
+        if self._dispatcher.refuse_new_work():
+            self._close_subsessions(end_s)
+            self._dispatcher.backend.close(max(0.0, end_s - time.monotonic()))
+            self._dispatcher.order.end_backoff()
+            self._dispatcher.unread.close()
+            if self._on_close is not None:
+                self._on_close()
+
+    def _finish_writes(self, stall_s: float) -> None:
+        """Wait for the writes submitted so far, unless none of them completes for `stall_s` seconds."""
+        dispatcher = self._dispatcher
+        if dispatcher.is_closed or dispatcher.is_forked:
+            return
+        self._send_queued()
+        listed: Future[list[Callable[[], bool]]] = Future()
+
+        def list_writes() -> None:
+            changes = [each.done for each in dispatcher.backend.catalog_changes.copy()]
+            listed.set_result([*changes, *(each.is_done for each in dispatcher.unread.in_flight())])
+
+        with suppress(ClosedError, TimeoutError):
+            dispatcher.backend.flush()
+            dispatcher.backend.call_later(0.0, list_writes)
+            for is_done in listed.result(stall_s):
+                end_s = time.monotonic() + stall_s
+                while not is_done():
+                    if time.monotonic() > end_s:
+                        return
+                    time.sleep(0.005)
+
+    def _send_queued(self) -> None:
+        for each in self._subsessions.copy():
+            each._send_queued()
+        if self._executor is not None:
+            self._executor.wait_for_queue(None)
+        self._dispatcher.order.drain(None)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the session is closed."""
+        return self._dispatcher.is_closed
+
+    @property
+    def stop_reason(self) -> str:
+        """Why the session cannot work, such as a failed disk of an embedded store; empty while it can.
+
+        The outage of a remote cluster is no such reason, because the session reconnects.
+        """
+        return self._dispatcher.backend.stop_reason or ("the session is closed" if self.is_closed else "")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await in_thread(self.close)
+
+    def __repr__(self) -> str:
+        state = "closed" if self.is_closed else f"{self.in_flight()} in flight"
+        return f"<session {self.name!r}, {state}>"
+
+    def _fetch_catalog(self, finish: Callable[[Catalog], Any], what: str) -> ControlHandle[Any]:
+        self._dispatcher.check_usable()
+        return ControlHandle(self._dispatcher, self._dispatcher.backend.refresh_catalog(), finish, what)
+
+
+class _Subsession(Session):
+    """See `Session.subsession`."""
+
+    def __init__(self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool) -> None:
+        self._open(dispatcher, parent.name, atomic_statements)
+        self._parent, self._visible = parent, parent._visible
+
+    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
+        """Roll back and reject new work. Outside an event loop, first wait for queued statements."""
+        super().close(timeout_s if _get_running_loop() is None else 0.0)
+
+    def _close(self, end_s: float) -> None:
+        if self._dispatcher.is_forked:
+            return
+        self._drain_sql(end_s)
+        if self._dispatcher.refuse_new_work():
+            self._close_subsessions(end_s)
+            self._dispatcher.order.end_backoff()
+            self._parent._subsessions.discard(self)
+
+    def __repr__(self) -> str:
+        return f"<subsession of {self.name!r}{', closed' if self.is_closed else ''}>"
+
+
+class Store(Session, Generic[C]):
+    """An open store, returned by `crescando.open` and `crescando.connect`.
+
+    A store is itself a `Session`, and opens further ones with `session`. Use it as a context manager or
+    call `close`. Closing a store without a path discards its data; closing a connection leaves the cluster
+    running. A store cannot be used in a forked child process.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        *,
+        connect: Callable[[str], Backend],
+        cluster: C,
+        shutdown: Callable[[float], None],
+        description: str,
+        serve: Callable[[str, Path | str], str] | None = None,
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+        atomic_statements: bool = False,
+    ) -> None:
+        # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
+        # `serve` is None unless the store is embedded.
+        super().__init__(backend, "default", timeout_s, atomic_statements=atomic_statements)
+        self._connect = connect
+        self._cluster = cluster
+        self._shutdown = shutdown
+        self._serve = serve
+        self._description = description
+        self._sessions: dict[str, Session] = {}
+        self._sessions_lock = threading.Lock()
+
+    @property
+    def cluster(self) -> C:
+        """The administration interface of the underlying cluster."""
+        self._dispatcher.check_process()
+        return self._cluster
+
+    def session(
+        self, name: str, *, timeout_s: float | None = None, atomic_statements: bool | None = None
+    ) -> Session:
+        """Return the open session called `name`, opening it if necessary.
+
+        Parameters
+        ----------
+        name : str
+            The session's name.
+        timeout_s : float, optional
+            The default timeout of a new session. Defaults to the store's.
+        atomic_statements : bool, optional
+            Whether a SQL statement that fails changes nothing. Defaults to the store's setting.
+
+        Raises
+        ------
+        ClosedError
+            If the store is closed.
+        SpecError
+            If the session is already open with another value of `atomic_statements`.
+        """
+        is_atomic = self.atomic_statements if atomic_statements is None else checked_atomic(atomic_statements)
+        with self._sessions_lock:
+            self._dispatcher.check_usable()
+            found = self._sessions.get(name)
+            if found is None or found.is_closed:
+                seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
+                found = self._sessions[name] = Session(
+                    self._connect(name), name, seconds, atomic_statements=is_atomic
+                )
+                found._on_close = partial(self._forget, name, found)
+            elif atomic_statements is not None and found.atomic_statements != is_atomic:
+                raise SpecError(
+                    f"session {name!r} is already open with atomic_statements={found.atomic_statements}; "
+                    "close it or use another name"
+                )
+            return found
+
+    def _forget(self, name: str, session: Session) -> None:
+        session._on_close = None
+        with self._sessions_lock:
+            if self._sessions.get(name) is session:
+                del self._sessions[name]
+
+    def _finish_writes(self, stall_s: float) -> None:
+        super()._finish_writes(stall_s)
+        for session in self._sessions.copy().values():
+            session._finish_writes(stall_s)
+
+    def serve(self, address: str = "127.0.0.1:0", *, tls: Path | str) -> str:
+        """Accept network clients on this embedded store until it is closed.
+
+        Parameters
+        ----------
+        address : str
+            The ``host:port`` to listen on. Port 0 selects a free port.
+        tls : Path or str
+            A certificate authority directory created by ``crescando certs init``, or one credentials file
+            that names every process of the store and ``node/store``.
+
+        Returns
+        -------
+        str
+            The address to pass to `crescando.connect`.
+
+        Raises
+        ------
+        SpecError
+            If the address is unavailable, or the store is already serving or is not embedded.
+        CredentialsError
+            If the certificates cannot be used.
+        """
+        self._dispatcher.check_usable()
+        if self._serve is None:
+            raise SpecError(
+                "only an embedded store can serve, and this one is a client of a cluster; "
+                "connect to the cluster directly"
+            )
+        return self._serve(address, tls)
+
+    def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
+        """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
+        end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
+        if self._dispatcher.is_forked:
+            return
+        self._drain_sql(end)
+        with self._sessions_lock:
+            if not self._dispatcher.refuse_new_work():
+                return
+            sessions = [session for session in self._sessions.values() if not session.is_closed]
+        self._close_subsessions(end)
+        for session in sessions:
+            session.close(max(0.0, end - time.monotonic()))
+        self._dispatcher.backend.close(max(0.0, end - time.monotonic()))
+        self._dispatcher.order.end_backoff()
+        self._dispatcher.unread.close()
+        self._shutdown(max(0.0, end - time.monotonic()))
+
+    def __repr__(self) -> str:
+        return f"<crescando store: {self._description}{', closed' if self.is_closed else ''}>"

@@ -1,0 +1,104 @@
+"""The guards of an insert: its unique values must not exist, and the values that it references must."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.constraints import ForeignKey, Unique
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Kind, Row
+from crescando.errors import ConstraintError
+from crescando.protocol.requests import Request
+from crescando.transactions.enforcement import verify_inserted
+from crescando.transactions.guarded import Guard
+from crescando.transactions.infallible import has_invalid_values
+from crescando.transactions.layout import TableLayout, hashable, layout_of
+from crescando.types import FULL_RING
+
+_ROUTED_MAX = 64
+"""Above this many values, a guard goes to all key ranges, which costs less than placing each value."""
+
+
+class _Inserted:
+    """The rows of inserts into one table."""
+
+    def __init__(self, layout: TableLayout, inserts: Sequence[Request]) -> None:
+        self._layout, self._inserts = layout, inserts
+
+    def values(self, names: Sequence[str]) -> list[Any]:
+        """Return each row's values in these columns unless one is NULL; as tuples if there are several."""
+        columns = [self._layout.schema.column(name) for name in names]
+        lists = [self._column(column.id) for column in columns]
+        if any(column.type.is_float for column in columns):
+            lists = [list(hashable(each)) for each in lists]
+        if len(lists) > 1:
+            return [each for each in zip(*lists, strict=True) if None not in each]
+        return [each for each in lists[0] if each is not None] if columns[0].nullable else lists[0]
+
+    def _column(self, column: int) -> list[Any]:
+        values: list[Any] = []
+        for insert in self._inserts:
+            ids, supplied = insert.shape.columns, insert.parameters
+            if type(supplied) is Row:
+                values.append(supplied.values[ids.index(column)] if column in ids else None)
+            elif column in ids:
+                values += supplied[ids.index(column)].to_list()
+            else:
+                values += [None] * len(supplied[0])
+        return values
+
+    def satisfy_checks(self) -> bool:
+        """Return whether all rows satisfy the CHECK constraints."""
+        layout = self._layout
+        try:
+            for insert in self._inserts if layout.checks else ():
+                verify_inserted(layout, insert)
+        except ConstraintError:
+            return False
+        return True
+
+
+def insert_guards(
+    dispatcher: Dispatcher, inserts: Sequence[Request], skips_duplicates: bool
+) -> list[Guard] | None:
+    """Return the guards of inserts into one table; None if a transaction must decide their outcome."""
+    schema = inserts[0].schema
+    assert schema is not None
+    layout = layout_of(dispatcher, schema)
+    rows, required = _Inserted(layout, inserts), {each.id for each in schema.columns if not each.nullable}
+    if any(has_invalid_values(x) or not required.issubset(x.shape.columns) for x in inserts):
+        return None
+    if not rows.satisfy_checks():
+        return None
+    is_unique = all(each.shape.kind is Kind.INSERT for each in inserts) and not skips_duplicates
+    keys = [each.columns for each in schema.enforced if isinstance(each, Unique)]
+    guards = []
+    for names in [schema.primary_key, *keys] if schema.primary_key and is_unique else keys:
+        values = rows.values(names)
+        if len(set(values)) < len(values):
+            return None
+        guards += _guard(dispatcher, layout, names, values, must_exist=False)
+    for key in schema.enforced:
+        if isinstance(key, ForeignKey) and (needed := dict.fromkeys(rows.values(key.columns))):
+            parent = schema if key.table == schema.name else dispatcher.catalog().get(key.table)
+            if parent is None or (schema.name, key) not in [(x.table, x.key) for x in parent.referenced_by]:
+                return None
+            for supplied in rows.values(key.references) if parent is schema else ():
+                needed.pop(supplied, None)
+            target = layout_of(dispatcher, parent)
+            guards += _guard(dispatcher, target, key.references, list(needed), must_exist=True)
+    return guards
+
+
+def _guard(
+    dispatcher: Dispatcher, layout: TableLayout, names: Sequence[str], values: list[Any], *, must_exist: bool
+) -> list[Guard]:
+    if not values:
+        return []
+    columns = list(zip(*values, strict=True)) if len(names) > 1 else [tuple(values)]
+    seed = int.from_bytes(dispatcher.nonce()[:7], "little") if len(names) > 1 else 0
+    where, parameters = layout.among(layout.indices_of(names), columns, seed)
+    ranges = key_ranges(layout.schema, where, parameters) if len(values) <= _ROUTED_MAX else (FULL_RING,)
+    return [Guard(layout, where, parameters, ranges, len(values) if must_exist else 0)]

@@ -1,0 +1,327 @@
+"""Keep all-or-nothing writes in the session's order, although they may take several attempts.
+
+While one is undecided, `SessionOrder` stands in for the session's backend and holds what follows.
+
+Invariants:
+
+- Consecutive guarded writes are pipelined. One that aborts runs again only if no later one has committed.
+- Any other operation is sent after the outcomes of all earlier all-or-nothing writes are known.
+- Identity values are generated after the outcomes of all earlier writes that supply keys are known.
+- Only one thread at a time advances the queue, and it never waits.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, cast
+
+from crescando.client.execution.backend import Backend
+from crescando.client.execution.batches import rows_of, writes_of
+from crescando.client.execution.claims import Claims, supplied_keys
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generation import Generation
+from crescando.client.execution.inserts import ROWS_MAX
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise, fail
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ClosedError, CrescandoError, ReadCancelledError
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.transactions.atomic.write import CANCELLED, WITHOUT_EFFECT, AtomicWrite, completed, is_plain
+
+_ORDERED = frozenset(
+    {"add_column", "begin_load", "create_table", "drop_column", "drop_table", "follow", "pin"}
+    | {"redefine", "rename_column", "take_snapshot"}
+)
+"""The backend's methods, besides `submit_batch`, whose requests must follow the session's earlier writes."""
+
+
+@dataclass(slots=True)
+class _Held:
+    """A call of the backend that waits for its turn; `promises` fail if it cannot be made."""
+
+    call: Callable[[], None]
+    promises: Sequence[Any]
+
+
+@dataclass(slots=True)
+class _Generating:
+    """A write that waits for identity values."""
+
+    generation: Generation
+    request: Request
+    pending: Pending
+
+
+_Entry = AtomicWrite | _Held | _Generating
+
+
+class SessionOrder:
+    """The queue of a session's all-or-nothing writes and of the operations behind them. It is thread-safe."""
+
+    def __init__(self, session: Dispatcher) -> None:
+        self._session, self._unordered, self._backend = session, session.unordered, session.backend
+        self._lock = threading.Lock()
+        self._waiting: deque[_Entry] = deque()
+        self._sent: deque[AtomicWrite] = deque()
+        self._is_running = self._is_advancing = self._is_due = False
+        self._paused: Promise[None] | None = None
+        self._has_keys = False
+        """Whether a write has supplied identity keys since the queue was last empty."""
+        self._claiming: AtomicWrite | None = None
+        """The last write in `_sent` that may move an identity counter."""
+        self._running: AtomicWrite | None = None
+
+    def submit(self, request: Request, pending: Pending) -> None:
+        """Submit a write that may have to observe rules."""
+        generation = Generation(self._backend, writes_of(request))
+        if generation.is_needed:
+            awaited = [] if self._has_keys else generation.start()
+            if not generation.is_started or any(not each.done() or each.exception() for each in awaited):
+                self._enqueue(_Generating(generation, request, pending), has_keys=generation.has_keys)
+                for each in awaited:
+                    each.add_done_callback(self._advance)
+                return
+        planned = self._planned(generation, request, pending)
+        if isinstance(planned, Request):
+            self._session.backend.submit_batch((planned,), (pending,), may_defer=True)
+        else:
+            self._enqueue(planned, has_keys=planned.has_claims)
+
+    def _planned(self, generation: Generation, request: Request, pending: Pending) -> Request | AtomicWrite:
+        """Complete a write with its identity values; return its request if that only needs to be sent."""
+        try:
+            if generation.is_needed:
+                request = completed(request, generation.writes())
+            is_claiming = generation.has_keys and (
+                generation.is_needed or Claims(self._backend, supplied_keys(writes_of(request))).keys
+            )
+            if not is_claiming and is_plain(self._session, request):
+                return request
+            return AtomicWrite(self._unordered, request, pending, generation)
+        except Exception:
+            generation.settle()
+            raise
+
+    def barrier(self) -> Future[None]:
+        """Return a future that completes when the writes submitted so far are decided."""
+        done: Future[None] = Future()
+        self._enqueue(_Held(partial(done.set_result, None), ()))
+        return done
+
+    def drain(self, timeout_s: float | None) -> None:
+        """Block on a `barrier`."""
+        if self._session.backend is not self._backend:
+            wait([self.barrier()], timeout_s)
+
+    def end_backoff(self) -> None:
+        """End the backoff of a write, whose next attempt then finds the session closed."""
+        if (paused := self._paused) is not None:
+            paused.set_result(None)
+
+    # The members of `Backend` that differ while operations are held.
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._backend, name)
+        return partial(self._hold_request, member) if name in _ORDERED else member
+
+    @property
+    def in_flight(self) -> int:
+        """See `Backend.in_flight`."""
+        held = (len(each.promises) if type(each) is _Held else 1 for each in self._waiting.copy())
+        return self._backend.in_flight + sum(held) + self._is_running
+
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        """See `Backend.submit_batch`."""
+        self._enqueue(_Held(partial(self._backend.submit_batch, requests, pendings), pendings))
+
+    def cancel(self, pendings: tuple[Pending, ...]) -> None:
+        """See `Backend.cancel`. A held read is cancelled once it has been sent, a held write at its turn."""
+        if (running := self._running) is not None:
+            running.wake()
+        if sent := tuple(each for each in pendings if each.number):
+            self._backend.cancel(sent)
+        if held := tuple(each for each in pendings if each not in sent):
+            self._enqueue(_Held(partial(self._backend.cancel, held), ()))
+
+    def _hold_request(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Future[Any]:
+        done: Future[Any] = Future()
+
+        def on_done(inner: Any) -> None:
+            error = inner.exception()
+            done.set_result(inner.result()) if error is None else done.set_exception(error)
+
+        self._enqueue(_Held(lambda: method(*arguments, **options).add_done_callback(on_done), (done,)))
+        return done
+
+    # The queue.
+
+    def _enqueue(self, entry: _Entry, *, has_keys: bool = False) -> None:
+        with self._lock:
+            self._has_keys |= has_keys
+            self._waiting.append(entry)
+            self._session.backend = cast("Backend", self)
+        self._advance()
+
+    def _advance(self, _: object = None) -> None:
+        with self._lock:
+            self._is_due = True
+            if self._is_advancing:
+                return
+            self._is_advancing = True
+        try:
+            while True:
+                self._is_due = False
+                while not self._is_running and self._step():
+                    pass
+                with self._lock:
+                    if not self._is_due:
+                        if not (self._waiting or self._sent or self._is_running):
+                            self._session.backend, self._has_keys = self._backend, False
+                        self._is_advancing = False
+                        return
+        except BaseException:
+            self._is_advancing = False  # The next operation or outcome continues the queue.
+            raise
+
+    def _step(self) -> bool:
+        """Complete or start one entry; return False if all must wait."""
+        sent = self._sent
+        if sent and (first := cast("Pending", sent[0].sent)).done():
+            if first.exception() is None:
+                for each in sent[0].settle_first_attempt():
+                    each.add_done_callback(self._advance)
+                    return False
+                if sent[0] is self._claiming:
+                    self._claiming = None
+                Pending.notify_all(Pending.fulfil_all([sent.popleft().pending], [first.result()]))
+                return True
+            if cast("Pending", sent[-1].sent).done():
+                self._start(list(sent))
+            return False
+        if not self._waiting:
+            return False
+        entry = self._waiting[0]
+        if (cancelled := _cancelled(entry)) is not None:
+            if isinstance(entry, _Generating):
+                entry.generation.settle()
+            self._waiting.popleft()
+            cancelled.set_exception(ReadCancelledError(CANCELLED))
+            return True
+        if isinstance(entry, _Generating):
+            if not self._has_values(entry.generation):
+                return False
+            # This may be the store's thread, which must not plan so many rows.
+            if sum(map(rows_of, writes_of(entry.request))) > ROWS_MAX:
+                self._is_running = True
+                self._session.spawn(self._complete_apart(entry), "crescando-write")
+            else:
+                self._complete(entry)
+            return True
+        if isinstance(entry, AtomicWrite) and (request := entry.first_attempt()) is not None:
+            self._send(entry, request)
+        elif sent:
+            return False
+        elif isinstance(entry, AtomicWrite):
+            self._start([entry])
+        else:
+            try:
+                entry.call()
+            except Exception as error:  # noqa: BLE001  # The waiters receive it.
+                for each in entry.promises:
+                    fail(each, error)
+        self._waiting.popleft()
+        return True
+
+    def _has_values(self, generation: Generation) -> bool:
+        """Request the first entry's identity values when that is due; return whether they have arrived."""
+        if not generation.is_started:
+            if self._claiming is not None:
+                return False
+            for each in generation.start():
+                each.add_done_callback(self._advance)
+        return all(each.done() for each in generation.start())
+
+    def _complete(self, entry: _Generating) -> None:
+        """Replace the first entry, whose values have arrived, by its write."""
+        pending = entry.pending
+        try:
+            planned = self._planned(entry.generation, entry.request, pending)
+            self._waiting[0] = (
+                _Held(partial(self._backend.submit_batch, (planned,), (pending,)), (pending,))
+                if isinstance(planned, Request)
+                else planned
+            )
+        except Exception as error:  # noqa: BLE001  # The waiter receives it.
+            self._waiting[0] = _Held(partial(pending.set_exception, _detached(error)), (pending,))
+
+    def _complete_apart(self, entry: _Generating) -> Steps[None]:
+        yield from ()
+        self._complete(entry)
+        self._is_running = False
+        self._advance()
+
+    def _send(self, write: AtomicWrite, request: Request) -> None:
+        write.sent = sent = Pending()
+        self._sent.append(write)
+        if write.has_claims:
+            self._claiming = write
+        try:
+            self._backend.submit_batch((request,), (sent,), may_defer=write.is_plain)
+        except ClosedError as error:
+            sent.fail(error)
+        write.pending.number = sent.number
+        if write.is_cancelled:  # The cancellation may have found no number.
+            self._backend.cancel((sent,))
+        sent.add_done_callback(self._advance)
+
+    def _start(self, writes: list[AtomicWrite]) -> None:
+        self._is_running, self._claiming = True, None
+        self._sent.clear()
+        self._session.spawn(self._run(writes), "crescando-write")
+
+    def _run(self, writes: list[AtomicWrite]) -> Steps[None]:
+        """Complete writes one by one, once the outcomes of all their first attempts are known."""
+        attempts = [each.sent for each in writes if each.sent is not None]
+        yield from attempts
+        committed = [at for at, x in enumerate(attempts) if not isinstance(x.exception(), WITHOUT_EFFECT)]
+        last = max(committed, default=-1)
+        for index, write in enumerate(writes):
+            self._running = write
+            try:
+                outcome = yield from write.steps(self._pause, is_overtaken=index < last)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                write.pending.set_exception(_detached(error))
+            else:
+                Pending.notify_all(Pending.fulfil_all([write.pending], [outcome]))
+        self._running, self._is_running = None, False
+        self._advance()
+
+    def _pause(self, seconds: float) -> Steps[None]:
+        self._paused = paused = Promise[None]()
+        self._session.check_usable()
+        with suppress(ClosedError):
+            self._backend.call_later(seconds, partial(paused.set_result, None))
+            yield paused
+
+
+def _cancelled(entry: _Entry) -> Pending | None:
+    """Return the promise of a held write that the caller has cancelled; an `AtomicWrite` ends by itself."""
+    if isinstance(entry, AtomicWrite):
+        return None
+    promises = entry.promises if isinstance(entry, _Held) else (entry.pending,)
+    return promises[0] if len(promises) == 1 and getattr(promises[0], "is_cancelled", False) else None
+
+
+def _detached(error: Exception) -> Exception:
+    """Drop an expected error's frames, which refer to its `Pending` in a cycle that the GC cannot see."""
+    if isinstance(error, CrescandoError | SchemaChanged):
+        error.__traceback__ = error.__context__ = None
+    return error

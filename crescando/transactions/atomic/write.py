@@ -1,0 +1,381 @@
+"""Run one all-or-nothing write: as a guarded write if its guards are known, and otherwise as a transaction.
+
+A guarded write that aborts does not report why. Only then does the client look for the cause, and it sends
+the write again if there is none any longer.
+
+A plain write runs here too if it supplies identity keys, because its outcome decides whether they count.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from itertools import count, groupby
+from typing import cast
+
+from msgspec.structs import replace
+
+from crescando.client.binder.sizes import checked_size
+from crescando.client.execution.batches import (
+    BatchSource,
+    Rebindable,
+    combine_writes,
+    rows_of,
+    writes_of,
+)
+from crescando.client.execution.claims import Claims, may_have_applied, stored_key, supplied_keys
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.generation import Generation
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.engine.statement.shape import Kind
+from crescando.errors import (
+    ConflictError,
+    CountUnknownError,
+    OperationError,
+    ReadCancelledError,
+    ReadLostError,
+    RefusedError,
+    RowsRejectedError,
+    StatementError,
+)
+from crescando.protocol.commits import CONFLICT_MESSAGE, needs_commit, unwritable
+from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
+from crescando.transactions.atomic.inserts import insert_guards
+from crescando.transactions.conflicts import depends_on_rows
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.guarded import Guard, guarded_write
+from crescando.transactions.infallible import is_all_or_nothing, may_reject
+from crescando.transactions.layout import layout_of
+from crescando.transactions.mode import Mode
+from crescando.transactions.retry import BACKOFF_MAX_S, BACKOFF_S
+from crescando.transactions.update_guards import UpdateGuard, satisfies_checks
+from crescando.types import Position
+
+WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
+"""The failures of an attempt after which the earlier writes of the session may run again."""
+
+CANCELLED = "the statement was cancelled and had no effect"
+
+_ALTERED = "a table that it uses was altered"
+
+_MODE = Mode("read committed")
+"""Validates only the reads of the write itself, and takes no snapshot."""
+
+_VALIDATED_ROWS_MAX = 1_024
+"""Up to this size, a write is validated in a transaction before its keys move a counter in the catalog."""
+
+
+def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
+    """Return whether a write satisfies the rules of its tables, and is atomic enough, if sent as it is."""
+    is_atomic = request.is_atomic
+    for each in writes_of(request):
+        schema = _schema(each)
+        if unwritable(schema) or needs_commit(each.shape, schema) or depends_on_rows(each):
+            return False
+        is_atomic = is_atomic or schema.is_constrained
+    if not is_atomic:
+        return True
+    return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)
+
+
+class AtomicWrite:
+    """A write and the promise of its outcome. `dispatcher` must bypass the session's order.
+
+    `generation` has supplied the write's identity values, and is settled when the write ends.
+
+    Attributes
+    ----------
+    commit : Request or None
+        Its form as a guarded write, if it needs and has one.
+    sent : Pending or None
+        The first attempt, if the caller has sent the result of `first_attempt`.
+    """
+
+    def __init__(
+        self, dispatcher: Dispatcher, request: Request, pending: Pending, generation: Generation
+    ) -> None:
+        self.pending = pending
+        self.sent: Pending | None = None
+        self._woken: Promise[None] | None = None
+        self._dispatcher, self._source, self._inputs = dispatcher, pending.source, pending.inputs
+        self._generation = generation
+        self._returns: list[Promise[None]] = []
+        self._plan(request)
+
+    @property
+    def has_claims(self) -> bool:
+        """Whether the write may move an identity counter."""
+        return bool(self._claims.keys)
+
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether the caller has cancelled the write, so that no further attempt may begin."""
+        return getattr(self.pending, "is_withdrawn", False)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the current attempt must end too, unless it has been sent."""
+        return getattr(self.pending, "is_cancelled", False)
+
+    def _plan(self, request: Request) -> None:
+        self._request, self._writes = request, writes_of(request)
+        self._updates: list[UpdateGuard] = []
+        self.commit: Request | None = None
+        for schema in map(_schema, self._writes):
+            if schema.view:
+                raise StatementError(unwritable(schema))
+        dispatcher, writes = self._dispatcher, self._writes
+        self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
+        self.is_plain = is_plain(dispatcher, request)
+        if self.has_claims and (self.is_plain or self._skips_duplicates):
+            writes = self._claims.reporting(writes)
+        self._sent_writes = writes
+        if self.is_plain:
+            self._direct: Request | None = completed(request, writes)
+            return
+        if (guards := self._guards()) is not None:
+            self.commit = checked_size(guarded_write(guards, writes), dispatcher.backend.request_bytes_max)
+        self._direct = self.commit
+
+    @property
+    def _skips_duplicates(self) -> bool:
+        return getattr(self._source, "skips_duplicates", False)
+
+    def first_attempt(self) -> Request | None:
+        """Return the request with which the write can begin at once, if there is one."""
+        is_ready = self._direct is not None and not self.is_withdrawn
+        return self._direct if is_ready and self._claims.are_reserved and self._claims.take() else None
+
+    def settle_first_attempt(self) -> list[Promise[None]]:
+        """End a write whose first attempt has succeeded; return what its caller must still wait for."""
+        assert self.sent is not None
+        self._returns += [*self._settle(self.sent), *self._generation.settle()]
+        return [each for each in self._returns if not each.done()]
+
+    def _settle(self, sent: Pending) -> list[Promise[None]]:
+        if (error := sent.exception()) is not None:
+            return self._claims.settle(is_stored=may_have_applied(error))
+        return self._claims.settle_each(partial(stored_key, self._sent_writes, sent.result()))
+
+    def _parts(self) -> tuple[list[list[Request]], Sequence[Rebindable]]:
+        """Return the writes of each request that this one combines, and their sources."""
+        source = self._source
+        while hasattr(source, "origin"):  # It was resent.
+            source = source.origin
+        if isinstance(source, BatchSource):
+            return [[each] for each in self._writes], source.sources
+        return [self._writes], [source]
+
+    def _guards(self) -> list[Guard] | None:
+        """Return guards that fail exactly if the write would, or None if only a transaction can decide."""
+        dispatcher, writes, schema = self._dispatcher, self._writes, _schema(self._request)
+        inserts = [each for each in writes if each.shape.columns]
+        skips_duplicates = self._skips_duplicates
+        is_insert = not skips_duplicates and all(each.shape.kind is Kind.INSERT for each in writes)
+        if (
+            schema.locked_by
+            or any(each.schema != schema for each in writes[1:])
+            or any(map(depends_on_rows, writes))
+        ):
+            return None
+        if len(writes) > 1 and not (is_insert or self._request.is_atomic):
+            return None  # In a write batch, a write sees the earlier ones, but a guard does not.
+        layout = layout_of(dispatcher, schema)
+        for index, write in enumerate(writes):
+            if write.shape.columns:
+                if needs_commit(write.shape, schema) and not is_insert:
+                    return None
+            elif layout.changes_keys(write.shape):
+                return None
+            elif may_reject(dispatcher, write) or not satisfies_checks(layout, write):
+                if any(each.shape.columns for each in writes[:index]):
+                    return None
+                self._updates.append(UpdateGuard(layout, write))
+        guards = insert_guards(dispatcher, inserts, skips_duplicates) if inserts else []
+        return None if guards is None else [*guards, *(each.guard for each in self._updates)]
+
+    def steps(self, pause: Callable[[float], Steps[None]], *, is_overtaken: bool) -> Steps[WriteOutcome]:
+        """Run the write, or continue after `sent`, until it takes effect, fails or times out.
+
+        If `is_overtaken`, a later write of the session has taken effect, so this one no longer may.
+        """
+        try:
+            outcome = yield from self._until_cancelled(self._attempts(pause, is_overtaken))
+        except ReadCancelledError:
+            self._release()  # The store may be unreachable, so the caller does not wait.
+            raise
+        except Exception:
+            yield from self._release()
+            raise
+        yield from self._release()
+        return outcome
+
+    def wake(self) -> None:
+        """End the current wait if the write has been cancelled; any thread may call this."""
+        if self.is_cancelled and (woken := self._woken) is not None:
+            woken.set_result(None)
+
+    def _until_cancelled(self, steps: Steps[WriteOutcome]) -> Steps[WriteOutcome]:
+        """Run steps, but end them after a cancellation unless the write may have taken effect."""
+        has_effect = False
+        with closing(steps):
+            while True:
+                try:
+                    awaited = next(steps)
+                except StopIteration as stop:
+                    return cast("WriteOutcome", stop.value)
+                if not (has_effect or awaited.done()):
+                    self._woken = woken = Promise[None]()
+                    awaited.add_done_callback(partial(_wake, woken))
+                    self.wake()
+                    yield woken
+                    if not (awaited.done() or isinstance(awaited, Pending)):
+                        raise ReadCancelledError(CANCELLED)
+                if not isinstance(awaited, Pending):
+                    yield awaited
+                    continue
+                if self.is_cancelled and not awaited.done():
+                    self._dispatcher.backend.cancel((awaited,))
+                yield awaited
+                error = awaited.exception()
+                has_effect |= may_have_applied(error) if error else isinstance(awaited.result(), WriteOutcome)
+
+    def _release(self) -> list[Promise[None]]:
+        """Return the identity values that are still claimed; those that were stored have been settled."""
+        return [*self._claims.settle(is_stored=False), *self._generation.settle()]
+
+    def _attempts(self, pause: Callable[[float], Steps[None]], is_overtaken: bool) -> Steps[WriteOutcome]:
+        dispatcher, sent = self._dispatcher, self.sent
+        end_s, reason = time.monotonic() + dispatcher.timeout_s, ""
+        for n_failures in count():
+            try:
+                if reason == CONFLICT_MESSAGE and self.commit is not None:
+                    yield from self._raise_cause()
+                if reason and (is_overtaken or time.monotonic() >= end_s):
+                    break
+                if sent is None and self.is_withdrawn:
+                    raise ReadCancelledError(CANCELLED)
+                return (yield from self._attempt() if sent is None else self._outcome(sent))
+            except (ConflictError, ReadLostError) as error:
+                reason = str(error)
+                if reason != CONFLICT_MESSAGE or self.commit is None:
+                    yield from self._follow_schema()
+            except (SchemaChanged, RefusedError) as error:
+                if not (yield from self._follow_schema()) and isinstance(error, RefusedError):
+                    raise
+                # As for any write, a schema change may cost it its place in the order.
+                reason, is_overtaken = _ALTERED, False
+            except RowsRejectedError:
+                # The client evaluates checks, which another session may have dropped.
+                planned = list(map(_schema, self._writes))
+                with suppress(OperationError):
+                    yield from self._follow_schema()
+                if list(map(_schema, self._writes)) == planned:
+                    raise
+                reason, is_overtaken = _ALTERED, False
+            sent = None
+            if n_failures:
+                ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(n_failures, 16))
+                yield from pause(ceiling_s * dispatcher.nonce()[0] / 255)
+        if reason == CONFLICT_MESSAGE:
+            reason = "other writes changed the rows that it depends on; run it again"
+        raise ConflictError(f"the write to table {_schema(self._request).name!r} had no effect: {reason}")
+
+    def _attempt(self) -> Steps[WriteOutcome]:
+        for schema in map(_schema, self._writes):
+            if schema.locked_by:
+                raise ConflictError(unwritable(schema))
+        request = self._direct
+        if request is None or self._needs_validation():
+            return (yield from self._in_transaction(commits=True))
+        yield from self._claims.take_steps()
+        sent = Pending()
+        self._dispatcher.backend.submit_batch((request,), (sent,))
+        self.pending.number = sent.number
+        return (yield from self._outcome(sent))
+
+    def _needs_validation(self) -> bool:
+        """Return whether to find out if the rows are accepted before claiming their keys.
+
+        Another process that generates a value during the claim would prevent its return.
+        """
+        if self._claims.are_reserved:
+            return False
+        n_rows = sum(map(rows_of, self._writes))
+        if self.is_plain:  # A transaction cannot report rejected rows in its result.
+            return self._skips_duplicates and n_rows == len(self._writes) == 1
+        return n_rows <= _VALIDATED_ROWS_MAX
+
+    def _outcome(self, sent: Pending) -> Steps[WriteOutcome]:
+        yield sent
+        yield from self._settle(sent)
+        try:
+            return cast("WriteOutcome", sent.result())
+        except CountUnknownError as error:
+            if self.is_plain:
+                raise
+            # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
+            raise OperationError(f"it is unknown whether the statement took effect: {error}") from None
+
+    def _follow_schema(self) -> Steps[bool]:
+        """Refresh the catalog and plan again; return whether a table has changed."""
+        before = self._dispatcher.catalog()
+        yield (refreshed := self._dispatcher.backend.refresh_catalog())
+        catalog = refreshed.result()
+        if any(catalog.get(schema.name) != schema for schema in map(_schema, self._writes)):
+            rebound, _ = self._source.rebind(self._inputs, catalog)
+            yield from self._release()
+            self._generation = Generation(self._dispatcher.backend, writes_of(rebound))
+            self._plan(completed(rebound, (yield from self._generation.steps())))
+            return True
+        planned = [each.schema for each in self.commit.steps] if self.commit else list(before.values())
+        if any(each is not None and catalog.get(each.name) != each for each in planned):
+            yield from self._claims.settle(is_stored=False)
+            self._plan(self._request)
+            return True
+        return False
+
+    def _raise_cause(self) -> Steps[None]:
+        """Raise the error that the write would cause now, if any."""
+        if len(self._writes) == len(self._updates) == 1:
+            yield from self._updates[0].raise_cause(self._dispatcher)
+        else:
+            yield from self._in_transaction(commits=False)
+
+    def _in_transaction(self, *, commits: bool) -> Steps[WriteOutcome]:
+        transaction = TransactionDispatcher(self._dispatcher, self._dispatcher.timeout_s, None, _MODE)
+        try:
+            outcomes: list[WriteOutcome] = []
+            for _, group in groupby(zip(*self._parts(), strict=True), lambda each: each[0][0].shape.table):
+                parts, sources = zip(*group, strict=True)
+                outcomes += yield from transaction.write_steps(list(parts), sources)
+            position = yield from transaction.commit_steps() if commits else transaction.verify_deferred()
+        finally:
+            transaction.rollback()
+        return _combined(outcomes, position)
+
+
+def _combined(outcomes: Sequence[WriteOutcome], position: int | None) -> WriteOutcome:
+    counts = tuple(
+        replace(x, step=step) for step, x in enumerate(y for each in outcomes for y in each.counts)
+    )
+    return WriteOutcome(outcomes[-1].position if position is None else Position(position), counts)
+
+
+def completed(request: Request, writes: Sequence[Request]) -> Request:
+    """Return a request with its writes replaced by those that `Generation` has completed."""
+    return combine_writes(writes) if request.steps else writes[0]
+
+
+def _wake(woken: Promise[None], _: object) -> None:
+    woken.set_result(None)
+
+
+def _schema(request: Request) -> TableSchema:
+    assert request.schema is not None
+    return request.schema

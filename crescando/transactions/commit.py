@@ -1,0 +1,114 @@
+"""Validate a transaction's reads at one log position, and apply its writes there.
+
+A read is valid if its check (see `reads`) still returns the recorded digest. A commit carries all checks,
+the sum of their digests and the writes, and the storage processes decide. A read-only transaction is
+normally validated by the client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+
+from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.execution.together import are_consecutive
+from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.row_hash import WORD
+from crescando.errors import (
+    ConflictError,
+    CountUnknownError,
+    InvariantError,
+    OperationError,
+    ReadFailedError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.commits import CONFLICT_MESSAGE, CommitCertificate, encode_certificate
+from crescando.protocol.requests import BatchStep, Request, WriteOutcome
+from crescando.scopes import merged
+from crescando.transactions.layout import FEW
+from crescando.transactions.overlay import Overlay
+from crescando.transactions.reads import TRIES, RecordedRead, digest_of
+from crescando.transactions.sender import Sender
+
+STEP_BYTES = 256
+"""What each check or write counts towards the size limit, in addition to its statement and constants."""
+
+
+def leave_snapshot(sender: Sender, overlays: Sequence[Overlay]) -> Steps[None]:
+    """Compute the digests of what was read from the snapshot, if there is one, and release it."""
+    if sender.snapshot is not None:
+        for overlay in overlays:
+            yield from overlay.reads.compute_digests()
+        sender.release_snapshot()
+
+
+def _reads_to_check(sender: Sender, overlays: Sequence[Overlay]) -> Steps[list[RecordedRead]]:
+    yield from leave_snapshot(sender, overlays)
+    for overlay in overlays:
+        for each in (overlay, *overlay.probes.values()):
+            yield from each.compact_reads()
+    return [read for overlay in overlays for read in overlay.reads.completed]
+
+
+def validate_read_only(sender: Sender, overlays: Sequence[Overlay]) -> Steps[bool]:
+    """Validate a read-only transaction in the client, raising `ConflictError` if a read has changed.
+
+    Return False if the checks never got consecutive log positions; the caller must then use `commit`.
+    """
+    positions = [at for overlay in overlays for read in overlay.reads.completed for at in read.positions]
+    if not positions or are_consecutive(positions):
+        return True
+    reads = yield from _reads_to_check(sender, overlays)
+    for _ in range(TRIES):
+        sent = sender.send([read.check for read in reads])
+        yield from sent
+        try:
+            outcomes = [each.result() for each in sent]
+        except ReadFailedError:
+            raise ConflictError(CONFLICT_MESSAGE) from None
+        if list(map(digest_of, outcomes)) != [read.digest for read in reads]:
+            raise ConflictError(CONFLICT_MESSAGE)
+        if are_consecutive([each.position for each in outcomes]):
+            return True
+    return False
+
+
+def commit(
+    sender: Sender, overlays: Sequence[Overlay], writes: list[Request], on_sent: Callable[[], None]
+) -> Steps[int]:
+    """Submit the commit and return its position. Without writes, it only validates."""
+    reads = yield from _reads_to_check(sender, overlays)
+    steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.noop_write()])]
+    _check_size(steps, sender.home.backend.request_bytes_max)
+    ranges = tuple([each.ranges for each in steps])
+    request = Request(
+        steps[len(reads)].shape,
+        (),
+        merged(chain.from_iterable(ranges)),
+        steps=tuple([BatchStep(each.shape, each.parameters, each.schema) for each in steps]),
+        entry=encode_certificate(CommitCertificate(sum(read.digest or 0 for read in reads) & WORD, ranges)),
+    )
+    (pending,) = sender.send([request])
+    on_sent()
+    yield pending
+    try:
+        outcome: WriteOutcome = pending.result()
+    except CountUnknownError as error:
+        # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
+        raise OperationError(f"it is unknown whether the transaction committed: {error}") from None
+    if any(count.rejected for count in outcome.counts):
+        raise InvariantError(f"the transaction at position {outcome.position} committed but rejected rows")
+    return outcome.position
+
+
+def _check_size(steps: Sequence[Request], bytes_max: int) -> None:
+    n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
+    n_bytes += STEP_BYTES * len(steps)
+    if len(steps) > FEW:
+        shapes = {id(each.shape): each.shape for each in steps}
+        n_bytes += sum(len(each.encode()) for each in shapes.values())
+    if n_bytes > bytes_max:
+        raise TransactionTooLargeError(
+            f"the transaction would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "
+            "nothing was written: split it, or use begin_load()"
+        )

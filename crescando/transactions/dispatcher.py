@@ -1,0 +1,804 @@
+"""Execute the statements of one serializable transaction, and end it.
+
+Each statement is a generator that runs against its table's `Overlay`. Statements run one at a time, in
+submission order, in whichever thread or task submits or waits for one. The store's own thread therefore
+never evaluates a row for a transaction.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+from typing import Any, TypeVar
+
+from crescando.client.execution.backend import OperationFuture
+from crescando.client.execution.batches import statements_of, writes_of
+from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
+from crescando.client.execution.dispatcher import Catalog, Dispatcher, Rebindable
+from crescando.client.execution.generation import Generation
+from crescando.client.execution.handles import ReadHandle, WriteHandle
+from crescando.client.execution.merge import Resent
+from crescando.client.execution.subsessions import refuse_change
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise, Waitable
+from crescando.client.futures.waiting import Steps, wait
+from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
+from crescando.errors import (
+    ConflictError,
+    DeadlineError,
+    ReadCancelledError,
+    ReadFailedError,
+    ReadLostError,
+    ReadOnlyError,
+    RefusedError,
+    RowsRejectedError,
+    SnapshotExpiredError,
+    StatementError,
+    TableChangedError,
+    TransactionTooLargeError,
+    is_contention,
+)
+from crescando.protocol.commits import unwritable
+from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
+from crescando.transactions.blind_updates import BlindUpdates
+from crescando.transactions.commit import commit, leave_snapshot, validate_read_only
+from crescando.transactions.conflicts import depends_on_rows, write_resolving
+from crescando.transactions.enforcement import Enforcement, Write
+from crescando.transactions.layout import layout_of
+from crescando.transactions.mode import DEFAULT_MODE, Mode
+from crescando.transactions.overlay import KeyedOverlay, KeylessOverlay, Mark, Overlay
+from crescando.transactions.read_point import ReadPoint, Repeats
+from crescando.transactions.reads import ReadSet
+from crescando.transactions.savepoints import Savepoints
+from crescando.transactions.sender import Sender
+
+V = TypeVar("V")
+
+_ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
+
+_TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
+
+_RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+"""Errors after which the transaction continues without the statement."""
+
+
+@dataclass(slots=True, eq=False)
+class _QueuedStatement:
+    steps: Steps[list[Any]]
+    is_write: bool
+    outcomes: list[Any] | None = None
+    error: Exception | None = None
+    is_seen: bool = False
+    """Whether the caller has received the error."""
+    woken: Promise[None] | None = None
+    """Ends the caller's wait for a step other than a read, such as taking a snapshot."""
+
+    def wake(self, _: object = None) -> None:
+        if (woken := self.woken) is not None:
+            woken.set_result(None)
+
+    @property
+    def is_done(self) -> bool:
+        return self.outcomes is not None or self.error is not None
+
+
+class _StatementFlight:
+    """The `OperationFuture` of one request of a statement. Waiting on it advances the transaction's queue.
+
+    It also stands in for `SentOperation`, whose fast paths it never takes.
+    """
+
+    __slots__ = ("_dispatcher", "_index", "_statement")
+
+    number = 0
+    _value = None
+
+    def __init__(self, dispatcher: TransactionDispatcher, statement: _QueuedStatement, index: int) -> None:
+        self._dispatcher, self._statement, self._index = dispatcher, statement, index
+
+    def done(self) -> bool:
+        return True
+
+    def cancel(self) -> None:
+        self._dispatcher.withdraw(self._statement, is_abandoned=False)
+
+    def withdraw(self, *, is_abandoned: bool) -> None:
+        self._dispatcher.withdraw(self._statement, is_abandoned=is_abandoned)
+
+    def peek(self) -> Any:
+        outcomes = self._statement.outcomes
+        return None if outcomes is None else outcomes[self._index]
+
+    def is_done(self) -> bool:
+        self._dispatcher.advance()
+        return self._statement.is_done
+
+    def outcome_steps(self) -> Steps[Any]:
+        statement = self._statement
+        while not statement.is_done:
+            awaited = self._dispatcher.advance()
+            if awaited is not None and not isinstance(awaited, Pending):
+                if statement.woken is None or statement.woken.done():
+                    statement.woken = Promise()
+                awaited.add_done_callback(statement.wake)
+                awaited = statement.woken
+            if awaited is not None and not statement.is_done:
+                yield awaited
+        if statement.error is not None:
+            statement.is_seen = True
+            raise statement.error
+        return self.peek()
+
+    def stable_steps(self) -> Steps[None]:
+        yield from self.outcome_steps()
+
+
+class TransactionDispatcher(Dispatcher):
+    """A dispatcher that records reads and buffers writes until the commit.
+
+    `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
+    function; it raises `DeadlineError` after the deadline.
+
+    `mode` decides what the reads see. If the store cannot serve snapshots, or after DDL, a transaction that
+    would read one continues as if it had named no level.
+    """
+
+    def __init__(
+        self,
+        home: Dispatcher,
+        timeout_s: float,
+        remaining_s: Callable[[], float] | None = None,
+        mode: Mode = DEFAULT_MODE,
+    ) -> None:
+        super().__init__(home.backend, timeout_s)
+        self.statements = home.statements
+        self.is_retried = remaining_s is not None
+        self._home, self._remaining_s = home, remaining_s
+        self._sender = Sender(home)
+        self._overlays: dict[str, Overlay] = {}
+        self._queue: deque[_QueuedStatement] = deque()
+        self._awaited: Waitable | None = None
+        self._failed: list[_QueuedStatement] = []
+        self._worker_handles: list[Any] = []
+        self._fatal: Exception | None = None
+        """The error that has aborted the transaction; every later statement raises it."""
+        self._is_ended = self._is_commit_sent = self._has_begun = self.has_written = False
+        self.mode, self._needs_snapshot = mode, mode.reads_snapshot
+        self._read_point = ReadPoint(self._sender, self._overlays.values())
+        self._savepoints = Savepoints(self._overlays.values(), self._worker_handles, self._failed)
+        self._n_writing = 0
+        self._blind = BlindUpdates()
+        self._enforcement: Enforcement | None = None
+        self._generation_in_progress: Generation | None = None
+        self._claims: Claims | None = None
+
+    @property
+    def home(self) -> Dispatcher:
+        """The session's dispatcher."""
+        return self._home
+
+    @property
+    def is_ended(self) -> bool:
+        """Whether the transaction has been committed or rolled back."""
+        return self._is_ended
+
+    @property
+    def is_commit_sent(self) -> bool:
+        """Whether the commit has its place in the session's order of operations."""
+        return self._is_commit_sent
+
+    @property
+    def is_small(self) -> bool:
+        """Whether the commit takes so little computation that an event loop can prepare it."""
+        return not self._queue and all(each.is_small for each in self._overlays.values())
+
+    @property
+    def can_continue(self) -> bool:
+        """Whether the transaction has neither ended nor been aborted by an error."""
+        return not (self._is_ended or self._fatal or self._home.is_closed)
+
+    def check_usable(self) -> None:
+        """Refuse statements after the end, the deadline or an error that requires a rollback."""
+        self._home.check_usable()
+        if self._is_ended:
+            raise StatementError("the transaction has ended; begin another one")
+        if self._fatal is not None:
+            raise self._fatal
+        if self._remaining_s is not None:
+            self._remaining_s()
+
+    def before_ddl(self, table: str | None) -> None:
+        """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
+        if self.is_retried:
+            raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
+        self._check_writable()
+        super().before_ddl(table)
+        if table in self._overlays or self._sender.snapshot is not None:
+            wait(self._before_ddl(table), self.timeout_s, what="the transaction", flush=self.backend.flush)
+
+    def _before_ddl(self, table: str | None) -> Steps[None]:
+        yield from self._drain()
+        if table not in self._overlays:
+            yield from leave_snapshot(self._sender, list(self._overlays.values()))
+            return
+        if any(each.log for each in self._overlays.values()):
+            raise StatementError(
+                f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
+                "uncommitted writes; commit or roll back first"
+            )
+        yield from self._finish(has_writes=False)
+        self._sender.release_snapshot()
+        self._overlays.clear()
+
+    def catalog(self) -> Catalog:
+        """Return the tables that statements are planned for: as the snapshot has them, if there is one."""
+        current, snapshot = self.backend.catalog(), self._sender.snapshot
+        if snapshot is None or snapshot.schemas == current:
+            return current
+        return {**current, **snapshot.schemas}
+
+    def set_mode(self, mode: Mode) -> None:
+        """Change the mode, which is possible until the first statement."""
+        self.check_usable()
+        if self._has_begun and mode != self.mode:
+            raise StatementError("SET TRANSACTION must precede the first query or write of the transaction")
+        if not self._has_begun:
+            self.mode, self._needs_snapshot = mode, mode.reads_snapshot
+
+    def _check_writable(self) -> None:
+        if self._home.is_read_only:
+            refuse_change()
+        if self.mode.is_read_only:
+            raise ReadOnlyError("the transaction is read-only; begin one without READ ONLY to write")
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Mark the reads inside the block, such as subqueries, as ones on which a write depends."""
+        self._check_writable()
+        self._n_writing += 1
+        try:
+            yield
+        finally:
+            self._n_writing -= 1
+
+    def may_bypass(self) -> bool:
+        """See `Dispatcher.may_bypass`. Until it writes, READ COMMITTED reads as its session does."""
+        self.check_usable()
+        if not self.mode.is_read_committed or self.has_written or self._n_writing:
+            return False
+        self._has_begun = True
+        return True
+
+    def fetch_tables(self, fetch: Any) -> Any:
+        """Read a query's tables through this transaction."""
+        return fetch.by_reads(self)
+
+    def track(self, handle: V) -> V:
+        """Record the handles of SQL statements in worker threads, since the commit waits for them."""
+        if isinstance(handle, WriteHandle):
+            handle._mark_read()  # The commit raises unread errors, so the session need not log them.
+        elif not isinstance(handle, ReadHandle):
+            self._worker_handles.append(handle)
+        return handle
+
+    # Statements.
+
+    def send_one(self, request: Request, source: Rebindable, inputs: Any) -> OperationFuture:
+        """Queue one statement."""
+        return self.send((request,), (source,), (inputs,))[0]
+
+    def send(
+        self, requests: Sequence[Request], sources: Sequence[Rebindable], inputs: Sequence[Any]
+    ) -> list[OperationFuture]:
+        """Queue requests on one table as one atomic statement."""
+        self.check_usable()
+        parts = list(map(writes_of, requests))
+        is_write = parts[0][0].shape.kind is not Kind.READ
+        if is_write:
+            self._check_writable()
+        with self.lock:
+            self.has_written |= is_write
+            is_recorded, repeats = self._begin_statement(is_write)
+            # The lookups of queued statements run ahead, unless the snapshot for them is still to come.
+            is_ready = is_recorded and not self.mode.reads_snapshot
+            is_ready = is_ready and not (is_write and _has_identities(parts))
+            overlay = self._prefetch(parts) if is_ready else None
+            steps = self._statement(self._execute(overlay, parts, sources, inputs, is_recorded), repeats)
+            self._queue.append(statement := _QueuedStatement(steps, is_write))
+        self.advance()
+        return [_StatementFlight(self, statement, index) for index in range(len(parts))]
+
+    def send_together(self, requests: Sequence[Request]) -> OperationFuture:
+        """Queue reads of any tables as one statement that sees a single state."""
+        self.check_usable()
+        with self.lock:
+            is_recorded, repeats = self._begin_statement(False)
+            steps = self._statement(self._read_together(requests, is_recorded), repeats)
+            self._queue.append(statement := _QueuedStatement(steps, False))
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
+    def _begin_statement(self, is_write: bool) -> tuple[bool, Repeats]:
+        """Return whether a statement's reads are recorded, and the earlier reads that are sent with it."""
+        self._has_begun = True
+        if is_write or self._n_writing:
+            return True, []
+        if self.mode.is_read_committed:
+            return False, []
+        is_live = not (self._needs_snapshot or self._sender.snapshot or self._queue)
+        return True, self._read_point.start() if is_live else []
+
+    def _statement(self, steps: Steps[list[Any]], repeats: Repeats) -> Steps[list[Any]]:
+        """Run a statement, between taking the snapshot and validating a transaction that has not written."""
+        if self._needs_snapshot:
+            yield from self._sender.take_snapshot()
+            self._needs_snapshot = False
+        outcomes = yield from steps
+        if any(each.log for each in self._overlays.values()):
+            self._read_point.close()
+        elif not (self._sender.snapshot or self.mode.is_read_committed or self._n_writing):
+            yield from self._read_point.advance(repeats)
+        return outcomes
+
+    def _check_schema(self, request: Request) -> None:
+        """Raise `SchemaChanged` if the snapshot has another version of a request's table."""
+        snapshot, schema = self._sender.snapshot, request.schema
+        assert schema is not None
+        if snapshot is not None and snapshot.schemas.get(schema.name, schema) != schema:
+            raise SchemaChanged
+
+    def _refreshed_catalog(self) -> Steps[Catalog]:
+        yield (refreshed := self.backend.refresh_catalog())
+        catalog: Catalog = refreshed.result()
+        return catalog if self._sender.snapshot is None else self.catalog()
+
+    def _read_together(self, requests: Sequence[Request], is_recorded: bool) -> Steps[list[Any]]:
+        self._blind.clear()
+        reads: list[tuple[Overlay, Request]] = []
+        try:
+            for each in requests:
+                self._check_schema(each)
+            reads += [(self._overlay(each), each) for each in requests]
+            outcomes = yield from self._read(reads, is_recorded)
+        except (SchemaChanged, RefusedError) as error:
+            yield from self._raise_change(error, [overlay for overlay, _ in reads])
+            raise
+        return [outcomes]
+
+    def _raise_change(self, error: Exception, overlays: Iterable[Overlay]) -> Steps[None]:
+        """Raise the error of a statement on several tables, if a schema change has caused its refusal."""
+        catalog = yield from self._refreshed_catalog()
+        changed = [x for x in overlays if catalog.get(x.layout.schema.name) != x.layout.schema]
+        if changed or not isinstance(error, RefusedError):
+            is_conflict = any(each.is_used for each in changed)
+            raise (ConflictError(_ALTERED) if is_conflict else TableChangedError()) from None
+
+    def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
+        is_recorded &= not (self.mode.is_read_only and self._sender.snapshot)
+        overlays = [overlay for overlay, _ in reads if is_recorded]
+        try:
+            outcomes = yield from Overlay.read_together(self._sender, reads, is_recorded=is_recorded)
+        except ReadFailedError:
+            for each in overlays:
+                each.is_used = True
+            raise
+        for each in overlays:
+            each.is_used = True
+        return outcomes
+
+    def savepoint(self, verb: str, name: str) -> Callable[[], None]:
+        """Validate a ``savepoint``, ``release`` or ``rollback to``, and return the function that queues it.
+
+        The caller runs it once all earlier statements have been sent to this dispatcher.
+        """
+        self.check_usable()
+        with self.lock:
+            action = self._savepoints.submit(verb, name)
+
+        def steps() -> Steps[list[Any]]:
+            yield from ()
+            if verb == "rollback to":
+                self._blind.clear()
+            action()
+            return []
+
+        def enqueue() -> None:
+            with self.lock:
+                self._queue.append(_QueuedStatement(steps(), False))
+            self.advance()
+
+        return enqueue
+
+    def withdraw(self, statement: _QueuedStatement, *, is_abandoned: bool) -> None:
+        """Cancel a statement that has not completed, and undo its changes.
+
+        If `is_abandoned`, the caller assumes that a write has no effect. One that has completed meanwhile
+        then prevents the commit, since later statements may have seen it.
+        """
+        if self._home.is_forked or (statement.is_done and not is_abandoned):
+            return
+        with self.lock:
+            if statement.is_done:
+                if is_abandoned and statement.outcomes is not None and not self._is_ended:
+                    self._fatal = self._fatal or RefusedError(_TOO_LATE)
+                return
+            awaited = self._awaited
+            if self._queue[0] is statement:
+                self._awaited = None
+            self._queue.remove(statement)
+            statement.error = ReadCancelledError("the statement was cancelled and had no effect")
+            with suppress(ReadCancelledError):
+                statement.steps.throw(ReadCancelledError(str(statement.error)))
+        statement.wake()
+        if isinstance(awaited, Pending):
+            # A later statement may use this read, so it continues. Its waiters look at the queue again.
+            awaited.notify()
+
+    def _prefetch(self, parts: list[list[Request]]) -> Overlay:
+        """Return the table's overlay, with the statement's lookups started."""
+        overlay = self._overlay(parts[0][0])
+        overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
+        return overlay
+
+    def _overlay(self, request: Request) -> Overlay:
+        assert request.schema is not None
+        return self._overlay_of(request.schema)
+
+    def _overlay_of(self, schema: TableSchema) -> Overlay:
+        overlay = self._overlays.get(schema.name)
+        if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
+            if overlay is not None and overlay.is_used:
+                self._fatal = ConflictError(_ALTERED)
+                raise self._fatal
+            kind = KeyedOverlay if schema.primary_key else KeylessOverlay
+            overlay = self._overlays[schema.name] = kind(layout_of(self, schema), ReadSet(self._sender))
+        return overlay
+
+    def _execute(
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        inputs: Sequence[Any],
+        is_recorded: bool,
+    ) -> Steps[list[Any]]:
+        """Execute a statement on one table; `overlay` is set if its lookups have been started."""
+        schema = parts[0][0].schema
+        assert schema is not None
+        try:
+            if overlay is not None and self._overlays.get(schema.name) is not overlay:
+                raise SchemaChanged
+            if parts[0][0].shape.columns and not schema.primary_key:
+                yield from self._confirm(schema)
+            return (yield from self._run(overlay, parts, sources, is_recorded))
+        except (SchemaChanged, RefusedError) as error:
+            catalog = yield from self._refreshed_catalog()
+            if isinstance(error, RefusedError) and catalog.get(schema.name) == schema:
+                raise
+            overlay = overlay or self._overlays.get(schema.name)
+            if overlay and overlay.is_used and catalog.get(schema.name) != overlay.layout.schema:
+                raise ConflictError(_ALTERED) from None
+        # The statement was planned for another version of the table than the transaction sees.
+        rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
+        parts = [writes_of(request) for request, _ in rebound]
+        outcomes = yield from self._run(None, parts, sources, is_recorded)
+        return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+
+    def _confirm(self, schema: TableSchema) -> Steps[None]:
+        """Raise `SchemaChanged` if the first statement on a table is outdated, although it reads no row."""
+        overlay = self._overlays.get(schema.name)
+        if self._sender.snapshot is None and not (overlay and overlay.is_used):
+            yield from ReadSet.run_unrecorded(self._sender, [layout_of(self, schema).read_nothing()])
+
+    def _run(
+        self,
+        overlay: Overlay | None,
+        parts: list[list[Request]],
+        sources: Sequence[Rebindable],
+        is_recorded: bool,
+    ) -> Steps[list[Any]]:
+        if overlay is None:
+            self._check_schema(parts[0][0])
+            if not is_recorded or (self.mode.is_read_only and self._sender.snapshot):
+                self._blind.clear()
+                return (yield from self._overlay(parts[0][0]).read_unrecorded(self._sender, parts))
+            if _has_identities(parts):
+                return (yield from self._run_generating(parts, sources))
+            overlay = self._prefetch(parts)
+        if parts[0][0].arbiters is not None:
+            steps = self._run_arbitrated(overlay, parts, sources)
+        else:
+            steps = self._run_statement(overlay, parts, sources)
+        return (yield from self._blind.watch(overlay, parts, steps) if self.mode.is_read_committed else steps)
+
+    def _run_generating(self, parts: list[list[Request]], sources: Sequence[Rebindable]) -> Steps[list[Any]]:
+        """Run a statement with identity columns. Its own keys move no counter until the commit."""
+        home, writes = self._home, list(chain.from_iterable(parts))
+        generation = Generation(self.backend, writes, self._overlay(writes[0]).supplied_keys)
+        if generation.is_needed and home.backend is not home.unordered.backend:
+            yield home.order.barrier()  # The session's undecided writes may supply keys.
+        self._generation_in_progress = generation
+        try:
+            writes = yield from generation.steps()
+            complete = iter(writes)
+            parts = [[next(complete) for _ in each] for each in parts]
+            overlay = self._prefetch(parts)
+            n_logged = len(overlay.log)
+            outcomes = yield from self._run(overlay, parts, sources, True)
+        except Exception:
+            yield from generation.settle()
+            raise
+        if generation.has_keys and (keys := logged_keys(writes, overlay.log[n_logged:])):
+            overlay.add_supplied_keys(keys)
+            # The application may have seen the generated values, so even a rollback does not return them.
+            generation.settle(keys)
+        generation.settle()
+        return outcomes
+
+    def _run_arbitrated(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Any]]:
+        """Run an ON CONFLICT statement, whose reads can disagree after a race.
+
+        That is a conflict, rather than a violation or an update without effect, which no commit would expose.
+        """
+        try:
+            outcomes = yield from self._run_statement(overlay, parts, sources)
+        except RowsRejectedError:
+            if self._sender.snapshot is None:
+                yield from validate_read_only(self._sender, [overlay])
+            raise
+        if parts[0][0].shape.kind is Kind.UPDATE and not overlay.log and self._sender.snapshot is None:
+            yield from validate_read_only(self._sender, [overlay])
+        return outcomes
+
+    def _run_statement(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Any]]:
+        outcomes: list[Any] = []
+        try:
+            if parts[0][0].shape.kind is Kind.READ:
+                for (request,) in parts:
+                    outcomes.append((yield from overlay.read(request)))
+            else:
+                counts = iter((yield from self._write(overlay, parts, sources)))
+                position = overlay.reads.position
+                outcomes = [WriteOutcome(position, tuple([next(counts) for _ in steps])) for steps in parts]
+        except _RECOVERABLE:
+            overlay.is_used = True
+            raise
+        overlay.is_used = True
+        return outcomes
+
+    def _write(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[Count]]:
+        """Return the steps that execute writes under the rules of their table."""
+        schema, writes = overlay.layout.schema, list(chain.from_iterable(parts))
+        skips_duplicates = getattr(sources[0], "skips_duplicates", False)
+        if schema.view:
+            raise StatementError(unwritable(schema))
+        write: Write = overlay.write
+        if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
+            write = partial(write_resolving, overlay, self.backend)
+        if not schema.is_constrained:
+            return write(writes, skips_duplicates)
+        if self._enforcement is None:
+            self._enforcement = Enforcement(self._overlay_of, self.catalog, self._refreshed_catalog)
+        return self._enforcement.write(
+            overlay,
+            write,
+            statements_of(parts, sources),
+            skips_duplicates=skips_duplicates,
+            checks_skipped_rows=getattr(sources[0], "checks_skipped_rows", True),
+        )
+
+    def write_steps(
+        self, parts: list[list[Request]], sources: Sequence[Rebindable]
+    ) -> Steps[list[WriteOutcome]]:
+        """Execute the writes of requests on one table, for a caller that has this transaction to itself.
+
+        Unlike `send`, this raises `SchemaChanged` instead of rebinding.
+        """
+        self.has_written = True
+        return (yield from self._run(None, parts, sources, True))
+
+    def truncate(self, tables: Sequence[TableSchema]) -> _StatementFlight:
+        """Queue one statement that empties tables, which must include all that reference one of them.
+
+        No foreign key can then be violated, so none is checked. It may fail with `TableChangedError`.
+        """
+        self.check_usable()
+        self._check_writable()
+        with self.lock:
+            self.has_written = True
+            steps = self._statement(self._truncate(tables), self._begin_statement(True)[1])
+            self._queue.append(statement := _QueuedStatement(steps, True))
+        self.advance()
+        return _StatementFlight(self, statement, 0)
+
+    def _truncate(self, tables: Sequence[TableSchema]) -> Steps[list[Any]]:
+        self._blind.clear()
+        marks: dict[Overlay, Mark] = {}
+        try:
+            for schema in tables:
+                delete = layout_of(self, schema).delete(None, ())
+                self._check_schema(delete)
+                overlay = self._overlay_of(schema)
+                marks[overlay] = overlay.mark()
+                yield from overlay.write([delete], False)
+        except Exception as error:
+            for overlay, mark in marks.items():
+                overlay.revert(mark)
+            if isinstance(error, SchemaChanged | RefusedError):
+                yield from self._raise_change(error, marks)
+            raise
+        for overlay in marks:
+            overlay.is_used = True
+        return [None]
+
+    def advance(self) -> Waitable | None:
+        """Run queued statements until one must wait; return what it waits for."""
+        with self.lock:
+            while self._queue:
+                if self._awaited is not None and not self._awaited.done():
+                    return self._awaited
+                statement, self._awaited = self._queue[0], None
+                try:
+                    if self._fatal is not None:
+                        raise self._fatal
+                    self._awaited = next(statement.steps)
+                    continue
+                except StopIteration as stop:
+                    statement.outcomes = stop.value
+                except _RECOVERABLE as error:
+                    statement.error = error
+                    self._failed.append(statement)
+                except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                    statement.error = self._fatal = self._translated(error)
+                except BaseException:
+                    self._fatal = RefusedError("a statement of the transaction was interrupted; roll it back")
+                    raise
+                self._queue.popleft()
+        return None
+
+    def _translated(self, error: Exception) -> Exception:
+        if isinstance(error, ReadCancelledError) and self._fatal is not None:
+            return self._fatal
+        if isinstance(error, ReadLostError) and (self._needs_snapshot or self._sender.snapshot):
+            return SnapshotExpiredError(str(error), in_transaction=True)
+        if isinstance(error, ReadLostError):
+            return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
+        is_altered = isinstance(error, SchemaChanged) or is_contention(error)
+        return ConflictError(_ALTERED) if is_altered else error
+
+    def expire(self, error: DeadlineError) -> None:
+        """End the waits of a transaction whose deadline has passed; any thread may call this."""
+        if not self._is_ended:
+            self._fatal = error
+            self._sender.cancel()
+            self._read_point.close()
+
+    # Commit and rollback.
+
+    def cancel(self) -> None:
+        """Make a commit in progress fail unless it has been sent; any thread may call this."""
+        # Unlike `rollback`, this keeps the snapshot, from which the commit may still compute its checks.
+        self._sender.stop()
+
+    def _drain(self) -> Steps[None]:
+        while (awaited := self.advance()) is not None:
+            yield awaited
+        if self._fatal is not None:
+            raise self._fatal
+
+    def commit_steps(self) -> Steps[int | None]:
+        """Commit, and return the log position if anything was written."""
+        self.check_usable()
+        try:
+            for handle in self._worker_handles:
+                if not handle._is_read:
+                    with suppress(ReadCancelledError):
+                        yield from handle._steps()
+            yield from self._drain()
+            for statement in self._failed:
+                if statement.error is not None and statement.is_write and not statement.is_seen:
+                    raise statement.error
+            if self._enforcement is not None:
+                yield from self.verify_deferred()
+        except _RECOVERABLE:
+            yield from self.verify_steps()
+            raise
+        self._is_ended = True
+        return (yield from self._finish(has_writes=True))
+
+    def verify_deferred(self) -> Steps[None]:
+        """Verify the constraints that wait for the commit."""
+        try:
+            yield from self._enforcement.verify_deferred() if self._enforcement else ()
+        except (SchemaChanged, RefusedError, ReadLostError, ReadCancelledError) as error:
+            raise self._translated(error) from None
+
+    def verify_steps(self) -> Steps[None]:
+        """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
+        fatal, is_consistent = self._fatal, self._sender.snapshot is not None
+        self.rollback()
+        if isinstance(fatal, (ConflictError, SnapshotExpiredError)):
+            raise fatal
+        if fatal is None and self.is_retried and not (self._home.is_closed or is_consistent):
+            yield from self._finish(has_writes=False)
+
+    def _finish(self, *, has_writes: bool) -> Steps[int | None]:
+        overlays = list(self._overlays.values())
+        try:
+            writes = [request for each in overlays for request in each.writes()] if has_writes else []
+            if not writes and (self.mode.is_read_committed or self._read_point.is_found):
+                return None
+            if not writes and (yield from validate_read_only(self._sender, overlays)):
+                return None
+            if writes:
+                self._blind.relax_checks()
+            return (yield from self._commit(overlays, writes))
+        except (SchemaChanged, RefusedError) as error:
+            self._is_commit_sent = False
+            yield (refreshed := self.backend.refresh_catalog())
+            is_same = all(
+                refreshed.result().get(name) == x.layout.schema for name, x in self._overlays.items()
+            )
+            raise (
+                error if is_same and isinstance(error, RefusedError) else ConflictError(_ALTERED)
+            ) from None
+        except (ReadLostError, ReadCancelledError) as error:
+            raise self._translated(error) from None
+
+    def _commit(self, overlays: list[Overlay], writes: list[Request]) -> Steps[int]:
+        """Commit, and move the identity counters past the supplied keys if that succeeds."""
+        supplying = [each for each in overlays if writes and each.supplied_keys]
+        keys = [key for each in supplying for key in keys_by_id(each.layout.schema, each.supplied_keys)]
+        claims = self._claims = Claims(self.backend, keys)
+        try:
+            yield from claims.take_steps()
+            position = yield from commit(self._sender, overlays, writes, self._mark_sent)
+        except Exception as error:
+            yield from claims.settle(is_stored=self._is_commit_sent and may_have_applied(error))
+            raise
+        claims.settle(is_stored=True)
+        return position
+
+    def _mark_sent(self) -> None:
+        self._is_commit_sent = True
+
+    def timed_out(self, error: DeadlineError) -> DeadlineError:
+        """Return the error for a commit that did not complete in time."""
+        if error.applied == "no" or self._is_commit_sent:
+            return error
+        error = DeadlineError("the transaction timed out before its commit was sent, and was rolled back")
+        error.applied = "no"
+        return error
+
+    def rollback(self) -> None:
+        """Discard the transaction, unless its commit has been sent."""
+        self._is_ended = True
+        if self._queue:
+            self._fatal = self._fatal or RefusedError("the transaction was rolled back")
+        if not self._home.is_forked:
+            self._sender.close()
+            self._read_point.close()
+            for handle in self._worker_handles:
+                handle.cancel()
+            # These are still unsettled if the caller has stopped waiting.
+            if self._generation_in_progress is not None:
+                self._generation_in_progress.settle()
+            if self._claims is not None:
+                self._claims.settle(is_stored=self._is_commit_sent)
+
+
+def _has_identities(parts: list[list[Request]]) -> bool:
+    schema = parts[0][0].schema
+    return schema is not None and schema.has_rules and any(map(identities_of, chain.from_iterable(parts)))

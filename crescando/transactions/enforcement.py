@@ -1,0 +1,293 @@
+"""Enforce constraints in a transaction: after each statement, run its cascades and verify what has changed.
+
+The verification reads the stored rows that could collide with a changed value or supply it (`probes`). These
+reads are recorded like any other, so the commit aborts if another transaction has invalidated them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from crescando.client.execution.batches import rows_of
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.futures.waiting import Steps
+from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
+from crescando.constraints import ForeignKey, Unique
+from crescando.engine.scalar.terms import cast_for_column, smallest_cause
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Kind
+from crescando.engine.write_results import Count
+from crescando.errors import RowsRejectedError, TransactionTooLargeError
+from crescando.protocol.requests import Request, SchemaChanged
+from crescando.schema import TableSchema
+from crescando.transactions.layout import FEW, TableLayout, Values, projector
+from crescando.transactions.overlay import Mark, Overlay, RowChange
+from crescando.transactions.probes import probe_of
+from crescando.transactions.units import units_of
+
+T = TypeVar("T")
+
+CASCADE_DEPTH_MAX = 1_000
+"""How many levels of referencing rows one statement may delete or change."""
+
+Write = Callable[[Sequence[Request], bool], Steps[list[Count]]]
+"""`Overlay.write`, or a function that builds on it."""
+
+_NetChange = tuple[Values | None, Values | None]
+"""A row before and after; None if it did not exist."""
+
+_Link = tuple[str, ForeignKey]
+"""A foreign key, with the name of the table that declares it."""
+
+
+class Enforcement:
+    """The constraints of one transaction.
+
+    `overlay` returns its overlay of a table, `catalog` its tables, and `refreshed` the current ones.
+    """
+
+    def __init__(
+        self,
+        overlay: Callable[[TableSchema], Overlay],
+        catalog: Callable[[], Catalog],
+        refreshed: Callable[[], Steps[Catalog]],
+    ) -> None:
+        self._overlay, self._catalog, self._refreshed = overlay, catalog, refreshed
+        self._deferred: dict[_Link, dict[Values, bool]] = {}
+        """For each deferred key, the values to verify, and whether the referencing row is the new one."""
+        self._marks: dict[Overlay, Mark] = {}
+
+    def write(
+        self,
+        overlay: Overlay,
+        write: Write,
+        statements: Sequence[Sequence[Request]],
+        *,
+        skips_duplicates: bool,
+        checks_skipped_rows: bool,
+    ) -> Steps[list[Count]]:
+        """Execute statements, each with its cascades, and verify them together; undo all if that fails."""
+        schema, self._marks = overlay.layout.schema, {overlay: overlay.mark()}
+        if self._catalog().get(schema.name) != schema:
+            raise SchemaChanged
+        try:
+            try:
+                counts: list[Count] = []
+                changed: dict[Overlay, list[RowChange]] = {}
+                for unit in units_of(schema, self._catalog(), statements):
+                    for each in unit if checks_skipped_rows and overlay.layout.checks else ():
+                        if each.shape.columns and (each.shape.kind is Kind.INSERT or each.arbiters):
+                            verify_inserted(overlay.layout, each)
+                    more, changes = yield from _collecting(overlay, write(unit, skips_duplicates))
+                    for table, rows in (yield from self._cascade(overlay, changes)).items():
+                        changed.setdefault(table, []).extend(rows)
+                    counts += more
+                yield from self._verify(changed, is_batch=len(statements) > 1)
+            except RowsRejectedError:
+                # Without a read, nothing has shown that the constraint still exists.
+                if not overlay.reads.completed and (yield from self._refreshed()).get(schema.name) != schema:
+                    raise SchemaChanged from None
+                raise
+        except Exception as error:
+            for table, mark in self._marks.items():
+                table.revert(mark)
+                table.is_used |= isinstance(error, RowsRejectedError)
+            raise
+        for table in self._marks:
+            table.is_used = True
+        return counts
+
+    def verify_deferred(self) -> Steps[None]:
+        """Verify the foreign keys that wait for the commit."""
+        for link, values in self._deferred.items():
+            yield from self._verify_references(link, values)
+
+    def _table(self, name: str) -> Overlay:
+        schema = self._catalog().get(name)
+        if schema is None:
+            raise SchemaChanged
+        overlay = self._overlay(schema)
+        self._marks.setdefault(overlay, overlay.mark())
+        return overlay
+
+    # Referential actions.
+
+    def _cascade(self, origin: Overlay, changes: list[RowChange]) -> Steps[dict[Overlay, list[RowChange]]]:
+        """Run the actions that changes cause, level by level, and return all changes by table."""
+        changed, level = {origin: list(changes)}, [(origin, changes)]
+        for _ in range(CASCADE_DEPTH_MAX + 1):
+            caused = []
+            for parent, rows in level:
+                for reference in parent.layout.schema.referenced_by:
+                    moved = _moved(parent, reference.key.references, _net(rows))
+                    if moved and (
+                        more := (yield from self._act(parent, reference.table, reference.key, moved))
+                    ):
+                        child = self._table(reference.table)
+                        changed.setdefault(child, []).extend(more)
+                        caused.append((child, more))
+            if not (level := caused):
+                return changed
+        raise TransactionTooLargeError(
+            f"the statement on table {origin.layout.schema.name!r} cascades through more than "
+            f"{CASCADE_DEPTH_MAX:,} levels of rows; nothing was changed: begin with the deepest rows"
+        )
+
+    def _act(
+        self, parent: Overlay, table: str, key: ForeignKey, moved: Mapping[Values, Values | None]
+    ) -> Steps[list[RowChange]]:
+        """Apply a key's actions to the rows that reference values which have `moved`; see `_moved`."""
+        child, layout = self._table(table), self._table(table).layout
+        if key not in layout.schema.constraints:
+            raise SchemaChanged
+        actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
+        restricted = [old for old, action in actions.items() if action == "restrict"]
+        for referenced in (yield from probe_of(child, key.columns).counts(restricted)):
+            raise orphaned(layout.schema, key, referenced)
+        nulls = (None,) * len(key.columns)
+        deleted = [old for old, action in actions.items() if action == "cascade" and moved[old] is None]
+        updated = {old: new for old, new in moved.items() if new is not None and actions[old] == "cascade"}
+        updated.update((old, nulls) for old, action in actions.items() if action == "set null")
+        indices, changes = layout.indices_of(key.columns), []
+        kinds = [parent.layout.types[index] for index in parent.layout.indices_of(key.references)]
+        project = projector(layout, indices)
+
+        def transform(row: Values) -> Values:
+            after = list(row)
+            for index, kind, value in zip(indices, kinds, updated[project(row)], strict=True):
+                after[index] = cast_for_column(layout.schema.columns[index], value, kind)
+            if cause := smallest_cause(after):
+                raise violation(layout.schema, key, project(row), f"cannot be changed: {cause.message}")
+            return tuple(after)
+
+        for values, is_delete in ((deleted, True), (list(updated), False)):
+            if values:
+                columns = list(zip(*values, strict=True))
+                request = layout.delete(*layout.among(indices, columns, child.reads.seed()))
+                child.prefetch([request])
+                steps: Steps[Any] = (
+                    child.write([request], False) if is_delete else child.rewrite(request, transform)
+                )
+                changes += (yield from _collecting(child, steps))[1]
+        return changes
+
+    # Verification.
+
+    def _verify(self, changed: Mapping[Overlay, list[RowChange]], *, is_batch: bool) -> Steps[None]:
+        unique: list[tuple[Overlay, Unique, list[Values]]] = []
+        linked: dict[_Link, dict[Values, bool]] = {}
+        for overlay, rows in changed.items():
+            changes, schema = _net(rows), overlay.layout.schema
+            # A row that REPLACE overwrites within its statement must satisfy the checks too.
+            _verify_checks(overlay, changes if is_batch else [(old, new) for _, old, new in rows])
+            for each in schema.enforced:
+                if isinstance(each, Unique):
+                    unique.append((overlay, each, _new_values(overlay, each.columns, changes)))
+                elif isinstance(each, ForeignKey):
+                    new = dict.fromkeys(_new_values(overlay, each.columns, changes), True)
+                    linked.setdefault((schema.name, each), {}).update(new)
+            for reference in schema.referenced_by:
+                values = linked.setdefault((reference.table, reference.key), {})
+                for old in _moved(overlay, reference.key.references, changes):
+                    values.setdefault(old, False)
+        # Starting the reads first lets them share a round trip and a scan.
+        for overlay, constraint, new_values in unique:
+            probe_of(overlay, constraint.columns).start(new_values)
+        for link, values in linked.items():
+            if link[1].is_deferred:
+                self._deferred.setdefault(link, {}).update(values)
+            elif values:
+                yield from self._verify_references(link, values)
+        for overlay, constraint, new_values in unique:
+            counts = yield from probe_of(overlay, constraint.columns).counts(new_values)
+            for repeated in (each for each in new_values if counts[each] > 1):
+                raise duplicate(overlay.layout.schema, constraint, repeated)
+
+    def _verify_references(self, link: _Link, values: Mapping[Values, bool]) -> Steps[None]:
+        """Raise an error if one of `values` is referenced but absent."""
+        (table, key), missing = link, list(values)
+        child = self._table(table)
+        if key.table in self._catalog() or key.table in (yield from self._refreshed()):
+            parent = self._table(key.table)
+            if link not in [(each.table, each.key) for each in parent.layout.schema.referenced_by]:
+                raise SchemaChanged
+            probe = probe_of(parent, key.references)
+            missing = probe.without_local(missing)
+            # A unique value that this statement has removed cannot be in another stored row.
+            found = yield from probe.counts([each for each in missing if values[each] or key.is_deferred])
+            missing = [each for each in missing if each not in found]
+        probe = probe_of(child, key.columns)
+        unwritten = probe.without_local(missing)
+        referenced = set(missing).difference(unwritten) or (yield from probe.counts(unwritten))
+        for each in (each for each in missing if each in referenced):
+            if key.table not in self._catalog():
+                raise violation(
+                    child.layout.schema, key, each, f"needs table {key.table!r}, which does not exist"
+                )
+            raise (dangling if values[each] else orphaned)(child.layout.schema, key, each)
+
+
+def verify_inserted(layout: TableLayout, insert: Request) -> None:
+    """Raise `ConstraintError` if a row of an insert violates a CHECK constraint."""
+    n_rows = rows_of(insert)
+    columns = dict(zip(insert.shape.columns, insert.parameters, strict=False)) if n_rows > FEW else {}
+    for check in layout.checks:
+        if columns and all(layout.ids[index] in columns for index in check.indices):
+            check.verify_columns(columns, n_rows)
+        else:
+            for row in layout.inserted_rows(insert):
+                check.verify_row(row)
+
+
+def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowChange]]]:
+    """Run a write, and return its result and the rows that it changed."""
+    changes = overlay.changes = list[RowChange]()
+    try:
+        return (yield from steps), changes
+    except RowsRejectedError as error:
+        schema = overlay.layout.schema
+        for key, _, after in changes if type(error) is RowsRejectedError else ():
+            if after is Cause.DUPLICATE_KEY:
+                raise duplicate(schema, Unique(schema.primary_key, schema.key_name), key) from None
+        raise
+    finally:
+        overlay.changes = None
+
+
+def _net(changes: Iterable[RowChange]) -> list[_NetChange]:
+    """Merge the successive changes of each row. The tuple that one change stores is the next one's input."""
+    net: list[_NetChange] = []
+    latest: dict[int, int] = {}
+    for _, before, after in changes:
+        index = len(net) if before is None else latest.pop(id(before), len(net))
+        net[index : index + 1] = [(net[index][0] if index < len(net) else before, after)]
+        if after is not None:
+            latest[id(after)] = index
+    return net
+
+
+def _moved(
+    overlay: Overlay, names: Sequence[str], changes: Iterable[_NetChange]
+) -> dict[Values, Values | None]:
+    """Map the values that rows had in some columns to their other new ones, or to None if they are gone."""
+    project = projector(overlay.layout, overlay.layout.indices_of(names))
+    pairs = ((project(before), after and project(after)) for before, after in changes if before is not None)
+    return {old: new for old, new in pairs if old != new and None not in old}
+
+
+def _new_values(overlay: Overlay, names: Sequence[str], changes: Iterable[_NetChange]) -> list[Values]:
+    """Return the distinct values without NULL that rows have received in some columns."""
+    project = projector(overlay.layout, overlay.layout.indices_of(names))
+    pairs = ((before and project(before), project(after)) for before, after in changes if after is not None)
+    return list(Counter(new for old, new in pairs if old != new and None not in new))
+
+
+def _verify_checks(overlay: Overlay, changes: Sequence[_NetChange]) -> None:
+    for check in overlay.layout.checks:
+        for before, after in changes:
+            if after is not None and (
+                before is None or any(before[x] is not after[x] for x in check.indices)
+            ):
+                check.verify_row(after)

@@ -1,0 +1,619 @@
+"""One table as a transaction sees it: the stored rows, overlaid with its own writes.
+
+A write fetches the rows that it may affect and is evaluated in the client. If those reads are still valid at
+the commit, the write has the same effect there and rejects no row. A later read runs in the client on the
+*local* rows and in the store on all others, so aggregates and limits are still pushed down. Local rows are
+those that the transaction wrote and, in a table without a key, also those that its writes fetched.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import chain, count, groupby
+from typing import Any
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from crescando.client.execution.batches import rows_of
+from crescando.client.execution.claims import furthest_keys
+from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.futures.waiting import Steps
+from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.ranges import merge_neighbours, union
+from crescando.engine.statement.shape import Column, Kind, Row, Shape, Term
+from crescando.engine.write_results import Count, Rejection
+from crescando.errors import ConflictError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+from crescando.protocol.commits import CONFLICT_MESSAGE
+from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
+from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, excluding, projector
+from crescando.transactions.reads import ReadSet, RecordedRead
+from crescando.transactions.results import columns_of, outcome_of, outputs_of, physical_rows
+from crescando.transactions.sender import Sender
+from crescando.types import FULL_RING
+
+CHANGED_MAX = 1 << 20
+"""Maximum number of rows that one update or delete may fetch into the client."""
+
+LocalRows = Iterable[tuple[Any, Values | None]]
+"""Pairs of key and row; None means that the row does not exist."""
+
+RowChange = tuple[Any, Values | None, Any]
+"""A key, the row before a write, and the row after it or the `Cause` of its rejection."""
+
+Mark = tuple[int, int, int]
+"""A state of an overlay: the lengths of its log and undo log, and how much of the log is expanded to rows."""
+
+EMPTY: Mark = (0, 0, 0)
+
+_ABSENT: Any = object()
+
+
+class Overlay:
+    """The base class for tables with and without a primary key.
+
+    Attributes
+    ----------
+    log : list of Request
+        The writes that changed rows, in order.
+    is_used : bool
+        Whether a statement has returned a result or a row error. A schema change is then a conflict.
+    has_all_rows : bool
+        Whether the client has fetched the whole table.
+    changes : list or None
+        If set, writes append the rows that they change.
+    probes : dict
+        The `probes.Probe` of each combination of columns that has needed one.
+    n_fetches : int
+        Increases whenever `unfetched` begins to exclude more rows.
+    """
+
+    n_fetches = 0
+
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
+        self.layout, self.reads = layout, reads
+        self.log: list[Request] = []
+        self.is_used = self.has_all_rows = False
+        self._rows: dict[Any, Values | None] = {}
+        self._undo: list[tuple[Any, Values | None]] = []
+        self._n_expanded = 0
+        self._supplied: list[tuple[int, dict[int, int]]] = []
+        """The successive values of `supplied_keys`, each with the length of the log at that time."""
+        self.changes: list[RowChange] | None = None
+        self.probes: dict[tuple[str, ...], Any] = {}
+        self._counts: dict[tuple[int, ...], tuple[Callable[[Values], Values], Counter[Values]]] = {}
+
+    @property
+    def is_small(self) -> bool:
+        """Whether there are so few reads and writes that a commit sends them as they are."""
+        return len(self.log) <= FEW and len(self.reads.completed) <= FEW
+
+    @property
+    def supplied_keys(self) -> Mapping[int, int]:
+        """The furthest key that the logged inserts have supplied, by the id of its identity column."""
+        return self._supplied[-1][1] if self._supplied else {}
+
+    def add_supplied_keys(self, keys: Mapping[int, int]) -> None:
+        """Record the keys of the latest statement, which must have added to the log."""
+        self._supplied.append((len(self.log), furthest_keys(self.layout.schema, self.supplied_keys, keys)))
+
+    def mark(self) -> Mark:
+        """Return the current state, for `revert`."""
+        return len(self.log), len(self._undo), self._n_expanded
+
+    def revert(self, mark: Mark) -> None:
+        """Undo the writes since a mark. Their reads remain, since the application may have acted on them."""
+        n_logged, n_undo, self._n_expanded = mark
+        for key, row in reversed(self._undo[n_undo:]):
+            self._count(self._rows[key], None if row is _ABSENT else row)
+            self._rows[key] = row
+            if row is _ABSENT:
+                del self._rows[key]
+        del self.log[n_logged:], self._undo[n_undo:]
+        while self._supplied and self._supplied[-1][0] > n_logged:
+            self._supplied.pop()
+
+    def prefetch(self, requests: Sequence[Request]) -> None:
+        """Start the reads of a statement that do not depend on earlier statements."""
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
+        """Return the current rows that a predicate may match."""
+        raise NotImplementedError
+
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
+        """Return predicates for the stored rows that reads skip, and the local rows that replace them."""
+        raise NotImplementedError
+
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
+        """Return the predicate that remains to be tested, and the current rows to test it on."""
+        return request.shape.where, (yield from self.fetch(request.shape.where, request.parameters))
+
+    def _is_local(self, request: Request) -> bool:
+        """Return whether a read is evaluated wholly in the client, on the rows from `_candidates`."""
+        return self.has_all_rows
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        raise NotImplementedError
+
+    def writes(self) -> list[Request]:
+        """Return the writes of the commit."""
+        raise NotImplementedError
+
+    def compact_reads(self) -> Steps[None]:
+        """Reduce the number of reads that the commit must check."""
+        yield from ()
+
+    def _fetch_stored(
+        self, where: Term | None, parameters: Values, skipped: list[Predicate]
+    ) -> Steps[list[Values]]:
+        request = self.layout.read(where, parameters)
+        outcome = yield from self.reads.run(_exclude(request, skipped), is_cached=True)
+        if sum(map(len, outcome.pages)) > CHANGED_MAX:
+            raise TransactionTooLargeError(
+                f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
+                f"{self.layout.schema.name!r}; change them in parts"
+            )
+        return physical_rows(outcome)
+
+    def _matching(
+        self, where: Term | None, parameters: Values, local: LocalRows
+    ) -> list[tuple[Any, Values, Any]]:
+        """Return the key, the row and True or a `Cause`, for each row that matches or fails."""
+        if where is None:
+            return [(key, row, True) for key, row in local if row is not None]
+        test = compile_term(where, self.layout.indices, parameters)
+        return [(key, row, truth) for key, row in local if row is not None and (truth := test(row))]
+
+    def read(self, request: Request) -> Steps[ReadOutcome]:
+        """Execute a read."""
+        if self._is_local(request):
+            where, local = yield from self._candidates(request)
+            return self._combine(request, where, local, None)
+        if not self.log:
+            return (yield from self.reads.run(request))
+        skipped, local = self._split_local()
+        stored = yield from self.reads.run(_exclude(request, skipped))
+        return self._combine(request, request.shape.where, local, stored)
+
+    def read_unrecorded(self, sender: Sender, parts: Iterable[Sequence[Request]]) -> Steps[list[ReadOutcome]]:
+        """Execute reads one by one, without caching their rows or recording them for the commit."""
+        outcomes = []
+        for (request,) in parts:
+            keys, where = self.layout.named_keys(request) if self.log else (None, None)
+            if keys and all(key in self._rows for key in keys):
+                outcomes.append(self._combine(request, where, [(key, self._rows[key]) for key in keys], None))
+            else:
+                outcomes += yield from Overlay.read_together(sender, [(self, request)], is_recorded=False)
+        return outcomes
+
+    @staticmethod
+    def read_together(
+        sender: Sender, reads: Sequence[tuple[Overlay, Request]], *, is_recorded: bool
+    ) -> Steps[list[ReadOutcome]]:
+        """Execute reads, of any tables, that see one stored state and the transaction's writes.
+
+        Those writes were computed from rows read earlier. If these rows have changed, no such state exists
+        and the commit would fail, so a recorded read raises the conflict now.
+        """
+        written = list(dict.fromkeys(overlay for overlay, _ in reads if overlay.log))
+        cached: list[RecordedRead] = []
+        for overlay in written if is_recorded and sender.snapshot is None else ():
+            yield from overlay.compact_reads()
+            cached += [read for read in overlay.reads.completed if read.is_cached]
+        parts = {overlay: overlay._split_local() for overlay in written if not overlay.has_all_rows}
+        requests = [
+            (overlay.reads, _exclude(request, parts[overlay][0]) if overlay.log else request)
+            for overlay, request in reads
+            if overlay in parts or not overlay.log
+        ]
+        if is_recorded:
+            stored = iter((yield from ReadSet.run_together(sender, requests, cached)))
+        else:
+            stored = iter((yield from ReadSet.run_unrecorded(sender, [each for _, each in requests])))
+        outcomes = []
+        for overlay, request in reads:
+            where = request.shape.where
+            if not overlay.log:
+                outcomes.append(next(stored))
+            elif overlay in parts:
+                outcomes.append(overlay._combine(request, where, parts[overlay][1], next(stored)))
+            else:
+                rows = yield from overlay.fetch(where, request.parameters)
+                outcomes.append(overlay._combine(request, where, rows, None))
+        return outcomes
+
+    def _combine(
+        self, request: Request, where: Term | None, local: LocalRows, stored: ReadOutcome | None
+    ) -> ReadOutcome:
+        """Evaluate a read on the local rows, and combine the result with the `stored` one."""
+        shape, parameters = request.shape, request.parameters
+        outputs = [compile_term(term, self.layout.indices, parameters) for term in outputs_of(shape)]
+        rows = []
+        for _, row, truth in self._matching(where, parameters, local):
+            rows.append(tuple([output(row) for output in outputs]))
+            if cause := smallest_cause(rows[-1]) if truth is True else truth:
+                key = key_of(self.layout.schema, Rejection(self.layout.key_of(row), ""))
+                raise ReadFailedError(cause.message + (f" in the row with key {key!r}" if key else ""))
+        local_outcome = outcome_of(shape, rows, self.reads.position)
+        if stored is None:
+            return local_outcome
+        return MultiPartRead(
+            stored.position, stored.pages + local_outcome.pages, stored.groups + local_outcome.groups
+        )
+
+    def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
+        """Execute the writes of one statement; undo them all if one fails."""
+        mark, counts = self.mark(), []
+        try:
+            for each in requests:
+                steps = (
+                    self._insert(each, skips_duplicates)
+                    if each.shape.columns
+                    else self._update_or_delete(each)
+                )
+                counts.append((yield from steps))
+        except Exception:
+            self.revert(mark)
+            raise
+        return counts
+
+    def _set(self, key: Any, row: Values | None) -> None:
+        self._undo.append((key, self._rows.get(key, _ABSENT)))
+        if self._counts:
+            self._count(self._rows.get(key), row)
+        self._rows[key] = row
+
+    def _count(self, before: Values | None, after: Values | None) -> None:
+        for project, counts in self._counts.values():
+            # A rejected row holds its cause until the statement is undone.
+            if type(before) is tuple:
+                counts[project(before)] -= 1
+            if type(after) is tuple:
+                counts[project(after)] += 1
+
+    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+        """Return how many local rows have each combination of values in some columns."""
+        if indices not in self._counts:
+            project = projector(self.layout, indices)
+            self._counts[indices] = project, Counter(map(project, filter(None, self._rows.values())))
+        return self._counts[indices][1]
+
+    def is_written(self, key: Values) -> bool:
+        """Return whether a local row replaces the stored row with this primary key."""
+        return key in self._rows
+
+    def unfetched(self, request: Request) -> Request:
+        """Restrict a read to exclude the local rows that `is_written` cannot identify."""
+        return request
+
+    def rewrite(self, delete: Request, transform: Callable[[Values], Values]) -> Steps[Count]:
+        """Replace each row that `delete` matches by a function of it."""
+        where, local = yield from self._candidates(delete)
+        matching = self._matching(where, delete.parameters, local)
+        return (yield from self._move(delete, [(key, row, transform(row)) for key, row, _ in matching]))
+
+    def _move(self, request: Request, changes: list[RowChange]) -> Steps[Count]:
+        """Apply an update that no engine can execute, by deleting its rows and inserting new ones."""
+        if changes and not any(type(after) is Cause for _, _, after in changes):
+            changes = yield from self._replace_rows(request, changes)
+        return self._write_result(request.shape, changes)
+
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        yield from ()
+        for key, _, _ in changes:
+            self._set(key, None)
+        self.log.append(self.layout.delete(request.shape.where, request.parameters))
+        self.log.append(self.layout.write(Kind.INSERT, [after for _, _, after in changes]))
+        return changes
+
+    def _update_or_delete(self, request: Request) -> Steps[Count]:
+        """Apply an update or delete to the local rows."""
+        where, local = yield from self._candidates(request)
+        indices, columns = self.layout.indices, self.layout.schema.columns
+        assignments = [
+            (indices[each.column], compile_term(each.term, indices, request.parameters), each.term.type)
+            for each in request.shape.assignments
+        ]
+        changes: list[RowChange] = []
+        for key, row, truth in self._matching(where, request.parameters, local):
+            after: Any = None if truth is True else truth
+            if truth is True and assignments:
+                after = list(row)
+                for index, term, kind in assignments:
+                    after[index] = cast_for_column(columns[index], term(row), kind)
+                after = smallest_cause(after) or tuple(after)
+            changes.append((key, row, after))
+        if any(index in self.layout.placing_indices for index, _, _ in assignments):
+            return (yield from self._move(request, changes))
+        for key, _, after in changes:
+            self._set(key, after)
+        if changes:
+            self.log.append(request)
+        return self._write_result(request.shape, changes)
+
+    def _write_result(self, shape: Shape, changes: list[RowChange]) -> Count:
+        """Return the result of a write, or raise its row errors."""
+        schema, indices = self.layout.schema, self.layout.indices
+        if self.changes is not None:
+            self.changes += changes
+        rejected = [
+            Rejection(key if schema.primary_key else (), after.message)
+            for key, _, after in changes
+            if type(after) is Cause
+        ]
+        if rejected:
+            first = min(rejected, key=rank_of)
+            error = RowsRejectedError(0, len(rejected), key_of(schema, first), first.cause)
+            error.applied = "no"
+            raise error
+        if not shape.returning:
+            return Count(FULL_RING, len(changes), 0)
+        outputs = [(1 if each.is_before else 2, indices[each.column.column]) for each in shape.returning]
+        entries: list[Any] = changes
+        rows = [[change[side] and change[side][index] for side, index in outputs] for change in entries]
+        returned = columns_of([each.column.type for each in shape.returning], rows)
+        return Count(FULL_RING, len(changes), 0, None, returned)
+
+
+class KeyedOverlay(Overlay):
+    """The overlay of a table with a primary key.
+
+    `_base` caches rows as they were read from the store, and `_rows` holds the transaction's changes.
+    """
+
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
+        super().__init__(layout, reads)
+        self._base: dict[Values, Values | None] = {}
+        self._lookups: dict[Values, RecordedRead] = {}
+        self._insert_rows: dict[int, list[tuple[Values, Values]]] = {}
+        """The keys and rows of each queued insert, by the request's identity."""
+        self._is_stale = False
+        """Whether two reads found different versions of a row; `compact_reads` then raises a conflict."""
+
+    def prefetch(self, requests: Sequence[Request]) -> None:
+        """Start looking up the keys that a statement names."""
+        layout, keys = self.layout, list[Values]()
+        for request in requests:
+            if request.shape.columns:
+                rows = self._insert_rows[id(request)] = [
+                    (layout.key_of(x), x) for x in layout.inserted_rows(request)
+                ]
+                keys += [key for key, _ in rows]
+            elif not _reads_several(request, named := layout.named_keys(request)[0] or ()):
+                keys += named
+        keys = [key for key in dict.fromkeys(keys) if key not in self._base and key not in self._lookups]
+        if len(keys) > FEW:
+            self._lookups.update(dict.fromkeys(keys, self._start_lookup(keys)))
+            return
+        for key in keys:
+            self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+
+    def _key_predicate(self, keys: Collection[Values]) -> Predicate:
+        return self.layout.key_predicate(keys, self.reads.seed())
+
+    def _start_lookup(self, keys: Sequence[Values]) -> RecordedRead:
+        return self.reads.start(self.layout.read(*self._key_predicate(keys)), keys)
+
+    def _reread(self, keys: Sequence[Values]) -> Steps[LocalRows]:
+        """Read several rows at one position, even if earlier statements have read some of them."""
+        found = yield from self._finish_lookup(self._start_lookup(keys))
+        for key in keys:
+            if not _are_same(self._base.setdefault(key, found.get(key)), found.get(key)):
+                self._is_stale = True
+                if key in self._rows:
+                    raise ConflictError(CONFLICT_MESSAGE)
+        return [(key, self._rows.get(key, found.get(key))) for key in keys]
+
+    def has_read(self, key: Values) -> bool:
+        """Return whether a statement has fetched the row with this key, or has found that there is none."""
+        return key in self._base
+
+    def current(self, key: Values) -> Steps[Values | None]:
+        """Return the row with a key that `prefetch` has seen, if it exists."""
+        if key not in self._base:
+            yield from self._look_up(key)
+        return self._rows.get(key, self._base[key])
+
+    def _look_up(self, key: Values) -> Steps[None]:
+        read = self._lookups[key]
+        found = yield from self._finish_lookup(read)
+        for each in read.keys:
+            self._base.setdefault(each, found.get(each))
+
+    def _finish_lookup(self, read: RecordedRead) -> Steps[dict[Values, Values]]:
+        outcome = yield from self.reads.finish(read)
+        return {self.layout.key_of(row): row for row in physical_rows(outcome)}
+
+    def _is_local(self, request: Request) -> bool:
+        return self.has_all_rows or self.layout.named_keys(request)[0] is not None
+
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, LocalRows]]:
+        keys, where = self.layout.named_keys(request)
+        if keys is None:
+            return (yield from super()._candidates(request))
+        if _reads_several(request, keys):
+            return where, (yield from self._reread(keys))
+        for key in keys:
+            if key not in self._base:
+                yield from self._look_up(key)
+        return where, [(key, self._rows.get(key, self._base[key])) for key in keys]
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
+        """See `Overlay.fetch`."""
+        if self.has_all_rows:
+            return (self._base | self._rows).items()
+        skipped, local = self._split_local()
+        found = self._cache((yield from self._fetch_stored(where, parameters, skipped)))
+        self.has_all_rows = where is None
+        return (found | dict(local)).items()
+
+    def _cache(self, rows: list[Values]) -> dict[Values, Values | None]:
+        keys = map(self.layout.key_of, rows)
+        return {key: self._base.setdefault(key, row) for key, row in zip(keys, rows, strict=True)}
+
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
+        keys = [key for key in self._rows if self._base[key] is not None]
+        return [self._key_predicate(keys)] if keys else [], self._rows.items()
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        layout, shape, rows = self.layout, request.shape, self._insert_rows.pop(id(request))
+        omitted = [each for each in layout.schema.columns if each.id not in shape.columns]
+        kept = {*layout.key_indices, *(layout.indices[each.id] for each in omitted)}
+        is_complete = all(each.nullable for each in omitted)
+        changes: list[RowChange] = []
+        for key, row in rows:
+            if key not in self._base:
+                yield from self._look_up(key)
+            before = self._rows.get(key, self._base[key])
+            after: Any = Cause.DUPLICATE_KEY
+            if before is None:
+                after = row if is_complete else Cause.NULL_VALUE
+            elif shape.kind is Kind.UPSERT:
+                after = tuple([before[index] if index in kept else value for index, value in enumerate(row)])
+            elif skips_duplicates:
+                continue
+            changes.append((key, before, after))
+            if type(after) is tuple:
+                self._set(key, after)
+        result = self._write_result(shape, changes)
+        if changes:
+            is_all = len(changes) == len(rows)
+            self.log.append(request if is_all else layout.write(Kind.INSERT, [x for _, _, x in changes]))
+        return result
+
+    def _replace_rows(self, request: Request, changes: list[RowChange]) -> Steps[list[RowChange]]:
+        rows = [after for _, _, after in changes]
+        keys = list(map(self.layout.key_of, rows))
+        if keys == [key for key, _, _ in changes]:
+            self.log.append(self.layout.write(Kind.UPSERT, rows))
+        else:
+            if unknown := [key for key in dict.fromkeys(keys) if key not in self._base]:
+                found = yield from self._finish_lookup(self._start_lookup(unknown))
+                self._base.update((key, found.get(key)) for key in unknown)
+            counts, vacated = Counter(keys), {key for key, _, _ in changes}
+            taken = [x for x in counts if x not in vacated and self._rows.get(x, self._base[x]) is not None]
+            if duplicates := taken or [key for key, n_rows in counts.items() if n_rows > 1]:
+                return [(key, None, Cause.DUPLICATE_KEY) for key in duplicates]
+            yield from super()._replace_rows(request, changes)
+        for key, row in zip(keys, rows, strict=True):
+            self._set(key, row)
+        return changes
+
+    def writes(self) -> list[Request]:
+        """Return the logged writes if they are few, and otherwise their net effect."""
+        log = _coalesced(self.log)
+        if len(log) <= FEW:
+            return log
+        deleted = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
+        rows = [row for row in self._rows.values() if row is not None]
+        net = [self.layout.delete(*self._key_predicate(deleted))] if deleted else []
+        return net + ([self.layout.write(Kind.UPSERT, rows)] if rows else [])
+
+    def compact_reads(self) -> Steps[None]:
+        """Replace many lookups by one read, which must find the same rows."""
+        lookups = [each for each in self.reads.completed if each.keys]
+        if len(lookups) > FEW:
+            keys = list(dict.fromkeys(key for each in lookups for key in each.keys))
+            found = yield from self._finish_lookup(self._start_lookup(keys))
+            if self._is_stale or not _are_same(list(map(found.get, keys)), list(map(self._base.get, keys))):
+                raise ConflictError(CONFLICT_MESSAGE)
+            replaced = set(lookups)
+            self.reads.completed = [each for each in self.reads.completed if each not in replaced]
+
+
+class KeylessOverlay(Overlay):
+    """The overlay of a table without a primary key.
+
+    Local rows get serial numbers as keys. Reads skip their stored versions by excluding the predicates that
+    fetched them.
+    """
+
+    def __init__(self, layout: TableLayout, reads: ReadSet) -> None:
+        super().__init__(layout, reads)
+        self._fetched: list[Predicate] = []
+        self._numbers = count()
+
+    def _local_rows(self) -> LocalRows:
+        """Return the local rows. Inserted rows are converted from columns only on demand."""
+        for index, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
+            if request.shape.columns:
+                for row in self.layout.inserted_rows(request):
+                    self._set(next(self._numbers), row)
+                self._n_expanded = index
+        return self._rows.items()
+
+    def _split_local(self) -> tuple[list[Predicate], LocalRows]:
+        return self._fetched, self._local_rows()
+
+    def local_counts(self, indices: tuple[int, ...]) -> Counter[Values]:
+        """See `Overlay.local_counts`."""
+        self._local_rows()
+        return super().local_counts(indices)
+
+    def unfetched(self, request: Request) -> Request:
+        """See `Overlay.unfetched`."""
+        return _exclude(request, self._fetched)
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[LocalRows]:
+        """See `Overlay.fetch`."""
+        if not self.has_all_rows:
+            where = where if len(self._fetched) < 4 * FEW else None
+            stored = yield from self._fetch_stored(where, parameters, self._fetched)
+            self._rows.update(zip(self._numbers, stored, strict=False))
+            self._fetched.append((where, parameters))
+            self._counts.clear()
+            self.n_fetches += 1
+            self.has_all_rows = where is None
+        return self._local_rows()
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        yield from ()
+        if n_rows := rows_of(request):
+            self.log.append(request)
+        if not request.shape.returning and self.changes is None:
+            return Count(FULL_RING, n_rows, 0)
+        return self._write_result(
+            request.shape, [((), None, row) for row in self.layout.inserted_rows(request)]
+        )
+
+    def writes(self) -> list[Request]:
+        """Return the logged writes; without a key, their net effect cannot be expressed."""
+        return _coalesced(self.log)
+
+
+def _reads_several(request: Request, keys: Sequence[Values]) -> bool:
+    return len(keys) > 1 and request.shape.kind is Kind.READ
+
+
+def _are_same(first: object, second: object) -> bool:
+    """Compare rows in encoded form, in which NaN equals itself and the two zeros differ."""
+    return encode(first) == encode(second)
+
+
+def _exclude(request: Request, skipped: list[Predicate]) -> Request:
+    if not skipped:
+        return request
+    where, parameters = excluding(request, skipped)
+    return replace(request, shape=replace(request.shape, where=where), parameters=parameters)
+
+
+def _coalesced(log: list[Request]) -> list[Request]:
+    """Merge consecutive inserts of the same columns, and drop RETURNING, which the client has evaluated."""
+    writes: list[Request] = []
+    for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):
+        run = list(group)
+        if columns and len(run) > 1:
+            parts: list[Any] = []
+            for kind, same_type in groupby([each.parameters for each in run], type):
+                rows = list(same_type)
+                parts += [Row.join(rows)] if kind is Row else rows
+            ranges = merge_neighbours(union(tuple(chain.from_iterable(each.ranges for each in run)), ()))
+            run = [
+                replace(run[0], parameters=tuple(map(Column.join, zip(*parts, strict=True))), ranges=ranges)
+            ]
+        writes += run
+    return [
+        replace(x, shape=replace(x.shape, returning=(), names=-1)) if x.shape.returning else x for x in writes
+    ]

@@ -1,0 +1,187 @@
+"""Run a function in new transactions until one commits or the deadline passes.
+
+`home` is the session's own dispatcher, which each attempt wraps in a `TransactionDispatcher`.
+"""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.execution.locks import PAUSE_S_MAX
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
+from crescando.errors import (
+    ClosedError,
+    ConflictError,
+    DeadlineError,
+    SnapshotExpiredError,
+    TableChangedError,
+)
+from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.mode import DEFAULT_MODE, Mode
+
+T = TypeVar("T")
+
+BACKOFF_S, BACKOFF_MAX_S = 0.002, PAUSE_S_MAX
+"""Upper bound of the random backoff after the first conflict, and the limit up to which it doubles."""
+
+WATCH_S = 0.02
+"""Delay before an attempt's deadline is first checked."""
+
+_WHAT = "the transaction"
+_ADVICE = "read fewer rows, or raise timeout_s"
+
+
+class RetryPolicy:
+    """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
+
+    def __init__(self, home: Dispatcher, timeout_s: float, mode: Mode, replans: bool) -> None:
+        self._home, self._timeout_s, self._replans = home, timeout_s, replans
+        self._mode = self._next_mode = mode
+        self._end_s = time.monotonic() + timeout_s
+        self._n_conflicts = 0
+        self._advice = _ADVICE
+        # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
+        self.commit_timeout_s = max(timeout_s, home.timeout_s)
+
+    def begin(self) -> TransactionDispatcher:
+        """Begin the next attempt."""
+        dispatcher = TransactionDispatcher(self._home, self.left_s(), self.left_s, self._next_mode)
+        if self._timeout_s < self._home.timeout_s:
+            # A handle waits for the session's longer timeout, so a timer must enforce the deadline.
+            self._watch(weakref.ref(dispatcher), WATCH_S)
+        return dispatcher
+
+    def _watch(self, attempt: weakref.ref[TransactionDispatcher], pause_s: float) -> None:
+        """Expire an attempt at the deadline, checking at doubling intervals until it ends.
+
+        Timers cannot be cancelled, so one set for the deadline would remain long after a short attempt.
+        """
+        dispatcher, left_s = attempt(), self._end_s - time.monotonic()
+        if dispatcher is None or dispatcher.is_ended:
+            return
+        if left_s <= 0:
+            dispatcher.expire(self._deadline_error())
+            return
+        with suppress(ClosedError):
+            self._home.backend.call_later(min(pause_s, left_s), partial(self._watch, attempt, 2 * pause_s))
+
+    def left_s(self) -> float:
+        """Return the time until the deadline, or raise `DeadlineError`."""
+        left_s = self._end_s - time.monotonic()
+        if left_s > 0:
+            return left_s
+        raise self._deadline_error()
+
+    def _deadline_error(self) -> DeadlineError:
+        error = DeadlineError(
+            f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
+            f"and was rolled back; {self._advice}"
+        )
+        error.applied = "no"
+        return error
+
+    def end_attempt(self, dispatcher: TransactionDispatcher, error: Exception | None) -> Steps[bool]:
+        """Commit an attempt or, if it raised `error`, check whether inconsistent reads may have caused that.
+
+        Return True if the attempt's value or error is final. After a conflict or an expired snapshot, back
+        off and return False, so that the function runs again. If the attempt wrote nothing and the caller
+        named no isolation level, the next one reads a snapshot, which cannot conflict unless that attempt
+        writes.
+        """
+        try:
+            self.left_s()
+            yield from dispatcher.commit_steps() if error is None else dispatcher.verify_steps()
+            if self._replans and isinstance(error, TableChangedError):
+                raise ConflictError(str(error))
+        except (ConflictError, SnapshotExpiredError) as failure:
+            is_query = self._mode.level is None and not dispatcher.has_written
+            self._next_mode = replace(self._mode, level="serializable") if is_query else self._mode
+            self._advice = str(failure) if isinstance(failure, SnapshotExpiredError) else _ADVICE
+            ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
+            self._n_conflicts += 1
+            pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
+            self._home.backend.call_later(pause_s, partial(woken.set_result, None))
+            yield woken
+            return False
+        return True
+
+
+def finish(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
+    """Block on the steps that end a transaction, and roll it back unless its commit was sent."""
+    try:
+        return wait(steps, timeout_s, what=_WHAT, flush=dispatcher.backend.flush)
+    except DeadlineError as error:
+        raise dispatcher.timed_out(error) from None
+    finally:
+        dispatcher.rollback()
+
+
+async def finish_async(dispatcher: TransactionDispatcher, steps: Steps[T], timeout_s: float) -> T:
+    """Like `finish`, but awaitable."""
+    try:
+        return await Awaited(wait_async(steps, timeout_s, what=_WHAT.__str__))
+    except DeadlineError as error:
+        raise dispatcher.timed_out(error) from None
+    finally:
+        dispatcher.rollback()
+
+
+def retrying(
+    home: Dispatcher,
+    function: Callable[[TransactionDispatcher], T],
+    timeout_s: float,
+    mode: Mode = DEFAULT_MODE,
+    *,
+    replans: bool = False,
+) -> T:
+    """Call `function` until its transaction commits, and return its value.
+
+    If each call `replans` its statements, it is also repeated after `TableChangedError`.
+    """
+    attempts = RetryPolicy(home, timeout_s, mode, replans)
+    while True:
+        dispatcher = attempts.begin()
+        try:
+            value = function(dispatcher)
+        except Exception as error:
+            if finish(dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s):
+                raise
+        else:
+            if finish(dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s):
+                return value
+        finally:
+            dispatcher.rollback()
+
+
+async def retrying_async(
+    home: Dispatcher,
+    function: Callable[[TransactionDispatcher], Awaitable[T]],
+    timeout_s: float,
+    mode: Mode = DEFAULT_MODE,
+) -> T:
+    """Like `retrying`, but awaitable, for a function that plans its statements at each call."""
+    attempts = RetryPolicy(home, timeout_s, mode, True)
+    while True:
+        dispatcher = attempts.begin()
+        try:
+            value = await function(dispatcher)
+        except Exception as error:
+            if await finish_async(
+                dispatcher, attempts.end_attempt(dispatcher, error), attempts.commit_timeout_s
+            ):
+                raise
+        else:
+            if await finish_async(
+                dispatcher, attempts.end_attempt(dispatcher, None), attempts.commit_timeout_s
+            ):
+                return value
+        finally:
+            dispatcher.rollback()

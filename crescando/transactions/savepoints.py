@@ -1,0 +1,57 @@
+"""The savepoints of a transaction: positions in the undo logs of its overlays."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from crescando.errors import UnknownSavepointError
+from crescando.transactions.overlay import EMPTY, Mark, Overlay
+
+
+@dataclass(slots=True, eq=False)
+class _Savepoint:
+    name: str
+    n_handles: int
+    n_failed: int = 0
+    marks: dict[Overlay, Mark] = field(default_factory=dict)
+
+
+class Savepoints:
+    """A stack of named savepoints, in which a newer one hides an older one of its name.
+
+    The arguments are live views of the transaction's overlays, the handles of its statements in worker
+    threads, and its failed statements. A rollback truncates the last two, so that the commit does not raise
+    the unread error of a write that was undone.
+    """
+
+    def __init__(self, overlays: Collection[Overlay], handles: list[Any], failed: list[Any]) -> None:
+        self._overlays, self._handles, self._failed = overlays, handles, failed
+        self._stack: list[_Savepoint] = []
+
+    def submit(self, verb: str, name: str) -> Callable[[], None]:
+        """Begin a ``savepoint``, ``release`` or ``rollback to``; return the part that runs in order."""
+        if verb == "savepoint":
+            self._stack.append(savepoint := _Savepoint(name, len(self._handles)))
+            return partial(self._mark, savepoint)
+        index = next((at for at in reversed(range(len(self._stack))) if self._stack[at].name == name), None)
+        if index is None:
+            raise UnknownSavepointError(
+                f"savepoint {name!r} does not exist in this transaction; create it with SAVEPOINT first"
+            )
+        if verb == "release":
+            del self._stack[index:]
+            return lambda: None
+        del self._stack[index + 1 :], self._handles[self._stack[index].n_handles :]
+        return partial(self._revert, self._stack[index])
+
+    def _mark(self, savepoint: _Savepoint) -> None:
+        savepoint.n_failed = len(self._failed)
+        savepoint.marks = {each: each.mark() for each in self._overlays}
+
+    def _revert(self, savepoint: _Savepoint) -> None:
+        del self._failed[savepoint.n_failed :]
+        for each in self._overlays:
+            each.revert(savepoint.marks.get(each, EMPTY))

@@ -1,0 +1,100 @@
+"""Submit the operations of one transaction, to the log or to the transaction's snapshot."""
+
+from __future__ import annotations
+
+from asyncio import _get_running_loop
+from collections.abc import Sequence
+
+from crescando.client.bulk.snapshot import Snapshot, take_snapshot
+from crescando.client.execution.dispatcher import Dispatcher
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.engine.expressions.row_hash import hash_row
+from crescando.errors import ReadCancelledError
+from crescando.protocol.requests import Request
+from crescando.transactions.results import outcome_of
+
+
+class Sender:
+    """Sends operations once, since a schema change aborts a transaction. `home` is the session's dispatcher.
+
+    While it has a `snapshot`, it can send only reads, and they see that snapshot. A table that was created
+    after it is empty.
+    """
+
+    __slots__ = ("_is_closed", "_is_stopped", "_seed", "_sent", "home", "snapshot")
+
+    def __init__(self, home: Dispatcher) -> None:
+        self.home = home
+        self.snapshot: Snapshot | None = None
+        self._seed = 0
+        self._sent: list[Pending] = []
+        self._is_closed = self._is_stopped = False
+
+    def __del__(self) -> None:
+        self.release_snapshot()
+
+    def seed(self) -> int:
+        """Return a new random seed."""
+        self._seed = hash_row(self._seed or int.from_bytes(self.home.nonce()[:8], "little"))
+        return self._seed
+
+    def take_snapshot(self) -> Steps[None]:
+        """Replace the snapshot by a current one; it stays None if the store cannot serve snapshots."""
+        self.release_snapshot()
+        self.snapshot = yield from take_snapshot(self.home)
+        if self._is_closed:
+            self.release_snapshot()
+
+    def release_snapshot(self) -> None:
+        """Send later operations to the log."""
+        snapshot, self.snapshot = self.snapshot, None
+        if snapshot is not None and not self.home.is_forked:
+            snapshot.release()
+
+    def send(self, requests: Sequence[Request], *, may_defer: bool = False) -> list[Pending]:
+        """Submit operations in one batch. With `may_defer`, it may wait to share a message with the next."""
+        if not requests:  # The transaction's own rows can answer a read, and a batch must not be empty.
+            return []
+        if self._is_stopped:
+            raise ReadCancelledError("the transaction was cancelled and had no effect")
+        if (snapshot := self.snapshot) is not None:
+            known = iter(snapshot.send([each for each in requests if _has_table(snapshot, each)]))
+            pendings = [next(known) if _has_table(snapshot, x) else _no_rows(snapshot, x) for x in requests]
+        else:
+            pendings = [Pending() for _ in requests]
+            # In an event loop, a few operations share a message with those of other tasks.
+            may_defer = may_defer or (len(requests) == 1 and _get_running_loop() is not None)
+            self.home.backend.submit_batch(requests, pendings, may_defer=may_defer)
+        if len(self._sent) > 64:
+            self._sent = [each for each in self._sent if not each.done()]
+        self._sent += pendings
+        if self._is_stopped:  # By another thread, in the meantime.
+            self.cancel(pendings)
+        return pendings
+
+    def cancel(self, sent: Sequence[Pending] | None = None) -> None:
+        """Cancel some or all of the reads in flight, and a commit that has not been sent."""
+        if waiting := tuple(each for each in (self._sent if sent is None else sent) if not each.done()):
+            self.home.backend.cancel(waiting)
+
+    def stop(self) -> None:
+        """Like `cancel`, also for later operations; any thread may call this."""
+        self._is_stopped = True
+        self.cancel()
+
+    def close(self) -> None:
+        """Cancel the reads in flight and release the snapshot; any thread may call this."""
+        self._is_closed = True
+        self.cancel()
+        self.release_snapshot()
+
+
+def _has_table(snapshot: Snapshot, request: Request) -> bool:
+    return request.schema is not None and request.schema.name in snapshot.schemas
+
+
+def _no_rows(snapshot: Snapshot, request: Request) -> Pending:
+    pending = Pending()
+    pending.fulfil(outcome_of(request.shape, [], snapshot.position))
+    return pending
