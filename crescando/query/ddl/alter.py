@@ -172,6 +172,8 @@ def _change_type(name: ColumnName, fields: dict[str, Any], using: str, draft: Dr
         draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
     if using:
         draft.using[column.id] = parse_where(using)
+    elif column.type is (draft.old.column_by_id(column.id) or column).type:
+        draft.using.pop(column.id, None)  # As in PostgreSQL, the last conversion starts from the old value.
 
 
 def _restart(name: ColumnName, value: int | None, draft: Draft) -> None:

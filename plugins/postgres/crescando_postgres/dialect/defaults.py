@@ -61,6 +61,8 @@ def default_sql(value: Value, kind: Type, column: str) -> str:
         with suppress(PgError):  # It may have more digits than a numeric.
             digits = literals.reader(NUMERIC)(NUMERIC, literal.sign + literal.pinned())
             return f"round({digits})" if kind.is_integer and "." in digits else digits
+    if kind == FLOAT4 and literal and stored.bare:
+        return cast(stored.bare, kind).sql
     # Without its cast, a float would pass for a numeric, which rounds ties differently.
     return (
         stored.at(Level.ATOM)
