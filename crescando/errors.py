@@ -17,11 +17,24 @@ Applied = Literal["yes", "no", "partial", "unknown"]
 
 
 class CrescandoError(Exception):
-    """The base class of all crescando errors."""
+    """The base class of all crescando errors.
+
+    ``sqlstate`` is the five-character code that PostgreSQL uses for the condition. Each class has a default,
+    which the keyword argument of that name overrides.
+    """
+
+    sqlstate: str = "XX000"
+
+    def __init__(self, *args: object, sqlstate: str | None = None) -> None:
+        super().__init__(*args)
+        if sqlstate is not None:
+            self.sqlstate = sqlstate
 
 
 class SpecError(CrescandoError):
     """A cluster setting, schema or administrative request is invalid."""
+
+    sqlstate = "42P16"
 
 
 class PluginError(SpecError):
@@ -31,6 +44,8 @@ class PluginError(SpecError):
 class ClosedError(CrescandoError):
     """The store, session or handle has been closed."""
 
+    sqlstate = "57P01"
+
 
 _MESSAGE_CHARS_MAX = 4_000
 """Maximum length of an error message, which may quote a very long statement."""
@@ -38,6 +53,8 @@ _MESSAGE_CHARS_MAX = 4_000
 
 class StatementError(CrescandoError):
     """The statement is invalid. It was not sent and nothing changed."""
+
+    sqlstate = "42000"
 
     def __str__(self) -> str:
         return _truncated(super().__str__())
@@ -72,6 +89,8 @@ class UnknownTableError(StatementError):
         The existing tables.
     """
 
+    sqlstate = "42P01"
+
     def __init__(self, table: str, known: tuple[str, ...] = ()) -> None:
         super().__init__(table, known)
         self.table = table
@@ -97,6 +116,8 @@ class UnknownColumnError(StatementError):
         A likely fix, appended to the message.
     """
 
+    sqlstate = "42703"
+
     def __init__(self, column: str, table: str, known: tuple[str, ...] = (), hint: str = "") -> None:
         super().__init__(column, table, known)
         self.hint = hint
@@ -113,6 +134,8 @@ class UnknownColumnError(StatementError):
 
 class TableChangedError(StatementError):
     """A table was altered or dropped after the statement was planned. It had no effect; run it again."""
+
+    sqlstate = "40001"
 
     def __init__(
         self, message: str = "a table of the statement has changed; nothing was written, retry"
@@ -154,6 +177,8 @@ class PostgresError(StatementError):
 class TypeMismatchError(StatementError):
     """A value, operator or function is used with an incompatible type."""
 
+    sqlstate = "42804"
+
 
 class PredicateError(StatementError):
     """An expression, clause or parameter list is malformed.
@@ -168,8 +193,12 @@ class PredicateError(StatementError):
         The character offset in `text` at which the error was detected.
     """
 
-    def __init__(self, message: str, text: str = "", position: int | None = None) -> None:
-        super().__init__(message, text, position)
+    sqlstate = "42601"
+
+    def __init__(
+        self, message: str, text: str = "", position: int | None = None, sqlstate: str | None = None
+    ) -> None:
+        super().__init__(message, text, position, sqlstate=sqlstate)
         self.message = message
         self.text = text
         self.position = position
@@ -205,9 +234,13 @@ def _printable(text: str) -> str:
 class NotSupportedError(SqlError):
     """An SQL statement uses a feature that is not supported. The message names it."""
 
+    sqlstate = "0A000"
+
 
 class KeyUpdateError(StatementError):
     """An engine received an update of a key column. The client executes such updates itself."""
+
+    sqlstate = "0A000"
 
 
 class FileError(CrescandoError):
@@ -226,6 +259,8 @@ class FileError(CrescandoError):
     unit : str
         What `line` counts: ``"line"`` or ``"row"``.
     """
+
+    sqlstate = "22P04"
 
     def __init__(
         self,
@@ -251,10 +286,13 @@ class OperationError(CrescandoError):
     """
 
     applied: Applied = "unknown"
+    sqlstate = "58000"
 
 
 class DeadlineError(OperationError):
     """A wait timed out. The operation may still take effect, unless ``applied`` is ``"no"``."""
+
+    sqlstate = "57014"
 
 
 class RefusedError(OperationError):
@@ -267,6 +305,7 @@ class RefusedError(OperationError):
     """
 
     applied: Applied = "no"
+    sqlstate = "55000"
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -299,6 +338,8 @@ class MemoryFullError(RefusedError):
         The number of rows written by other parts of a split insert.
     """
 
+    sqlstate = "53200"
+
     def __init__(self, reason: str, affected: int = 0) -> None:
         super().__init__(reason)
         self.affected = affected
@@ -329,20 +370,26 @@ class ConflictError(OperationError):
     """A transaction could not be serialized and was rolled back. Run it again from the start."""
 
     applied: Applied = "no"
+    sqlstate = "40001"
 
 
 class ReadOnlyError(StatementError):
     """A write or DDL statement was issued in a read-only transaction. The transaction can continue."""
 
+    sqlstate = "25006"
+
 
 class UnknownSavepointError(StatementError):
     """The transaction has no savepoint of that name. The transaction can continue."""
+
+    sqlstate = "3B001"
 
 
 class TransactionTooLargeError(OperationError):
     """A transaction exceeds a size limit. The message names it, and nothing was written."""
 
     applied: Applied = "no"
+    sqlstate = "54000"
 
 
 class LostError(OperationError):
@@ -415,6 +462,7 @@ class RowsRejectedError(OperationError):
     """
 
     applied: Applied = "partial"
+    sqlstate = "22000"
 
     def __init__(self, affected: int, rejected: int, key: tuple[object, ...], cause: str) -> None:
         super().__init__(affected, rejected, key, cause)
@@ -482,18 +530,21 @@ class ReadCancelledError(OperationError):
     """The read was cancelled, explicitly or because the only call waiting for it ended."""
 
     applied: Applied = "no"
+    sqlstate = "57014"
 
 
 class ReadFailedError(OperationError):
     """An expression failed on a row. The whole read fails; other operations are unaffected."""
 
     applied: Applied = "no"
+    sqlstate = "22000"
 
 
 class ReadLostError(OperationError):
     """The replica serving a read failed, and the read cannot move to a later position. Retry it."""
 
     applied: Applied = "no"
+    sqlstate = "40001"
 
 
 class SnapshotExpiredError(OperationError):
@@ -508,6 +559,7 @@ class SnapshotExpiredError(OperationError):
     """
 
     applied: Applied = "no"
+    sqlstate = "40001"
 
     def __init__(self, reason: str, in_transaction: bool = False) -> None:
         super().__init__(reason)
@@ -533,6 +585,8 @@ class NoQuorumError(OperationError):
         ``"no"`` for reads and unsent writes. ``"unknown"`` for a write already sent, which may take
         effect when the quorum returns.
     """
+
+    sqlstate = "57P03"
 
     def __init__(self, reason: str, applied: Applied = "unknown") -> None:
         super().__init__(reason, applied)
@@ -564,6 +618,7 @@ class LoadGoneError(OperationError):
     """
 
     applied: Applied = "no"
+    sqlstate = "40001"
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -586,6 +641,7 @@ class LoadLostError(OperationError):
     """
 
     applied: Applied = "no"
+    sqlstate = "40001"
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -611,6 +667,7 @@ class LoadConflictError(OperationError):
     """
 
     applied: Applied = "no"
+    sqlstate = "23505"
 
     def __init__(self, table: str, n_conflicts: int, keys: tuple[tuple[object, ...], ...]) -> None:
         super().__init__(table, n_conflicts, keys)
@@ -658,6 +715,8 @@ class DiskError(OperationError):
         What is wrong and how to fix it.
     """
 
+    sqlstate = "58030"
+
     def __init__(self, path: str, problem: str) -> None:
         super().__init__(path, problem)
         self.path = path
@@ -673,6 +732,8 @@ class ConfigError(CrescandoError):
 
 class TransportError(CrescandoError):
     """The base class of connection, credential and protocol errors."""
+
+    sqlstate = "58000"
 
 
 class CredentialsError(TransportError):

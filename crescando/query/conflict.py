@@ -55,7 +55,9 @@ class ConflictScope(WriteScope):
         if clause and (constraint := clause.args.get("constraint")):
             name = resolve(name_of(self.parsed, constraint), tuple(keys))
             if name not in keys:
-                raise error(constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}")
+                raise error(
+                    constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}", "42704"
+                )
             return (keys[name],)
         listed = (clause.args.get("conflict_keys") if clause else None) or ()
         targets = [each.this if each.key == "ordered" else each for each in listed]
@@ -67,6 +69,7 @@ class ConflictScope(WriteScope):
                 targets[0],
                 "the target of ON CONFLICT must be the primary key or an enforced unique constraint; "
                 f"table {schema.name!r} has {known}",
+                "42P10",
             )
         return found[:1] if names else found
 

@@ -463,7 +463,7 @@ class Executor:
         try:
             plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
         except RecursionError:
-            raise parsed.error(None, "the statement is nested too deeply; simplify it") from None
+            raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
         # A long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
             self._dispatcher.cache(_key(parsed.text, is_exact), plan)

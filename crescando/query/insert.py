@@ -83,7 +83,7 @@ class InsertPlan(WritePlan):
         self._targets = tuple(map(scope.column_name, listed)) or scope.names
         name, n_uses = Counter(self._targets).most_common(1)[0]
         if n_uses > 1:
-            raise context.parsed.error(listed[0], f"column {name!r} is named twice")
+            raise context.parsed.error(listed[0], f"column {name!r} is named twice", "42701")
         for column in self.schema.columns:
             if not (column.nullable or is_generated(column) or column.name in self._targets):
                 raise TypeMismatchError(
@@ -135,7 +135,9 @@ class InsertPlan(WritePlan):
         error, primary, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
         action = "IGNORE" if node.args.get("ignore") else (node.args.get("alternative") or "").upper()
         if action not in ("", "IGNORE", "REPLACE") or (action and clause):
-            raise error(None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported")
+            raise scope.parsed.unsupported(
+                None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported"
+            )
         if clause:
             check_args(scope.parsed, clause, "action", "conflict_keys", "constraint", "expressions", "where")
             action = clause.text("action").upper()
@@ -152,7 +154,9 @@ class InsertPlan(WritePlan):
         if action != "DO UPDATE":
             return
         if not keys:
-            raise error(clause, f"ON CONFLICT needs a primary key, and table {self.schema.name!r} has none")
+            raise error(
+                clause, f"ON CONFLICT needs a primary key, and table {self.schema.name!r} has none", "42P10"
+            )
         if len(keys) > 1:
             raise error(clause, "the table has several unique keys; write ON CONFLICT (columns) DO UPDATE")
         (key,), assignments, where = keys, scope.assignments(clause), scope.clause(clause, "where")

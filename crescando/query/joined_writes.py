@@ -229,15 +229,19 @@ class JoinedWrite(WritePlan):
         error = scope.parsed.error
         for each in (each for root in _inputs(node) for each in _own_nodes(root)):
             if each.key == "window" or (each.key == "anonymous" and each.this in AGGREGATES | FUNCTIONS):
-                raise error(each, "an aggregate or window function is not allowed here; use a subquery")
+                raise error(
+                    each, "an aggregate or window function is not allowed here; use a subquery", "42803"
+                )
         for cte in node.args["with_"].expressions if node.args.get("with_") else ():
             if cte.alias.lower() == self.schema.name.lower():
-                raise error(
+                raise scope.parsed.unsupported(
                     cte, "a WITH query with the name of the written table is not supported; rename it"
                 )
         for each in (each for root in _sources(node) for each in _own_nodes(root)):
             if each.key in ("table", "subquery", "values") and each.alias_or_name == scope.label:
-                raise error(each, f"the table name {scope.label!r} is used twice; give one of them an alias")
+                raise error(
+                    each, f"the table name {scope.label!r} is used twice; give one of them an alias", "42712"
+                )
 
     def _columns_read(self, node: Node) -> tuple[str, ...]:
         """Return at least the columns that the query can read."""

@@ -202,7 +202,9 @@ class Select(TableScope):
     def _where(self, node: Node) -> None:
         if (predicate := self.clause(node, "where")) is not None:
             if has_aggregate(predicate):
-                raise self._error(node.args["where"], "aggregates are not allowed in WHERE; use HAVING")
+                raise self._error(
+                    node.args["where"], "aggregates are not allowed in WHERE; use HAVING", "42803"
+                )
             self._filter_rows(predicate)
 
     def _filter_rows(self, predicate: Expr) -> None:
@@ -233,7 +235,7 @@ class Select(TableScope):
             name, args = "count_distinct" if name == "count" else name, args[0].expressions
         if len(args) != 1:
             hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
-            raise self._error(node, f"{function.this}() takes one argument{hint}")
+            raise self._error(node, f"{function.this}() takes one argument{hint}", "42883")
         if args[0].key == "star" and name != "count":
             raise self._error(node, "only count(*) takes *; pass a column")
         if args[0].key == "star":
@@ -242,7 +244,7 @@ class Select(TableScope):
         if function is not node:
             term = call("case", self.clause(node, "expression"), term, None)
         if has_aggregate(term):
-            raise self._error(node, "aggregates cannot be nested")
+            raise self._error(node, "aggregates cannot be nested", "42803")
         return call(_AGGREGATE + name, term)
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
@@ -255,7 +257,9 @@ class Select(TableScope):
         wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
         terms = {identity_of(term): term for name, term in self.items if name == wanted}
         if len(terms) > 1:
-            raise self._error(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
+            raise self._error(
+                identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases", "42702"
+            )
         return next(iter(terms.values()), None)
 
     def _key(self, node: Node, clause: str) -> Expr:
@@ -265,7 +269,7 @@ class Select(TableScope):
             return term
         if not 1 <= term.value <= len(self.items):
             problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
-            raise self._error(node, problem)
+            raise self._error(node, problem, "42P10")
         return self.items[term.value - 1][1]
 
     def _group_by(self, node: Node) -> list[Expr]:
@@ -279,7 +283,7 @@ class Select(TableScope):
         ]
         keys = [self._key(each, "GROUP BY") for each in items]
         if not keys or any(map(has_aggregate, keys)):
-            raise self._error(node, "GROUP BY takes one or more expressions without aggregates")
+            raise self._error(node, "GROUP BY takes one or more expressions without aggregates", "42803")
         return keys
 
     def _ordering(self, node: Node) -> Ordering:
@@ -381,7 +385,7 @@ class GroupClauses:
             shown = set(map(repr, outputs))
             if not all(_depends_on(each.term, shown) for each in select.order_by):
                 problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
-                raise select.parsed.error(select.node.args["order"], problem)
+                raise select.parsed.error(select.node.args["order"], problem, "42P10")
         self.outputs = [self._over_groups(term, select) for term in outputs]
         self.having = None if select.having is None else self._over_groups(select.having, select)
         self.order = [
@@ -412,7 +416,7 @@ class GroupClauses:
                 )
                 shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")
                 problem = f"column {shown} must appear in GROUP BY or be used in an aggregate"
-                raise select.parsed.error(next(uses, select.node), problem)
+                raise select.parsed.error(next(uses, select.node), problem, "42803")
             self.keys[name] = term  # The primary key determines it.
             return ColumnName(name)
         assert isinstance(term, Call)

@@ -56,10 +56,12 @@ def named_table(parsed: Parsed, table: Node, catalog: Catalog) -> TableSchema:
     if namespace in ("", information_schema.SCHEMA, "main"):
         return find_table(name, catalog)
     if namespace != information_schema.NAME:
-        raise parsed.error(table, f"the schema name {table.db!r} is not supported; all tables are in public")
+        raise parsed.unsupported(
+            table, f"the schema name {table.db!r} is not supported; all tables are in public"
+        )
     if (exact := resolve(name, tuple(information_schema.TABLES))) not in information_schema.TABLES:
         known = ", ".join(information_schema.TABLES)
-        raise parsed.error(table, f"information_schema.{exact} is not supported; it has {known}")
+        raise parsed.unsupported(table, f"information_schema.{exact} is not supported; it has {known}")
     return information_schema.TABLES[exact]
 
 
@@ -127,7 +129,7 @@ class TableScope(StatementTranslator):
             is_stored = not (self.schema.view or information_schema.is_system_table(self.schema))
             if not is_stored and _is_written(table):
                 problem = f"writing to the view {self.schema.name!r} is not supported; write to its table"
-                raise parsed.error(table, problem)
+                raise parsed.unsupported(table, problem)
         self.table_name = self.schema.name
         self.names = visible_names(self.schema, catalog)
 
@@ -153,7 +155,7 @@ class TableScope(StatementTranslator):
         name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())
         if name not in self.qualifiers():
             hint = self.label and f"; did you mean {self.label!r}?"
-            raise self._error(node, f"there is no table or alias {name!r} here{hint}")
+            raise self._error(node, f"there is no table or alias {name!r} here{hint}", "42P01")
         return name
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
@@ -170,7 +172,9 @@ class TableScope(StatementTranslator):
         if name in self.names:
             return name
         if not self.names:
-            raise self._error(identifier, f"there is no column {name!r} here; a string takes single quotes")
+            raise self._error(
+                identifier, f"there is no column {name!r} here; a string takes single quotes", "42703"
+            )
         hint = "if you mean a string, use single quotes" if identifier.quoted else ""
         raise UnknownColumnError(name, self.table_name, self.names, hint)
 

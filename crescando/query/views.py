@@ -98,12 +98,12 @@ def _query_of(statement: str, start: int) -> Parsed:
     try:
         parsed = with_fields(parse(" " * start + statement[start:]), text=statement)
     except SqlError as error:
-        raise type(error)(error.message, statement, error.position) from None
+        raise type(error)(error.message, statement, error.position, error.sqlstate) from None
     if parsed.ddl is not None or parsed.is_explain or parsed.tree.key in ("insert", "update", "delete"):
         raise SqlError("expected SELECT, WITH or VALUES as the query of a view", statement, start)
     if parsed.keys or parsed.locks:
         problem = "parameters are" if parsed.keys else "FOR UPDATE and FOR SHARE are"
-        raise parsed.error(parsed.tree, f"{problem} not supported in a view")
+        raise parsed.unsupported(parsed.tree, f"{problem} not supported in a view")
     return parsed
 
 

@@ -130,7 +130,9 @@ class WriteScope(TableScope):
     def _quantified(self, tested: Node, op: str, is_all: bool, query: Node) -> Expr:
         terms = list(map(self.expression, tested.expressions if tested.key == "tuple" else [tested]))
         if not terms or (len(terms) > 1 and op != ("<>" if is_all else "=")):
-            raise self._error(tested, "this comparison of a row with a subquery is not supported; use IN")
+            raise self.parsed.unsupported(
+                tested, "this comparison of a row with a subquery is not supported; use IN"
+            )
         answer = self._result(query, len(terms))[1]
         if answer is None:
             return connect("and", *(term.is_null() for term in terms))  # Stands in for name resolution.
@@ -150,11 +152,13 @@ class WriteScope(TableScope):
         while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
             node = node.this
         if column := outer_column(node, self._context.catalog, self.qualifiers(), self.names):
-            raise self._error(column, "a correlated subquery is not supported in ON CONFLICT")
+            raise self.parsed.unsupported(column, "a correlated subquery is not supported in ON CONFLICT")
         node = node.copy()
         if common := self.parsed.tree.args.get("with_"):
             if node.args.get("with_"):
-                raise self._error(node, "WITH both before and inside a write is not supported; merge them")
+                raise self.parsed.unsupported(
+                    node, "WITH both before and inside a write is not supported; merge them"
+                )
             node.set("with_", common.copy())
         if is_exists and node.key == "select" and not node.args.get("limit"):
             node = node.limit(1, copy=False)
@@ -181,7 +185,9 @@ class WriteScope(TableScope):
                 if name in seen:
                     raise self._error(target, f"column {name!r} is assigned twice")
                 if (identity := self.schema.column(name).identity) and identity.is_always:
-                    raise self._error(target, f"column {name!r} is GENERATED ALWAYS and cannot be assigned")
+                    raise self._error(
+                        target, f"column {name!r} is GENERATED ALWAYS and cannot be assigned", "428C9"
+                    )
                 seen.add(name)
             is_row = right.key == "tuple" or (right.key == "anonymous" and right.this == "row")
             values = right.expressions if is_row and left.key != "column" else [right]
@@ -248,7 +254,7 @@ class WritePlan(RequestPlan):
             self.is_immediate = False
             self._planned = context, node
         elif node.args.get("with_"):
-            raise context.parsed.error(
+            raise context.parsed.unsupported(
                 node.args["with_"], "WITH is not supported in a write without a subquery"
             )
 

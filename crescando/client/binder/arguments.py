@@ -271,7 +271,7 @@ def _with_quoting_hint(error: PredicateError, names: Names) -> PredicateError:
         if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", unquoted) and _needs_quotes(name):
             escaped = name.replace('"', '""')
             message = f'{error.message} (to refer to column {name!r}, double-quote it: "{escaped}")'
-            return PredicateError(message, error.text, error.position)
+            return PredicateError(message, error.text, error.position, error.sqlstate)
     return error
 
 

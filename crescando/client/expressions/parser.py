@@ -80,7 +80,7 @@ class ExpressionLexer(Lexer):
         except SqlError as error:
             prefix = _ERROR_PREFIX.match(text, error.position or 0)
             assert prefix is not None
-            raise PredicateError(error.message, text, prefix.end()) from None
+            raise PredicateError(error.message, text, prefix.end(), error.sqlstate) from None
         self.tokens.pop()
         if not self.tokens:
             raise PredicateError("the expression is empty", text, 0)
@@ -106,9 +106,9 @@ class ExpressionLexer(Lexer):
             return Translator(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
         except SqlError as error:
             message = error.message.replace("end of the statement", "end of the expression")
-            raise PredicateError(message, self.text, error.position) from None
+            raise PredicateError(message, self.text, error.position, error.sqlstate) from None
         except RecursionError:
-            raise PredicateError("the expression is nested too deeply", self.text, 0) from None
+            raise PredicateError("the expression is nested too deeply", self.text, 0, "54001") from None
 
 
 @lru_cache(maxsize=4096)

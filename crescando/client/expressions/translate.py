@@ -29,7 +29,7 @@ from crescando.client.expressions.lexer import number
 from crescando.client.expressions.tree import Node as Node
 from crescando.client.expressions.tree import Parsed
 from crescando.engine.statement.functions import EXTRACT_FIELDS, OPERATORS
-from crescando.errors import PredicateError
+from crescando.errors import NotSupportedError, PredicateError
 from crescando.schema import DataType
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
@@ -139,7 +139,7 @@ def check_args(parsed: Parsed, node: Node, *understood: str) -> None:
             clause = _CLAUSE_NAMES.get(name) or name.replace("_", " ").strip().upper()
             owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
             first = value[0] if isinstance(value, list) else value
-            raise parsed.error(
+            raise parsed.unsupported(
                 first if hasattr(first, "walk") else node, f"{clause} is not supported {owner}"
             )
 
@@ -175,7 +175,7 @@ class Translator:
             return call(op, left, right)
         handler = _HANDLERS.get(name)
         if handler is None:
-            raise self._error(node, f"{name.upper()} is not supported in an expression")
+            raise self.parsed.unsupported(node, f"{name.upper()} is not supported in an expression")
         return handler(self, node)
 
     # Logic.
@@ -317,16 +317,16 @@ class Translator:
         self._check_args(node, "this", "expressions")
         name = node.this
         if name in AGGREGATES:
-            raise self._error(node, self._misplaced_aggregate.format(name))
+            raise self._error(node, self._misplaced_aggregate.format(name), "42803")
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
         if name not in _FUNCTIONS:
             known = ", ".join(sorted(each for each in _FUNCTIONS if not each.endswith("_from")))
-            raise self._error(node, f"there is no function {name}(); the functions are {known}")
+            raise self._error(node, f"there is no function {name}(); the functions are {known}", "42883")
         min_args, max_args, build = _FUNCTIONS[name]
         if not min_args <= len(args) <= max_args:
             wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"
             raise self._error(
-                node, f"wrong number of arguments for {name}(): expected {wanted}, got {len(args)}"
+                node, f"wrong number of arguments for {name}(): expected {wanted}, got {len(args)}", "42883"
             )
         return self._located(node, build, *args)
 
@@ -334,13 +334,15 @@ class Translator:
         try:
             return build(*args)
         except PredicateError as error:
-            raise self._error(node, error.message) from error
+            if error.sqlstate == NotSupportedError.sqlstate:
+                raise self.parsed.unsupported(node, error.message) from error
+            raise self._error(node, error.message, error.sqlstate) from error
 
     def _check_args(self, node: Node, *understood: str) -> None:
         check_args(self.parsed, node, *understood)
 
-    def _error(self, node: Node, message: str) -> PredicateError:
-        return self.parsed.error(node, message)
+    def _error(self, node: Node, message: str, sqlstate: str = "42601") -> PredicateError:
+        return self.parsed.error(node, message, sqlstate)
 
 
 _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {

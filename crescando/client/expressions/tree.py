@@ -71,14 +71,21 @@ class Parsed:
     locks: bool = False
     """Whether it had FOR UPDATE or FOR SHARE, which are removed from the tree."""
 
-    def error(self, node: Node, message: str) -> SqlError:
-        """Return an error with a caret at `node`; a `NotSupportedError` if the message says so."""
-        starts: list[int] = []
-        while node is not None and not starts:
-            starts = [start for each in node.walk() if (start := each.meta.get("start")) is not None]
-            node = node.parent
-        kind = NotSupportedError if "not supported" in message else SqlError
-        return kind(message, self.text, min(starts, default=0))
+    def error(self, node: Node, message: str, sqlstate: str = "42601") -> SqlError:
+        """Return an error with a caret at `node`."""
+        return SqlError(message, self.text, _start(node), sqlstate)
+
+    def unsupported(self, node: Node, message: str) -> NotSupportedError:
+        """Return the error for a missing feature, with a caret at `node`."""
+        return NotSupportedError(message, self.text, _start(node))
+
+
+def _start(node: Node) -> int:
+    starts: list[int] = []
+    while node is not None and not starts:
+        starts = [start for each in node.walk() if (start := each.meta.get("start")) is not None]
+        node = node.parent
+    return min(starts, default=0)
 
 
 @cache

@@ -81,7 +81,7 @@ class QueryCompiler:
         try:
             sql, fields, _ = self._query(node, NameScope(self._parsed))
         except RecursionError:
-            raise self._parsed.error(node, "the query is nested too deeply; simplify it") from None
+            raise self._parsed.error(node, "the query is nested too deeply; simplify it", "54001") from None
         bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
         parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
         inputs = [
@@ -142,7 +142,9 @@ class QueryCompiler:
             self._only(node, *allowed, "this")
             query = self._query(node.this, scope)
         elif node.key in ("insert", "update", "delete"):
-            raise self._parsed.error(node, f"{node.key.upper()} is not supported inside another statement")
+            raise self._parsed.unsupported(
+                node, f"{node.key.upper()} is not supported inside another statement"
+            )
         else:
             raise self._parsed.error(node, "expected a query")
         if node.key != "select" and (ctes or any(map(node.args.get, _TAIL))):
@@ -161,7 +163,7 @@ class QueryCompiler:
         for cte in node.expressions:
             self._only(cte, "this", "alias", "materialized")
             if cte.alias in ctes:
-                raise self._parsed.error(cte, f"the WITH query {cte.alias!r} is defined twice")
+                raise self._parsed.error(cte, f"the WITH query {cte.alias!r} is defined twice", "42712")
             relation, body = next(self._relations), cte.this
             tables = (each for each in body.walk() if each.key == "table")
             if node.args.get("recursive") and any(each.name.lower() == cte.alias.lower() for each in tables):
@@ -178,7 +180,9 @@ class QueryCompiler:
         """Compile a recursive query, widening its columns until they hold the results of its step."""
         body = cte.this
         if body.key != "union":
-            raise self._parsed.error(cte, "a recursive query must have the form: start UNION [ALL] step")
+            raise self._parsed.error(
+                cte, "a recursive query must have the form: start UNION [ALL] step", "42P19"
+            )
         self._only(body, "this", "expression", "distinct")
         start = self._query(body.this, scope)
         known = Query(relation, self._shared(body, [start.fields]))
@@ -234,7 +238,7 @@ class QueryCompiler:
         for item in node.expressions:
             scope.outputs += self._outputs(item, scalars)
             if len(scope.outputs) > COLUMNS_MAX:
-                raise self._parsed.error(item, f"a query can return at most {COLUMNS_MAX} columns")
+                raise self._parsed.error(item, f"a query can return at most {COLUMNS_MAX} columns", "54011")
         fields = [
             each._replace(sql=self._column(each.name), origin=each.origin if is_transparent else None)
             for each in scope.outputs
@@ -279,7 +283,9 @@ class QueryCompiler:
         outputs = scalars.scope.outputs
         if node.key == "literal" and type(position := scalars.constant(node)) is int:
             if not 1 <= position <= len(outputs):
-                raise self._parsed.error(node, f"the output position must be from 1 to {len(outputs)}")
+                raise self._parsed.error(
+                    node, f"the output position must be from 1 to {len(outputs)}", "42P10"
+                )
             return str(position)
         is_name = prefers_output and node.key == "column" and not node.table
         value = (find_field(self._parsed, node.this, outputs) if is_name else None) or scalars.value(node)
@@ -296,7 +302,7 @@ class QueryCompiler:
         lists = ("expressions", "rollup", "cube", "grouping_sets")
         self._only(node, *lists, "all")
         if node.args.get("all") is False:
-            raise self._parsed.error(node, "GROUP BY DISTINCT is not supported")
+            raise self._parsed.unsupported(node, "GROUP BY DISTINCT is not supported")
         keys = [key(item) for name in lists for item in node.args.get(name) or ()]
         if not keys:
             return "ALL" if node.args.get("all") else ""
@@ -346,7 +352,7 @@ class QueryCompiler:
         if node.key == "lateral":
             self._only(node, "this", "alias")
             if node.args.get("cross_apply") is not None:
-                raise self._parsed.error(node, "APPLY is not supported; use LATERAL")
+                raise self._parsed.unsupported(node, "APPLY is not supported; use LATERAL")
             query = self._query(node.this, lateral or outer)
             source = self._aliased(f"LATERAL ({query.sql})", query.fields, alias)
         elif node.key == "table":
@@ -360,7 +366,7 @@ class QueryCompiler:
                 source = self._series(node.this, alias, lateral or outer)
         elif _is_parenthesized_item(node):
             if alias:
-                raise self._parsed.error(alias, "an alias for a join is not supported; use a subquery")
+                raise self._parsed.unsupported(alias, "an alias for a join is not supported; use a subquery")
             self._only(node, "this", "joins")
             source = self._item(node.this, outer, lateral)
         else:
@@ -418,7 +424,7 @@ class QueryCompiler:
     def _series(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
         if node.key != "anonymous" or node.this != "generate_series":
             what = f"the table function {node.name}()" if node.key == "anonymous" else "this item"
-            raise self._parsed.error(node, f"{what} is not supported in FROM")
+            raise self._parsed.unsupported(node, f"{what} is not supported in FROM")
         bounds = list(map(ScalarCompiler(self._context, scope.over(FromItem())).value, node.expressions))
         if len(bounds) not in (2, 3) or not all(each.type.is_integer for each in bounds):
             raise TypeMismatchError("generate_series() takes integers: start, stop and optionally step")
@@ -436,7 +442,9 @@ class QueryCompiler:
     def _renamed(self, fields: Sequence[CompiledField], alias: Node) -> list[CompiledField]:
         names = [name_of(self._parsed, each).name for each in alias.columns] if alias else []
         if len(names) > len(fields):
-            raise self._parsed.error(alias, f"{alias.name!r} has only {counted(len(fields), 'column')}")
+            raise self._parsed.error(
+                alias, f"{alias.name!r} has only {counted(len(fields), 'column')}", "42P10"
+            )
         return [each._replace(name=names[n]) if n < len(names) else each for n, each in enumerate(fields)]
 
     def _joins(self, left: FromItem, joins: Sequence[Node], outer: NameScope) -> FromItem:
@@ -453,7 +461,7 @@ class QueryCompiler:
     def _join(self, node: Node, left: FromItem, right: FromItem, outer: NameScope) -> FromItem:
         for word in (node.method, node.kind):
             if word not in ("", "NATURAL", "INNER", "CROSS", node.side and "OUTER"):
-                raise self._parsed.error(node, f"{word} JOIN is not supported")
+                raise self._parsed.unsupported(node, f"{word} JOIN is not supported")
         side, on, using = node.side or "INNER", node.args.get("on"), node.args.get("using")
         n_conditions = sum(map(bool, (on, using, node.method)))
         if n_conditions > 1 or (node.side and not n_conditions):
@@ -495,7 +503,7 @@ class QueryCompiler:
             names = [name for name in names if find_field(self._parsed, name, right.fields)]
         pairs = [(column(name, left), column(name, right)) for name in names]
         if len(set(pairs)) < len(pairs):
-            raise self._parsed.error(node, "USING names a column twice")
+            raise self._parsed.error(node, "USING names a column twice", "42701")
         return pairs
 
 

@@ -194,7 +194,7 @@ class ScalarCompiler(StatementTranslator):
         if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
             return self._leaf(self._call(node))
         if key == "anonymous" and node.this == "generate_series":
-            raise self._error(node, "generate_series() is not supported outside FROM")
+            raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
         if key in _QUERIES and not is_constant_query(node):
             query = self._subquery(node, 1)
             value = query.fields[0].seen_as(f"({query.sql})")
@@ -319,10 +319,10 @@ class ScalarCompiler(StatementTranslator):
         node, nodes, clauses = self._unwrapped(node)
         name = node.this
         if name in _WINDOW_FUNCTIONS and "window" not in clauses:
-            raise self._error(node, f"the window function {name}() needs an OVER clause")
+            raise self._error(node, f"the window function {name}() needs an OVER clause", "42809")
         within = clauses["withingroup"].expression if "withingroup" in clauses else None
         if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
-            raise self._error(within, f"this WITHIN GROUP is not supported for {name}()")
+            raise self.parsed.unsupported(within, f"this WITHIN GROUP is not supported for {name}()")
         if not within and name.startswith("percentile"):
             raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
         guard = ""
@@ -383,7 +383,7 @@ class ScalarCompiler(StatementTranslator):
         name = call.this
         least, wanted, result = _SIGNATURES[name]
         if not least <= len(nodes) <= len(wanted):
-            raise self._error(call, f"wrong number of arguments for {name}()")
+            raise self._error(call, f"wrong number of arguments for {name}()", "42883")
         values: list[CompiledField] = []
         kinds = []
         for node, kind in zip(nodes, wanted, strict=False):
@@ -408,15 +408,17 @@ class ScalarCompiler(StatementTranslator):
         while True:
             self._check_args(node, "this", "partition_by", "order", "spec", "alias", "over")
             if node.args.get("over") not in (None, "OVER"):
-                raise self._error(node, f"{node.args['over']} is not supported")
+                raise self.parsed.unsupported(node, f"{node.args['over']} is not supported")
             for name in ("partition_by", "order", "spec"):
                 if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
-                    raise self._error(node, "a window cannot override a clause of the one that it extends")
+                    raise self._error(
+                        node, "a window cannot override a clause of the one that it extends", "42P20"
+                    )
             if not (base := node.args.get("alias")):
                 break
             n = find(self.parsed, base, ((each.name, n) for n, each in enumerate(windows)))
             if n is None:
-                raise self._error(base, f"there is no window {base.name!r}")
+                raise self._error(base, f"there is no window {base.name!r}", "42704")
             node, windows = windows[n], windows[:n]
         keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
         order, spec = parts.get("order"), parts.get("spec")
@@ -437,7 +439,7 @@ class ScalarCompiler(StatementTranslator):
     def _frame(self, spec: Node, is_decimal: bool) -> str:
         def word(name: str, *allowed: str) -> str:
             if (found := str(spec.text(name)).upper()) not in allowed:
-                raise self._error(spec, f"invalid window frame; expected {' or '.join(allowed)}")
+                raise self._error(spec, f"invalid window frame; expected {' or '.join(allowed)}", "42P20")
             return found
 
         def bound(name: str) -> str:

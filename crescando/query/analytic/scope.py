@@ -87,7 +87,7 @@ def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) 
     similar = [pair for pair in candidates if case.lower(pair[0]) == case.lower(name)]
     found = [pair for pair in similar if pair[0] == name] or ([] if identifier.quoted else similar)
     if any(pair[1] != found[0][1] for pair in found):
-        raise parsed.error(identifier, f"the name {name!r} is ambiguous; qualify it or use an alias")
+        raise parsed.error(identifier, f"the name {name!r} is ambiguous; qualify it or use an alias", "42702")
     return found[0][1] if found else None
 
 
@@ -129,7 +129,7 @@ class NameScope:
         for level in self._levels():
             if fields := find(self.parsed, column.args["table"], level.source.tables):
                 return fields
-        raise self.parsed.error(column, f"there is no table or alias {column.table!r} here")
+        raise self.parsed.error(column, f"there is no table or alias {column.table!r} here", "42P01")
 
     def column(self, node: Node) -> CompiledField:
         """Resolve a column: to an input, innermost first, or else to an output of this query."""
