@@ -128,6 +128,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.explain": ("engine.scan.match.explain",),
     "engine.export": ("engine.storage.export",),
     "engine.found": ("engine.scan.write.matches",),
+    "engine.expressions.string_functions": ("engine.functions.vectors", "engine.functions.strings"),
     "engine.frame": ("engine.expressions.frame",),
     "engine.functions": ("engine.statement.functions",),
     "engine.group": ("engine.scan.match.group",),

@@ -1,13 +1,14 @@
 """The storage engine interface, and the code that both built-in engines share.
 
 Entry point: `base.BasicEngine` and its capabilities; `KvEngine` over a `RowStore` for simple back ends.
-Reading order: statement, base, plugin, validate, plan, then kv (the reference) and scan.
+Reading order: statement, functions, base, plugin, validate, plan, then kv (the reference) and scan.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from crescando._moved import old_names
+from crescando.engine import functions as functions  # Completes the allow-list of operators.
 from crescando.engine.base import (
     AccessPath,
     BasicEngine,

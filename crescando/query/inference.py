@@ -17,6 +17,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.interval import parts_of
 from crescando.client.expressions.translate import COMPARISONS, Node
+from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
@@ -25,7 +26,7 @@ from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Q
 from crescando.query.parsing import Parsed
 from crescando.schema import ColumnDef, DataType, TableSchema
 
-_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT32, DataType.FLOAT64, DataType.STRING
+_BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
 
 _SAMPLES: dict[DataType | None, Any] = {
     None: None,
@@ -37,29 +38,7 @@ _SAMPLES: dict[DataType | None, Any] = {
     DataType.TIMESTAMP_NTZ: dt.datetime(2000, 1, 1),
 }
 
-_Types = tuple[DataType | None, ...]
-
-
-def _each(operators: str, *kinds: DataType | None) -> dict[str, _Types]:
-    return dict.fromkeys(operators.split(), kinds)
-
-
-_ARGUMENTS = {
-    **_each("and or not is_true is_false is_unknown", _BOOL),
-    **_each("like ilike concat lower upper length starts_with ends_with contains reverse", _STRING),
-    **_each("trim ltrim rtrim replace strpos", _STRING),
-    **_each("substr left right repeat", _STRING, _INT),
-    **_each("lpad rpad", _STRING, _INT, _STRING),
-    **_each("split_part", _STRING, _STRING, _INT),
-    **_each("abs floor ceil sign sqrt power", _FLOAT),
-    **_each("round trunc", _FLOAT, _INT),
-    **_each("date_add", DataType.DATE, _INT),
-    **_each("date_diff", DataType.DATE),
-    **_each("add_months add_micros", DataType.TIMESTAMP, DataType.INT64),
-    **_each("micros_between", DataType.TIMESTAMP),
-}
-"""The argument types of operators; the last one also stands for all further arguments."""
-
+_LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _ARITHMETIC = frozenset({"+", "-", "*", "%", "div", "floordiv", "truediv", "neg"})
 _CHOOSING = frozenset({"coalesce", "greatest", "least", "nullif"})
 _COMPARING = frozenset(COMPARISONS.values())
@@ -150,11 +129,12 @@ class _Inference:
         if op in _COMPARING:
             self._unify(args, None)
             return True
-        kinds: _Types = _ARGUMENTS.get(op, (None,))
+        # The last type also stands for all further arguments.
+        kinds: Sequence[DataType | None] = (_BOOL if op in _LOGIC else None,)
         if op == "cast":
             kinds = (call.target,)
-        elif op.startswith(("extract_", "trunc_")):
-            kinds = (DataType.TIMESTAMP,)
+        elif op in FUNCTIONS:
+            kinds = FUNCTIONS[op].argument_types
         elif parts_of(call):
             kinds = (_INT,)
         for at, each in enumerate(args):

@@ -11,6 +11,7 @@ from typing import Any
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.engine.expressions.casts import domain_errors
+from crescando.engine.functions import FUNCTIONS
 from crescando.engine.scalar.terms import cast_for_column, compile_term
 from crescando.engine.statement.functions import TEMPORAL, Cause
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Row, Shape, Term
@@ -20,7 +21,7 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 
 _TOTAL = frozenset(
     {"=", "<>", "<", "<=", ">", ">=", "in", "and", "or", "not", "is_null", "is_true", "is_false"}
-    | {"is_unknown", "nullif", "length", "starts_with", "ends_with", "contains"}
+    | {"is_unknown", "nullif"}
 )
 """Operators that fail on no value."""
 
@@ -43,8 +44,10 @@ def is_total(term: Term, constants: list[tuple[Term, ColumnDef | None]] | None =
         return True
     if term.op == "case" or term.op in _CONVERTING:
         is_safe = all(_widens(each.type, term.type) for each in _branches(term))
+    elif term.op in FUNCTIONS:
+        is_safe = not FUNCTIONS[term.op].can_fail or (term.op == "like" and len(term.args) == 2)
     else:
-        is_safe = term.op in _TOTAL or (term.op == "like" and len(term.args) == 2)
+        is_safe = term.op in _TOTAL
     if is_safe:
         return all(is_total(each, constants) for each in term.args)
     if constants is None or columns_of(term):

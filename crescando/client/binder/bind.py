@@ -85,18 +85,6 @@ _EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
 
 _CLOCK = frozenset({"current_date", "current_timestamp"})
 
-_ARGUMENT_TYPES: dict[str, tuple[DataType, ...]] = {
-    "concat": (DataType.STRING, DataType.STRING),
-    "lower": (DataType.STRING,),
-    "upper": (DataType.STRING,),
-    "length": (DataType.STRING,),
-    "substr": (DataType.STRING, DataType.INT64, DataType.INT64),
-    "round": (DataType.FLOAT64, DataType.INT64),
-    "date_add": (DataType.DATE, DataType.INT64),
-    "date_diff": (DataType.DATE, DataType.DATE),
-}
-"""The type of an untyped constant, such as NULL or a date string, in each argument of a function."""
-
 
 @dataclass(frozen=True, slots=True)
 class _Untyped:
@@ -479,7 +467,7 @@ class Binder:
             return tuple(self._unified(bound))
         if op in _LOGIC:
             return tuple(self._as_term(each, DataType.BOOL) for each in bound)
-        wanted = _ARGUMENT_TYPES.get(op) or (OPERATORS[op].constant_types if op in OPERATORS else ())
+        wanted = OPERATORS[op].constant_types if op in OPERATORS else ()
         if wanted:
             if op == "micros_between" and DataType.TIMESTAMP_NTZ in self._known_types(bound):
                 wanted = (DataType.TIMESTAMP_NTZ,) * 2

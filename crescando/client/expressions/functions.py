@@ -1,16 +1,24 @@
 """Scalar functions for expressions.
 
 Import them with ``from crescando import functions as f``. Each argument is an expression or a constant. A
-string is a constant; use ``col("name")`` for a column.
+string is a constant; use ``col("name")`` for a column. Functions of SQL that are not listed here, such as
+``f.length``, take their arguments by position.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import reduce
+from collections.abc import Callable, Iterable
+from functools import partial, reduce
 
 from crescando.client.expressions.expression import Call, Expr, Operand, call, connect, lit
+from crescando.engine.functions import by_name
 from crescando.errors import PredicateError
+
+
+def __getattr__(name: str) -> Callable[..., Expr]:
+    if name not in by_name("crescando"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return partial(call, by_name("crescando")[name].operator)
 
 
 def coalesce(*values: Operand) -> Expr:

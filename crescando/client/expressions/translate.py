@@ -28,7 +28,8 @@ from crescando.client.expressions.interval import interval, parse_interval
 from crescando.client.expressions.lexer import number
 from crescando.client.expressions.tree import Node as Node
 from crescando.client.expressions.tree import Parsed
-from crescando.engine.statement.functions import EXTRACT_FIELDS, OPERATORS
+from crescando.engine.functions import by_name
+from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import NotSupportedError, PredicateError
 from crescando.schema import DataType
 
@@ -67,32 +68,9 @@ _BINARY = {
     "dpipe": "concat",
 }
 
-# fmt: off
-_SAME_NAME = (
-    "abs", "add_micros", "add_months", "ceil", "coalesce", "contains", "date_add", "date_diff", "div",
-    "ends_with", "floor", "floordiv", "greatest", "least", "left", "length", "lower", "lpad", "ltrim",
-    "micros_between", "nullif", "power", "repeat", "replace", "reverse", "right", "round", "rpad", "rtrim",
-    "sign", "split_part", "sqrt", "starts_with", "strpos", "substr", "trim", "truediv", "trunc", "upper",
-)
-# fmt: on
-
 _OPERATOR_OF = {
-    **{name: name for name in _SAME_NAME},
-    **{field: f"extract_{field}" for field in EXTRACT_FIELDS},
-    "btrim": "trim",
-    "ceiling": "ceil",
-    "char_length": "length",
-    "character_length": "length",
-    "datediff": "date_diff",
-    "dayofmonth": "extract_day",
-    "dayofyear": "extract_doy",
-    "endswith": "ends_with",
-    "instr": "strpos",
-    "len": "length",
+    **{name: name for name in ("coalesce", "div", "floordiv", "greatest", "least", "nullif", "truediv")},
     "mod": "%",
-    "pow": "power",
-    "startswith": "starts_with",
-    "substring": "substr",
 }
 
 
@@ -114,8 +92,13 @@ def _swapped(op: str, first: Expr, second: Expr) -> Expr:
     return call(op, second, first)
 
 
+def _direct(op: str) -> tuple[int, int, Callable[..., Expr]]:
+    return *OPERATORS[op].arity, partial(call, op)
+
+
+# Calls that are rewritten, or stand for operators; the others are in `engine.functions`.
 _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
-    **{name: (*OPERATORS[op].arity, partial(call, op)) for name, op in _OPERATOR_OF.items()},
+    **{name: _direct(op) for name, op in _OPERATOR_OF.items()},
     **{f"{op}_from": (2, 2, partial(_swapped, op)) for op in ("trim", "ltrim", "rtrim")},
     "position": (2, 2, partial(_swapped, "strpos")),
     "concat": (1, 64, f.concat),
@@ -319,10 +302,13 @@ class Translator:
         if name in AGGREGATES:
             raise self._error(node, self._misplaced_aggregate.format(name), "42803")
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
-        if name not in _FUNCTIONS:
-            known = ", ".join(sorted(each for each in _FUNCTIONS if not each.endswith("_from")))
+        registered = by_name("crescando")
+        if name not in _FUNCTIONS and name not in registered:
+            known = ", ".join(
+                sorted(each for each in (*_FUNCTIONS, *registered) if not each.endswith("_from"))
+            )
             raise self._error(node, f"there is no function {name}(); the functions are {known}", "42883")
-        min_args, max_args, build = _FUNCTIONS[name]
+        min_args, max_args, build = _FUNCTIONS.get(name) or _direct(registered[name].operator)
         if not min_args <= len(args) <= max_args:
             wanted = str(min_args) if min_args == max_args else f"{min_args} to {max_args}"
             raise self._error(

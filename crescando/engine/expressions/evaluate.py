@@ -25,21 +25,12 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import decimals, predicates, string_cost
-from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions import strings as string_ops
-from crescando.engine.expressions.arithmetic import (
-    BINARY,
-    UNARY,
-    round_half_away,
-    square_root,
-    subtract,
-    truncate,
-)
+from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
-from crescando.engine.expressions.power import power
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import (
     Errors,
@@ -51,7 +42,9 @@ from crescando.engine.expressions.values import (
     new_dictionary,
     recode,
 )
-from crescando.engine.statement.functions import EXTRACT_FIELDS, LOOKUP, TRUNC_UNITS, Cause
+from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions.vectors import on_columns
+from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
@@ -81,7 +74,7 @@ def evaluate(term: Term, frame: Frame) -> Value:
         chunks = string_cost.partition(term.args, frame, evaluate)
         if chunks is not None:
             return _in_chunks(term, frame, chunks)
-    return _STRICT[term.op](term, [evaluate(argument, frame) for argument in term.args])
+    return _STRICT.get(term.op, _function)(term, [evaluate(argument, frame) for argument in term.args])
 
 
 def _in_chunks(term: Apply, frame: Frame, chunks: list[I64]) -> Value:
@@ -92,7 +85,9 @@ def _in_chunks(term: Apply, frame: Frame, chunks: list[I64]) -> Value:
         operations = frame.operations if isinstance(frame.operations, int) else frame.operations[chunk]
         subframe = Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
         parts.append(
-            _STRICT[term.op](term, [evaluate(each, subframe) for each in term.args]).broadcast(len(chunk))
+            _STRICT.get(term.op, _function)(term, [evaluate(each, subframe) for each in term.args]).broadcast(
+                len(chunk)
+            )
         )
     data = np.empty(frame.n_rows, parts[0].data.dtype)
     valid, error = np.ones(frame.n_rows, np.bool_), np.zeros(frame.n_rows, np.uint8)
@@ -157,33 +152,6 @@ def compare(op: str, left: Value, right: Value) -> Mask:
 
 def _compare(term: Apply, values: list[Value]) -> Value:
     return _result(BOOL, values, compare(term.op, values[0], values[1]))
-
-
-def _string_function(term: Apply, values: list[Value]) -> Value:
-    found = strings.map_distinct(strings.FUNCTIONS[term.op], values, term.type)
-    return _result(term.type, values, found.data, found.error, found.dictionary)
-
-
-def _like(term: Apply, values: list[Value]) -> Value:
-    if len(values) == 3:
-        return _string_function(term, values)
-    string, pattern = values
-    return _result(
-        BOOL,
-        values,
-        string_ops.like(string.get_dictionary(), string.data, pattern.get_dictionary(), pattern.data),
-    )
-
-
-def _ilike(term: Apply, values: list[Value]) -> Value:
-    if len(values) == 2 and len(values[1].data) == 1:
-        (pattern,) = values[1].get_dictionary().decode(values[1].data)
-        found = string_ops.like_by_automaton(
-            values[0].get_dictionary(), values[0].data, pattern, ignore_case=True
-        )
-        if found is not None:
-            return _result(BOOL, values, found)
-    return _string_function(term, values)
 
 
 def _in(term: Apply, frame: Frame) -> Value:
@@ -288,83 +256,12 @@ def _binary(term: Apply, values: list[Value]) -> Value:
     return _result(term.type, values, data, error)
 
 
-def _unary(term: Apply, values: list[Value]) -> Value:
-    if term.op in ("floor", "ceil") and values[0].type.is_decimal:
-        data, error = (decimals.floor if term.op == "floor" else decimals.ceil)(values[0])
-    else:
-        data, error = UNARY[term.op](values[0].data)
-    return _result(term.type, values, data, error)
+def _negate(term: Apply, values: list[Value]) -> Value:
+    return _result(term.type, values, *UNARY[term.op](values[0].data))
 
 
-def _round(term: Apply, values: list[Value]) -> Value:
-    digits = values[1].data if len(values) == 2 else None
-    if values[0].type.is_decimal:
-        data, error = (decimals.round_half_away if term.op == "round" else decimals.truncate)(
-            values[0], digits
-        )
-    else:
-        data, error = (round_half_away if term.op == "round" else truncate)(values[0].data, digits)
-    return _result(term.type, values, data, error)
-
-
-def _float_function(term: Apply, values: list[Value]) -> Value:
-    floats = [convert(value, DataType.FLOAT64).data for value in values]
-    data, error = square_root(*floats) if term.op == "sqrt" else power(*floats)
-    return _result(term.type, values, data, error)
-
-
-def _concat(term: Apply, values: list[Value]) -> Value:
-    left, right = values
-    dictionary, codes, error = string_ops.concatenate_strings(
-        left.get_dictionary(), left.data, right.get_dictionary(), right.data
-    )
-    return _result(term.type, values, codes, error, dictionary)
-
-
-def _change_case(term: Apply, values: list[Value]) -> Value:
-    dictionary, codes = string_ops.change_case(
-        values[0].get_dictionary(), values[0].data, upper=term.op == "upper"
-    )
-    return _result(term.type, values, codes, None, dictionary)
-
-
-def _length(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, string_ops.lengths(values[0].get_dictionary(), values[0].data))
-
-
-def _substr(term: Apply, values: list[Value]) -> Value:
-    counts = values[2].data if len(values) == 3 else None
-    dictionary, codes, error = string_ops.substrings(
-        values[0].get_dictionary(), values[0].data, values[1].data, counts
-    )
-    return _result(term.type, values, codes, error, dictionary)
-
-
-def _date_add(term: Apply, values: list[Value]) -> Value:
-    data, error = dates.add_days(values[0].data, values[1].data)
-    return _result(term.type, values, data, error)
-
-
-def _date_diff(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, dates.days_between(values[0].data, values[1].data))
-
-
-def _add_months(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *dates.add_months(term.type, values[0].data, values[1].data))
-
-
-def _add_micros(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *dates.add_micros(values[0].data, values[1].data))
-
-
-def _micros_between(term: Apply, values: list[Value]) -> Value:
-    return _result(term.type, values, *subtract(values[0].data, values[1].data, False))
-
-
-def _calendar(term: Apply, values: list[Value]) -> Value:
-    verb, _, unit = term.op.partition("_")
-    function = dates.truncate if verb == "trunc" else dates.extract
-    return _result(term.type, values, function(unit, values[0].type, values[0].data))
+def _function(term: Apply, values: list[Value]) -> Value:
+    return _result(term.type, values, *on_columns(FUNCTIONS[term.op], values, term.type))
 
 
 def _cast(term: Apply, values: list[Value]) -> Value:
@@ -509,28 +406,10 @@ _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
 _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     **dict.fromkeys(("=", "<>", "<", "<=", ">", ">="), _compare),
     **dict.fromkeys(BINARY, _binary),
-    **dict.fromkeys(UNARY, _unary),
     **dict.fromkeys(("is_true", "is_false", "is_unknown"), _is_truth),
-    **dict.fromkeys(("lower", "upper"), _change_case),
-    **{f"trunc_{unit}": _calendar for unit in TRUNC_UNITS},
-    **{f"extract_{field}": _calendar for field in EXTRACT_FIELDS},
-    **dict.fromkeys(strings.FUNCTIONS, _string_function),
-    "like": _like,
-    "ilike": _ilike,
+    "neg": _negate,
     "is_null": _is_null,
     "not": _not,
-    "round": _round,
-    "trunc": _round,
-    "sqrt": _float_function,
-    "power": _float_function,
-    "concat": _concat,
-    "length": _length,
-    "substr": _substr,
-    "date_add": _date_add,
-    "date_diff": _date_diff,
-    "add_months": _add_months,
-    "add_micros": _add_micros,
-    "micros_between": _micros_between,
     "cast": _cast,
     "nullif": _nullif,
     "row_hash": lambda _, values: hash_rows(values),

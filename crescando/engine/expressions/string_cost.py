@@ -6,7 +6,7 @@ to stay cancellable. One unit of cost is one byte of a result or one byte compar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -14,6 +14,8 @@ import numpy as np
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.values import Value
+from crescando.engine.functions import FUNCTIONS
+from crescando.engine.functions import GROWING as GROWING
 from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import Apply, Parameter, Term
 
@@ -21,13 +23,12 @@ Evaluate = Callable[[Term, Frame], Value]
 
 CHUNK_COST = 1 << 24
 
-GROWING = frozenset(("repeat", "lpad", "rpad", "replace", "concat"))  # Results can exceed the arguments.
-_COSTLY = GROWING | {"like", "ilike"}
+_SEARCHING = frozenset(("like", "ilike"))
 _RESULT_MAX = 4.0 * STRING_LENGTH_MAX
 _FORMATTED_MAX = 48.0  # Bytes of a value cast to a string.
 
 
-def calls(terms: Sequence[Term], operators: frozenset[str]) -> list[Apply]:
+def calls(terms: Sequence[Term], operators: Container[str]) -> list[Apply]:
     """Return the outermost calls of the given operators."""
     found, pending = [], list(terms)
     while pending:
@@ -70,19 +71,14 @@ class _Estimate:
                 else float(dictionary.longest)
             )
         sizes = [self._size(argument) for argument in term.args]
-        if term.op in ("like", "ilike"):
+        if term.op in _SEARCHING:
             self.cost = self.cost + sizes[0] * sizes[1]
         if not term.type.is_textual:
             return 0.0
         size: Any = _FORMATTED_MAX if term.op == "cast" else 0.0
-        if term.op == "repeat":
-            size = sizes[0] * self._count(term.args[1])
-        elif term.op in ("lpad", "rpad"):
-            size = self._count(term.args[1])
-        elif term.op == "replace":
-            size = sizes[0] * np.maximum(sizes[2], 1.0)
-        elif term.op == "concat":
-            size = sum(sizes)
+        if term.op in FUNCTIONS and (estimate := FUNCTIONS[term.op].size) is not None:
+            pairs = zip(term.args, sizes, strict=True)
+            size = estimate(*(self._count(arg) if arg.type.is_integer else each for arg, each in pairs))
         else:
             for each in sizes:
                 size = np.maximum(size, each)
@@ -91,7 +87,7 @@ class _Estimate:
         return size
 
     def _count(self, term: Term) -> Any:
-        if calls((term,), _COSTLY):
+        if calls((term,), GROWING | _SEARCHING):
             # Assume the worst, because evaluating the count would itself be expensive.
             return _RESULT_MAX
         counts = self._evaluate(term, self._frame).data
@@ -103,7 +99,7 @@ def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I
 
     Rows with equal arguments share a chunk and count once. `evaluate` is passed to avoid an import cycle.
     """
-    costly, n_rows = calls(terms, _COSTLY), frame.n_rows
+    costly, n_rows = calls(terms, GROWING | _SEARCHING), frame.n_rows
     if not costly or n_rows == 0:
         return None
     if _Estimate(costly, frame, evaluate, per_row=False).cost * n_rows <= CHUNK_COST:

@@ -2,7 +2,7 @@
 
 Functions take a dictionary and codes, and work per distinct string where that is cheaper than per row. String
 results get a new dictionary. Positions and lengths count code points. LIKE has no default escape character,
-and casts from strings are strict. The remaining string functions are in `string_functions`.
+and casts from strings are strict. `engine.functions.strings` defines the functions that use them.
 """
 
 from __future__ import annotations

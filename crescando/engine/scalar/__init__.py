@@ -1,7 +1,8 @@
 """Evaluates expressions on one row of Python values.
 
-The reference engine uses it, and so do transactions, for the rows that they hold in the client. It shares
-only most string functions, string casts, ``power`` and ``row_hash`` with the vectorised evaluator.
+The reference engine uses it, and so do transactions, for the rows that they hold in the client. Its
+functions are those of `engine.functions`; of the operators, it shares only string casts and ``row_hash`` with
+the vectorised evaluator.
 
 Entry point: `terms.compile_term`.
 Reading order: terms, operators.

@@ -1,7 +1,8 @@
-"""The allow-list of operators and functions, with their typing rules, and the causes of row errors.
+"""The allow-list, the typing rules of operators, and the causes of row errors.
 
 The binder, the validator and the evaluator share this table, and reject any operator that is not in it.
-Evaluation itself is in `engine.expressions` and `engine.scalar`.
+`engine.functions` adds the functions to it when `crescando.engine` is imported. Operators are evaluated in
+`engine.expressions` and `engine.scalar`.
 """
 
 from __future__ import annotations
@@ -66,8 +67,7 @@ ARGUMENTS_MAX = 20_000
 TIMESTAMPS = (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
 TEMPORAL = (DataType.DATE, *TIMESTAMPS)
 
-_TIME_UNITS = ("hour", "minute", "second")
-TRUNC_UNITS = ("year", "quarter", "month", "week", "day", *_TIME_UNITS)
+TRUNC_UNITS = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
 """Each unit has an operator ``trunc_<unit>``."""
 
 EXTRACT_FIELDS = (*TRUNC_UNITS, "dow", "isodow", "doy", "isoyear", "epoch")
@@ -152,7 +152,8 @@ def _type_names(types: Types) -> str:
     return ", ".join(kind.value for kind in types)
 
 
-def _type_error(op: str, types: Types, wanted: str) -> TypeMismatchError:
+def type_error(op: str, types: Types, wanted: str) -> TypeMismatchError:
+    """Return the error for arguments that are not as `wanted` describes."""
     return TypeMismatchError(f"{op!r} takes {wanted}, not ({_type_names(types)})")
 
 
@@ -170,13 +171,13 @@ def _any_to_bool(op: str, types: Types) -> DataType:
 
 def _logical(op: str, types: Types) -> DataType:
     if any(kind is not DataType.BOOL for kind in types):
-        raise _type_error(op, types, "predicates (bool)")
+        raise type_error(op, types, "predicates (bool)")
     return DataType.BOOL
 
 
 def _arithmetic(op: str, types: Types) -> DataType:
     if not all(kind.is_number for kind in types):
-        raise _type_error(op, types, "numbers")
+        raise type_error(op, types, "numbers")
     return _widest(types)
 
 
@@ -209,59 +210,17 @@ def _true_division(op: str, types: Types) -> DataType:
     return DataType.FLOAT64
 
 
-def _unary_number(op: str, types: Types) -> DataType:
+def unary_number(op: str, types: Types) -> DataType:
+    """Return the type of an operator that keeps an exact number's type, and widens a float."""
     if not types[0].is_number:
-        raise _type_error(op, types, "a number")
+        raise type_error(op, types, "a number")
     return types[0] if types[0].is_exact else DataType.FLOAT64
-
-
-def _floor(op: str, types: Types) -> DataType:
-    found = _unary_number(op, types)
-    return DataType.decimal(DIGITS_MAX) if found.is_decimal else found
-
-
-def _round(op: str, types: Types) -> DataType:
-    if len(types) == 2 and not types[1].is_integer:
-        raise _type_error(op, types, "a number and an integer digit count")
-    found = _unary_number(op, types)
-    return DataType.decimal(DIGITS_MAX, found.scale) if found.is_decimal else found
-
-
-def _fixed_signature(result: DataType, *wanted: DataType | None) -> Callable[[str, Types], DataType]:
-    """Return the typing rule for fixed argument types; None accepts any integer type."""
-
-    def typing(op: str, types: Types) -> DataType:
-        for kind, want in zip(types, wanted, strict=False):
-            if not kind.is_integer if want is None else kind is not want:
-                names = ", ".join("integer" if want is None else want.value for want in wanted)
-                raise _type_error(op, types, f"({names})")
-        return result
-
-    return typing
-
-
-def _concat(op: str, types: Types) -> DataType:
-    if not types[0].is_textual or types[0] is not types[1]:
-        raise _type_error(op, types, "two strings or two bytes values")
-    return types[0]
-
-
-def _length(op: str, types: Types) -> DataType:
-    if not types[0].is_textual:
-        raise _type_error(op, types, "a string or bytes")
-    return DataType.INT64
-
-
-def _substr(op: str, types: Types) -> DataType:
-    if not types[0].is_textual or not all(kind.is_integer for kind in types[1:]):
-        raise _type_error(op, types, "a string or bytes, and integers")
-    return types[0]
 
 
 def _coalesce(op: str, types: Types) -> DataType:
     found = common_type(types)
     if found is None:
-        raise _type_error(op, types, "arguments of one type")
+        raise type_error(op, types, "arguments of one type")
     return found
 
 
@@ -274,114 +233,37 @@ def _case(op: str, types: Types) -> DataType:
     if len(types) % 2 == 0:
         raise TypeMismatchError("'case' takes pairs of condition and value, then the value of ELSE")
     if any(kind is not DataType.BOOL for kind in types[:-1:2]):
-        raise _type_error(op, types, "predicates as conditions")
+        raise type_error(op, types, "predicates as conditions")
     found = common_type([*types[1::2], types[-1]])
     if found is None:
-        raise _type_error(op, types, "values of one type")
+        raise type_error(op, types, "values of one type")
     return found
-
-
-def _calendar(result: DataType | None, *accepted: DataType) -> Callable[[str, Types], DataType]:
-    """Return the typing rule for a function of one date or timestamp; a `result` of None keeps its type."""
-
-    def typing(op: str, types: Types) -> DataType:
-        if types[0] not in accepted:
-            raise _type_error(op, types, " or ".join(kind.value for kind in accepted))
-        return result or types[0]
-
-    return typing
-
-
-def _sign(op: str, types: Types) -> DataType:
-    return DataType.INT64 if _unary_number(op, types).is_exact else DataType.FLOAT64
-
-
-def _shift(*accepted: DataType) -> Callable[[str, Types], DataType]:
-    """Return the typing rule for adding an integer number of units to a date or timestamp."""
-
-    def typing(op: str, types: Types) -> DataType:
-        if types[0] not in accepted or not types[1].is_integer:
-            raise _type_error(op, types, " or ".join(kind.value for kind in accepted) + ", and an integer")
-        return types[0]
-
-    return typing
-
-
-def _micros_between(op: str, types: Types) -> DataType:
-    if not all(kind.is_timestamp for kind in types):
-        raise _type_error(op, types, "two timestamps")
-    return DataType.INT64
 
 
 def _row_hash(op: str, types: Types) -> DataType:
     return DataType.INT64
 
 
-def _build_operators() -> dict[str, Operator]:
-    entries: list[Operator] = []
-
-    def add(
-        names: str,
-        least: int,
-        most: int,
-        typing: Callable[[str, Types], DataType],
-        *wanted: DataType | None,
-    ) -> None:
-        entries.extend(Operator(name, (least, most), typing, wanted) for name in names.split())
-
-    def fixed(names: str, least: int, result: DataType, *arguments: DataType) -> None:
-        typing = _fixed_signature(result, *(None if kind.is_integer else kind for kind in arguments))
-        add(names, least, len(arguments), typing, *arguments)
-
-    integer, real = DataType.INT64, DataType.FLOAT64
-    string, date, timestamp = DataType.STRING, DataType.DATE, DataType.TIMESTAMP
-    add("= <> < <= > >= in", 2, 2, _comparison)
-    fixed("like ilike", 2, DataType.BOOL, string, string, string)
-    add("is_null", 1, 1, _any_to_bool)
-    add("is_true is_false is_unknown not", 1, 1, _logical)
-    add("and or", 2, ARGUMENTS_MAX, _logical)
-    add("+ - %", 2, 2, _arithmetic)
-    add("*", 2, 2, _product)
-    add("div", 2, 2, _division)
-    add("floordiv", 2, 2, _floor_division)
-    add("truediv", 2, 2, _true_division)
-    add("neg abs", 1, 1, _unary_number)
-    add("floor ceil", 1, 1, _floor)
-    add("round trunc", 1, 2, _round, None, integer)
-    add("sign", 1, 1, _sign)
-    add("sqrt", 1, 1, _true_division, real)
-    add("power", 2, 2, _true_division, real, real)
-    add("add_months", 2, 2, _shift(*TEMPORAL), None, integer)
-    add("add_micros", 2, 2, _shift(*TIMESTAMPS), timestamp, integer)
-    add("micros_between", 2, 2, _micros_between, timestamp, timestamp)
-    add("date_add", 2, 2, _fixed_signature(date, date, None))
-    add("date_diff", 2, 2, _fixed_signature(DataType.INT64, date, date))
-    add("concat", 2, 2, _concat)
-    add("lower upper", 1, 1, _fixed_signature(string, string))
-    add("length", 1, 1, _length)
-    add("substr", 2, 3, _substr)
-    fixed("starts_with ends_with contains", 2, DataType.BOOL, string, string)
-    fixed("trim ltrim rtrim", 1, string, string, string)
-    fixed("replace", 3, string, string, string, string)
-    fixed("strpos", 2, integer, string, string)
-    fixed("left right repeat", 2, string, string, integer)
-    fixed("lpad rpad", 2, string, string, integer, string)
-    fixed("reverse", 1, string, string)
-    fixed("split_part", 3, string, string, string, integer)
-    add("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce)
-    add("row_hash", 1, ARGUMENTS_MAX, _row_hash)
-    add("nullif", 2, 2, _nullif)
-    add("case", 3, ARGUMENTS_MAX, _case)
-    for field in EXTRACT_FIELDS:
-        accepted = TIMESTAMPS if field in _TIME_UNITS else TEMPORAL
-        result = DataType.decimal(DIGITS_MAX, 6) if field == "epoch" else DataType.INT64
-        add(f"extract_{field}", 1, 1, _calendar(result, *accepted))
-        if field in TRUNC_UNITS:
-            add(f"trunc_{field}", 1, 1, _calendar(None, *accepted))
-    return {entry.name: entry for entry in entries}
-
-
-OPERATORS: dict[str, Operator] = _build_operators()
+OPERATORS: dict[str, Operator] = {
+    name: Operator(name, (least, most), typing)
+    for names, least, most, typing in (
+        ("= <> < <= > >= in", 2, 2, _comparison),
+        ("is_null", 1, 1, _any_to_bool),
+        ("is_true is_false is_unknown not", 1, 1, _logical),
+        ("and or", 2, ARGUMENTS_MAX, _logical),
+        ("+ - %", 2, 2, _arithmetic),
+        ("*", 2, 2, _product),
+        ("div", 2, 2, _division),
+        ("floordiv", 2, 2, _floor_division),
+        ("truediv", 2, 2, _true_division),
+        ("neg", 1, 1, unary_number),
+        ("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce),
+        ("row_hash", 1, ARGUMENTS_MAX, _row_hash),
+        ("nullif", 2, 2, _nullif),
+        ("case", 3, ARGUMENTS_MAX, _case),
+    )
+    for name in names.split()
+}
 """The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg", "count_distinct"})

@@ -13,7 +13,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from crescando.engine.expressions.python_values import python_value
-from crescando.engine.statement.functions import EXTRACT_FIELDS, TEMPORAL, TRUNC_UNITS
+from crescando.engine.functions import FUNCTIONS
+from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import StatementError
 from crescando.schema import DataType
@@ -45,22 +46,15 @@ _TYPES = {
     DataType.TIMESTAMP_NTZ: "TIMESTAMP",
 }
 
-_SAME = "length trim ltrim rtrim replace strpos starts_with ends_with contains"
-
 _EQUIVALENTS = {
     "not": "(NOT {})",
     "is_null": "({} IS NULL)",
     "is_unknown": "({} IS NULL)",
     "is_true": "({} IS TRUE)",
     "is_false": "({} IS FALSE)",
-    "date_diff": "({} - {})",
-    **{name: f"{name}({{all}})" for name in _SAME.split()},
-    **{f"extract_{name}": f"date_part('{name}', {{}})" for name in EXTRACT_FIELDS if name != "epoch"},
-    **{f"trunc_{name}": f"CAST(date_trunc('{name}', {{}}) AS {{type}})" for name in TRUNC_UNITS},
 }
 
-_INFALLIBLE = {*_EQUIVALENTS, *COMPARISONS, "and", "or", "in", "lower", "upper", "left", "right", "nullif"}
-_INFALLIBLE.remove("replace")
+_INFALLIBLE = {*_EQUIVALENTS, *COMPARISONS, "and", "or", "in", "nullif"}
 
 
 class Callback(NamedTuple):
@@ -94,6 +88,7 @@ def can_fail(term: Term) -> bool:
         return False
     is_safe = (
         term.op in _INFALLIBLE
+        or (term.op in FUNCTIONS and not FUNCTIONS[term.op].can_fail)
         or (term.op in ("like", "ilike") and len(term.args) == 2)
         or (term.op == "coalesce" and not term.type.is_decimal)
         or (term.op == "cast" and term.args[0].type in TEMPORAL)
@@ -184,7 +179,7 @@ class TermWriter:
             return self._junction(term)
         if op == "in":
             return self._membership(term)
-        if op in ("coalesce", "greatest", "least", "abs", "neg"):
+        if op in ("coalesce", "greatest", "least", "neg"):
             listed = ", ".join(self.write(arg, kind) for arg in args)
             return f"(- {listed})" if op == "neg" else f"{op}({listed})"
         if op == "case":
@@ -199,14 +194,13 @@ class TermWriter:
             is_native = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
             is_widened = source.is_decimal and kind is DataType.FLOAT64
             return self.write(args[0], kind) if is_native or is_widened else None
-        if op in ("like", "concat") and len(args) == 2:
-            return f"({(' LIKE ' if op == 'like' else ' || ').join(map(self.write, args))})"
-        if op not in _EQUIVALENTS or (op == "length" and source is DataType.BYTES):
+        template = FUNCTIONS[op].duckdb if op in FUNCTIONS else _EQUIVALENTS.get(op)
+        if callable(template):
+            template = template([arg.type for arg in args])
+        if template is None:
             return None
         written = list(map(self.write, args))
-        if op.endswith("trim") and len(args) == 1:
-            written.append("' '")  # By default DuckDB removes other kinds of space too.
-        return _EQUIVALENTS[op].format(*written, all=", ".join(written), type=sql_type(kind))
+        return template.format(*written, all=", ".join(written), type=sql_type(kind))
 
     def _arithmetic(self, term: Apply) -> str | None:
         op, args, kind = term.op, term.args, term.type

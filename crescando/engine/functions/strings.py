@@ -1,0 +1,212 @@
+"""String functions, with PostgreSQL's semantics.
+
+Lengths count code points. A result that would grow beyond `STRING_LENGTH_MAX` is an OVERFLOW, detected before
+it is allocated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Any
+
+import numpy as np
+
+from crescando.engine.columns.dictionary import Dictionary
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions import case, strings
+from crescando.engine.expressions.patterns import like_matcher
+from crescando.engine.expressions.values import Errors, Value
+from crescando.engine.functions.registry import Function, register, takes
+from crescando.engine.functions.vectors import Computed
+from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
+from crescando.schema import DataType
+
+BOOL, BYTES, INTEGER, STRING = DataType.BOOL, DataType.BYTES, DataType.INT32, DataType.STRING
+
+_matcher = lru_cache(maxsize=64)(like_matcher)
+
+
+def _encoded(dictionary: Dictionary, codes: I64, error: Errors | None = None) -> Computed:
+    return codes, error, dictionary
+
+
+def _like(string: str, pattern: str, escape: str = "", *, ignore_case: bool = False) -> bool | Cause:
+    try:
+        matches = _matcher(pattern, escape, ignore_case=ignore_case)
+    except ValueError:
+        return Cause.INVALID_ARGUMENT
+    return matches(string)
+
+
+def _like_columns(string: Value, pattern: Value, escape: Value | None = None) -> Computed | None:
+    if escape is not None:
+        return None
+    return strings.like(string.get_dictionary(), string.data, pattern.get_dictionary(), pattern.data), None
+
+
+def _ilike_columns(string: Value, pattern: Value, escape: Value | None = None) -> Computed | None:
+    if escape is not None or len(pattern.data) != 1:
+        return None
+    (constant,) = pattern.get_dictionary().decode(pattern.data)
+    found = strings.like_by_automaton(string.get_dictionary(), string.data, constant, ignore_case=True)
+    return None if found is None else (found, None)
+
+
+def _concat_columns(left: Value, right: Value) -> Computed:
+    return _encoded(
+        *strings.concatenate_strings(left.get_dictionary(), left.data, right.get_dictionary(), right.data)
+    )
+
+
+def _substr(string: str, start: int, count: int | None = None) -> str | Cause:
+    if count is None:
+        return string[max(start, 1) - 1 :]
+    if count < 0:
+        return Cause.INVALID_ARGUMENT
+    return string[max(start, 1) - 1 : max(start + count - 1, 0)]
+
+
+def _replace(string: str, old: str, new: str) -> str | Cause:
+    if not old:
+        return string
+    growth = string.count(old) * (len(new) - len(old))
+    is_too_long = growth > 0 and len(string) + growth > STRING_LENGTH_MAX
+    return Cause.OVERFLOW if is_too_long else string.replace(old, new)
+
+
+def _pad(string: str, length: int, fill: str = " ", *, left: bool) -> str | Cause:
+    missing = length - len(string)
+    if missing <= 0 or not fill:
+        return string[: max(length, 0)]
+    if length > STRING_LENGTH_MAX:
+        return Cause.OVERFLOW
+    padding = (fill * (missing // len(fill) + 1))[:missing]
+    return padding + string if left else string + padding
+
+
+def _split_part(string: str, delimiter: str, n: int) -> str | Cause:
+    if n == 0:
+        return Cause.INVALID_ARGUMENT
+    fields = string.split(delimiter) if delimiter else [string]
+    return "" if abs(n) > len(fields) else fields[n - 1 if n > 0 else n]
+
+
+def _case_mapping(name: str, description: str, scalar: Callable[[str], str]) -> Function:
+    return Function(
+        name, "s", description, takes(STRING, returns=STRING), scalar, postgres=(name,), can_fail=False,
+        vector=lambda s: _encoded(*strings.change_case(s.dictionary, s.data, upper=name == "upper")),
+    )  # fmt: skip
+
+
+def _trimming(name: str, description: str, strip: Callable[[str, str], str], *aliases: str) -> Function:
+    return Function(
+        name, "s[, t]", description, takes(STRING, STRING, returns=STRING, optional=1),
+        lambda s, t=" ": strip(s, t), names=(name, *aliases), postgres=(name, *aliases), can_fail=False,
+        # By default DuckDB removes other kinds of space too.
+        duckdb=lambda types: name + ("({}, ' ')" if len(types) == 1 else "({all})"),
+    )  # fmt: skip
+
+
+def _padding(name: str, description: str) -> Function:
+    return Function(
+        name, "s, n[, t]", description, takes(STRING, INTEGER, STRING, returns=STRING, optional=1),
+        partial(_pad, left=name == "lpad"), postgres=(name,), size=lambda s, n, t=0: n,
+    )  # fmt: skip
+
+
+def _search(name: str, description: str, scalar: Callable[[str, str], bool], **names: Any) -> Function:
+    signatures = takes(STRING, STRING, returns=BOOL)
+    return Function(
+        name, "s, t", description, signatures, scalar, can_fail=False, duckdb=name + "({all})", **names
+    )
+
+
+# fmt: off
+register(
+    "strings",
+    Function(
+        "length", "s", "Number of characters.",
+        takes(STRING, returns=INTEGER) + takes(BYTES, returns=INTEGER), len,
+        names=("length", "len", "char_length", "character_length"),
+        postgres=("length", "char_length", "character_length"), can_fail=False, expects="a string or bytes",
+        vector=lambda s: (strings.lengths(s.dictionary, s.data), None),
+        duckdb=lambda types: "length({})" if types[0] is STRING else None,
+    ),
+    _case_mapping(
+        "lower",
+        "Lower case by Unicode 14, with every version of Python. A `Σ` that ends a word becomes `ς`.",
+        case.lower,
+    ),
+    _case_mapping("upper", "Upper case by Unicode 14. It can be longer: `ß` becomes `SS`.", case.upper),
+    Function(
+        "substr", "s, i[, n]", "`n` characters from position `i`, or the rest. A negative `n` is an error.",
+        [x for kind in (STRING, BYTES) for x in takes(kind, INTEGER, INTEGER, returns=kind, optional=1)],
+        _substr, names=("substr", "substring"), postgres=("substr", "substring"),
+        expects="a string or bytes, and integers",
+        vector=lambda s, i, n=None: _encoded(*strings.substrings(s.dictionary, s.data, i.data, n and n.data)),
+    ),
+    Function(
+        "left", "s, n", "The first `n` characters; if negative, all but the last `-n`.",
+        takes(STRING, INTEGER, returns=STRING), lambda s, n: s[:n], postgres=("left",), can_fail=False,
+    ),
+    Function(
+        "right", "s, n", "The last `n` characters; if negative, all but the first `-n`.",
+        takes(STRING, INTEGER, returns=STRING), lambda s, n: s[-n:] if n else "",
+        postgres=("right",), can_fail=False,
+    ),
+    _trimming("trim", "Removes the characters in `t` (default: space) from both ends.", str.strip, "btrim"),
+    _trimming("ltrim", "Likewise, from the start.", str.lstrip),
+    _trimming("rtrim", "Likewise, from the end.", str.rstrip),
+    _padding("lpad", "Prepends `t` (default: space) up to length `n`. A longer `s` loses its end."),
+    _padding("rpad", "Likewise, appending."),
+    Function(
+        "replace", "s, t, u", "Replaces every `t` with `u`. An empty `t` changes nothing.",
+        takes(STRING, STRING, STRING, returns=STRING), _replace,
+        postgres=("replace",), size=lambda s, t, u: s * np.maximum(u, 1.0), duckdb="replace({all})",
+    ),
+    Function(
+        "reverse", "s", "The characters in reverse order.",
+        takes(STRING, returns=STRING), lambda s: s[::-1], postgres=("reverse",), can_fail=False,
+    ),
+    Function(
+        "repeat", "s, n", "`n` copies; empty unless `n` is positive.", takes(STRING, INTEGER, returns=STRING),
+        lambda s, n: Cause.OVERFLOW if len(s) * n > STRING_LENGTH_MAX else s * n,
+        postgres=("repeat",), size=lambda s, n: s * n,
+    ),
+    Function(
+        "split_part", "s, t, n",
+        "Field `n` of `s` split at `t`, or the empty string. "
+        "A negative `n` counts from the end; 0 is an error.",
+        takes(STRING, STRING, INTEGER, returns=STRING), _split_part, postgres=("split_part",),
+    ),
+    Function(
+        "strpos", "s, t", "Position of the first `t`, or 0.",
+        takes(STRING, STRING, returns=INTEGER), lambda s, t: s.find(t) + 1,
+        names=("strpos", "instr"), postgres=("strpos", "position"), can_fail=False, duckdb="strpos({all})",
+    ),
+    _search(
+        "starts_with", "Prefix test, without wildcards.", str.startswith,
+        names=("starts_with", "startswith"), postgres=("starts_with",),
+    ),
+    _search("ends_with", "Suffix test.", str.endswith, names=("ends_with", "endswith")),
+    _search("contains", "Substring test.", str.__contains__),
+    # These are written as operators.
+    Function(
+        "concat", "s, t", "`s || t`",
+        takes(STRING, STRING, returns=STRING) + takes(BYTES, BYTES, returns=BYTES),
+        lambda s, t: s + t if len(s) + len(t) <= STRING_LENGTH_MAX else Cause.OVERFLOW,
+        names=(), size=lambda s, t: s + t, duckdb="({} || {})", expects="two strings or two bytes values",
+        vector=_concat_columns,
+    ),
+    Function(
+        "like", "s, t[, u]", "`s LIKE t ESCAPE u`", takes(STRING, STRING, STRING, returns=BOOL, optional=1),
+        _like, names=(), vector=_like_columns,
+        duckdb=lambda types: "({} LIKE {})" if len(types) == 2 else None,
+    ),
+    Function(
+        "ilike", "s, t[, u]", "`s ILIKE t ESCAPE u`", takes(STRING, STRING, STRING, returns=BOOL, optional=1),
+        partial(_like, ignore_case=True), names=(), vector=_ilike_columns,
+    ),
+)
+# fmt: on
