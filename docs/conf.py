@@ -12,6 +12,7 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 import crescando
+from crescando.engine.functions.registry import reference_table
 
 project = "crescando"
 release = crescando.__version__
@@ -52,6 +53,15 @@ class Defaults(SphinxDirective):
         return self.parse_text_to_nodes("\n".join(["| Setting | Default |", "| --- | --- |", *rows]))
 
 
+class Functions(SphinxDirective):
+    """Render one family of the function registry as a table."""
+
+    required_arguments = 1
+
+    def run(self) -> list[Node]:
+        return self.parse_text_to_nodes(reference_table(self.arguments[0]))
+
+
 def _literal(value: Any) -> str:
     return f"{value:_}" if type(value) is int else repr(value)
 
@@ -68,3 +78,4 @@ def _split_attributes(app: Sphinx, what: str, name: str, obj: Any, options: Any,
 def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-docstring", _split_attributes, priority=400)
     app.add_directive("defaults", Defaults)
+    app.add_directive("functions", Functions)

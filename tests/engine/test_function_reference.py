@@ -9,6 +9,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, functions
+from crescando.engine.functions import by_name
+from crescando.engine.functions.registry import reference_table
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 
@@ -17,6 +19,12 @@ SPELLINGS = [
     (sql.replace("\\", ""), python)
     for cell, python in re.findall(r"^\| (`.*?`) \| `([^`]*)` \| .* \| .* \|$", REFERENCE, re.MULTILINE)
     for sql in re.findall("`(.*?)`", cell)
+]
+GENERATED = "\n".join(map(reference_table, re.findall(r"^```\{functions\} (\w+)$", REFERENCE, re.MULTILINE)))
+SPELLINGS += [
+    (f"{each}({parameters})", f"f.{name}({parameters})")
+    for name, parameters, aliases in re.findall(r"^\| `(\w+)\((.*?)\)` .*\|(.*)\|$", GENERATED, re.MULTILINE)
+    for each in (name, *re.findall(r"\w+", aliases))
 ]
 ROW = {
     "s": "aBca ",
@@ -45,7 +53,7 @@ def table(request):
 
 
 def test_spellings_agree(table):
-    assert len(SPELLINGS) > 40
+    assert {sql.partition("(")[0] for sql, _ in SPELLINGS} > {*by_name("crescando"), "coalesce"}
     for spellings in SPELLINGS:
         for optional in ("", r"\1"):
             sql, python = (re.sub(r"\[(.*?)\]", optional, each) for each in spellings)

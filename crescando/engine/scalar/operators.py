@@ -124,7 +124,7 @@ def operator_for(term: Apply) -> Operator:
         return _coalesce(kinds, term.type)
     if op == "nullif":
         return _nullif(kinds)
-    return _PLAIN[op]
+    return hash_row if op == "row_hash" else _PLAIN[op]
 
 
 def _comparison(op: str, kinds: list[DataType]) -> Operator:
@@ -254,7 +254,6 @@ _PLAIN: dict[str, Operator] = {
     "is_unknown": lambda value: value is None,
     "is_true": lambda value: value is True,
     "is_false": lambda value: value is False,
-    "row_hash": hash_row,
 }
 
 
