@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grimp
 import pytest
 
 from tests.layering import Fault, check, module_name
@@ -129,3 +130,30 @@ def test_every_import_contract_finds_a_planted_import(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
 
     assert f"0 kept, {len(contracts.sections()) - 1} broken" in done.stdout
+
+
+def mutual_imports(*packages):
+    """Return the pairs of modules that import each other, even in a function or only for the type checker."""
+    graph = grimp.build_graph(*packages, cache_dir=None)
+    edges = {(x, y) for x in graph.modules for y in graph.find_modules_directly_imported_by(x)}
+    return sorted((x, y) for x, y in edges if x < y and (y, x) in edges)
+
+
+def test_no_two_modules_import_each_other(monkeypatch):
+    plugins = sorted(ROOT.glob("plugins/*/crescando_*/__init__.py"))
+    for each in plugins:
+        monkeypatch.syspath_prepend(each.parents[1])
+
+    assert plugins
+    assert mutual_imports("crescando", *(each.parent.name for each in plugins)) == []
+
+
+@pytest.mark.parametrize("context", ["if TYPE_CHECKING:", "def f():"])
+def test_planted_import_cycle_is_found(context, tmp_path, monkeypatch):
+    (tmp_path / "planted").mkdir()
+    sources = {"__init__": "", "a": "import planted.b", "b": f"{context}\n    from planted.a import x"}
+    for name, source in sources.items():
+        (tmp_path / "planted" / f"{name}.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+
+    assert mutual_imports("planted") == [("planted.a", "planted.b")]

@@ -7,9 +7,9 @@ the equal-width sub-ranges (*strips*) of `engine.pinned_reads`, and returns it a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from crescando.engine.base import Cancelled, ReadFault, Results, Strips
+from crescando.engine.base import Cancelled, Engine, ReadFault, Results, Strips
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.range_snapshot import VALUE_BYTES
@@ -18,13 +18,10 @@ from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read, subrange
 from crescando.engine.plan import ShapePlan
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.shape import Operation, Shape
-from crescando.engine.table_versions import TableVersion
+from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
-
-if TYPE_CHECKING:
-    from crescando.engine.kv.engine import KvEngine
 
 
 class KvVersion(TableVersion):
@@ -47,10 +44,20 @@ class KvVersion(TableVersion):
         self.table = KvTable(self.table.schema, ())
 
 
+class PinSource(Protocol):
+    """What a pin uses of the engine that created it."""
+
+    _versions: TableVersions[KvVersion]
+
+    def _plan(self, shape: Shape, schema: TableSchema) -> ShapePlan | Exception: ...
+
+    def _reader_of(self, tables: dict[int, KvTable]) -> Engine: ...
+
+
 class KvPin:
     """Whole tables at one log position; implements `engine.base.PinnedTables` and `PinnedQueries`."""
 
-    def __init__(self, engine: KvEngine, versions: dict[int, KvVersion]) -> None:
+    def __init__(self, engine: PinSource, versions: dict[int, KvVersion]) -> None:
         self._engine, self._versions = engine, versions
         self.schemas: tuple[TableSchema, ...] = tuple(each.table.schema for each in versions.values())
 

@@ -10,24 +10,42 @@ compactions do not affect it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from crescando.engine.base import Cancelled, Results
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.parallel import Workers
 from crescando.engine.pinned_reads import NO_SENDER, check_pinned_read
+from crescando.engine.plan import ShapePlan
 from crescando.engine.scan.bulk.pinned import ScanPinnedRead
+from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.statement.operations import DataEntry
 from crescando.engine.statement.owned_ranges import NONE, coverage
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import ScanTable
-from crescando.engine.table_versions import TableVersion
+from crescando.engine.table_versions import TableVersion, TableVersions
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
 
-if TYPE_CHECKING:
-    from crescando.engine.scan.engine import ScanEngine
-    from crescando.engine.scan.generations import Generation
+
+class SnapshotReader(Protocol):
+    """A read-only engine over the snapshot of one table."""
+
+    _generations: Generations
+
+    def execute(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
+        """Execute reads."""
+
+    def execute_or_defer(self, operations: Sequence[DataEntry], cancelled: Cancelled | None) -> list[Results]:
+        """Execute all but long reads."""
+
+    def deferred(self) -> Sequence[Generation]:
+        """Return the scans that are not released."""
+
+    def is_brief(self, operations: Sequence[DataEntry]) -> bool:
+        """Whether a few reads should take only milliseconds."""
 
 
 class ScanVersion(TableVersion):
@@ -36,7 +54,7 @@ class ScanVersion(TableVersion):
     def __init__(self, live: ScanTable) -> None:
         self.schema = live.schema
         self._source: ScanTable | TableSnapshot = live
-        self.reader: ScanEngine | None = None
+        self.reader: SnapshotReader | None = None
 
     def freeze(self) -> None:
         if isinstance(self._source, ScanTable):
@@ -69,10 +87,22 @@ class ScanVersion(TableVersion):
             self._source.close()
 
 
+class PinSource(Protocol):
+    """What a pin uses of the engine that created it."""
+
+    _evaluator: Evaluator
+    _versions: TableVersions[ScanVersion]
+    _workers: Workers
+
+    def _plan(self, shape: Shape, table: ScanTable) -> ShapePlan | Exception: ...
+
+    def _reader_of(self, table: ScanTable | None) -> SnapshotReader: ...
+
+
 class ScanPin:
     """Some tables at one log position; see `engine.base.PinnedTables` and `engine.base.PinnedQueries`."""
 
-    def __init__(self, engine: ScanEngine, versions: dict[int, ScanVersion]) -> None:
+    def __init__(self, engine: PinSource, versions: dict[int, ScanVersion]) -> None:
         self._engine, self._versions = engine, versions
         self.schemas: tuple[TableSchema, ...] = tuple([each.schema for each in versions.values()])
 
@@ -123,7 +153,7 @@ class ScanPin:
                 self._versions[table].snapshot.share_locators()
         return results
 
-    def _reader(self, table: int) -> ScanEngine:
+    def _reader(self, table: int) -> SnapshotReader:
         """Return the engine that reads a table. For a table that is not pinned, it reports the error."""
         version = self._versions.get(table)
         if version is None:

@@ -10,14 +10,12 @@ Keys never change, so only compaction and recoding invalidate a locator.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, expand_ranges, order_keys
-
-if TYPE_CHECKING:
-    from crescando.engine.storage.segment import SegmentData
+from crescando.engine.storage.segment_data import SegmentData
 
 TAIL_ROWS = 1 << 13
 """The buckets are rebuilt when the tail exceeds both this and a sixteenth of the indexed rows."""

@@ -9,15 +9,17 @@ import secrets
 import select
 import struct
 from time import monotonic
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from crescando_postgres import auth, messages
+from crescando_postgres.endpoint import Endpoint
 from crescando_postgres.errors import PgError, from_exception
+from crescando_postgres.limits import Limits
 from crescando_postgres.output import CHUNK_BYTES, Output
-from crescando_postgres.session import Session
+from crescando_postgres.session import Session, Shared
 
 if TYPE_CHECKING:
-    from crescando_postgres.server import Server
+    import crescando
 
 _log = logging.getLogger(__name__)
 
@@ -48,10 +50,34 @@ _TERMINATE = messages.message(b"X")
 _HANGUP = getattr(select, "POLLRDHUP", 0)
 
 
+class Host(Protocol):
+    """What a connection uses of the server that accepted it."""
+
+    store: crescando.Store[Any]
+    endpoint: Endpoint
+    logins: auth.Logins
+    limits: Limits
+    shared: Shared
+    buffered_bytes: int
+    read_buffer: memoryview
+
+    def add_pending(self, connection: Connection) -> None:
+        """Register a new connection."""
+
+    def admit(self, connection: Connection) -> int:
+        """Count an authenticated connection against the limit, and return its process ID."""
+
+    def remove(self, connection: Connection, process_id: int) -> None:
+        """Forget a connection that has ended."""
+
+    def cancel(self, process_id: int, key: bytes) -> None:
+        """Serve a CancelRequest."""
+
+
 class Connection(asyncio.BufferedProtocol):
     """Buffers a client's input, and runs a task that passes each message to the client's session."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Host) -> None:
         self._server = server
         self._limits = server.limits
         self._loop = asyncio.get_running_loop()
