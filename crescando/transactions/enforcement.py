@@ -144,8 +144,8 @@ class Enforcement:
             raise SchemaChanged
         actions = {old: key.on_delete if new is None else key.on_update for old, new in moved.items()}
         restricted = [old for old, action in actions.items() if action == "restrict"]
-        for referenced in (yield from probe_of(child, key.columns).counts(restricted)):
-            raise orphaned(layout.schema, key, referenced)
+        if referenced := (yield from probe_of(child, key.columns).counts(restricted)):
+            raise orphaned(layout.schema, key, next(iter(referenced)))
         nulls = (None,) * len(key.columns)
         deleted = [old for old, action in actions.items() if action == "cascade" and moved[old] is None]
         updated = {old: new for old, new in moved.items() if new is not None and actions[old] == "cascade"}
@@ -202,8 +202,8 @@ class Enforcement:
                 yield from self._verify_references(link, values)
         for overlay, constraint, new_values in unique:
             counts = yield from probe_of(overlay, constraint.columns).counts(new_values)
-            for repeated in (each for each in new_values if counts[each] > 1):
-                raise duplicate(overlay.layout.schema, constraint, repeated)
+            if repeated := [each for each in new_values if counts[each] > 1]:
+                raise duplicate(overlay.layout.schema, constraint, repeated[0])
 
     def _verify_references(self, link: _Link, values: Mapping[Values, bool]) -> Steps[None]:
         """Raise an error if one of `values` is referenced but absent."""
@@ -221,12 +221,13 @@ class Enforcement:
         probe = probe_of(child, key.columns)
         unwritten = probe.without_local(missing)
         referenced = set(missing).difference(unwritten) or (yield from probe.counts(unwritten))
-        for each in (each for each in missing if each in referenced):
-            if key.table not in self._catalog():
-                raise violation(
-                    child.layout.schema, key, each, f"needs table {key.table!r}, which does not exist"
-                )
-            raise (dangling if values[each] else orphaned)(child.layout.schema, key, each)
+        broken = next((each for each in missing if each in referenced), None)
+        if broken is None:
+            return
+        schema = child.layout.schema
+        if key.table not in self._catalog():
+            raise violation(schema, key, broken, f"needs table {key.table!r}, which does not exist")
+        raise (dangling if values[broken] else orphaned)(schema, key, broken)
 
 
 def verify_inserted(layout: TableLayout, insert: Request) -> None:
@@ -248,9 +249,9 @@ def _collecting(overlay: Overlay, steps: Steps[T]) -> Steps[tuple[T, list[RowCha
         return (yield from steps), changes
     except RowsRejectedError as error:
         schema = overlay.layout.schema
-        for key, _, after in changes if type(error) is RowsRejectedError else ():
-            if after is Cause.DUPLICATE_KEY:
-                raise duplicate(schema, Unique(schema.primary_key, schema.key_name), key) from None
+        repeated = [key for key, _, after in changes if after is Cause.DUPLICATE_KEY]
+        if repeated and type(error) is RowsRejectedError:
+            raise duplicate(schema, Unique(schema.primary_key, schema.key_name), repeated[0]) from None
         raise
     finally:
         overlay.changes = None

@@ -10,6 +10,12 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 from crescando.engine.base import TransferChunk
+from crescando.engine.columns.system_columns import (
+    HIDDEN_ORDINAL,
+    HIDDEN_POSITION,
+    STAGED_ATTEMPT,
+    STAGED_ROW,
+)
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.rows import Key, KvRow
@@ -68,17 +74,14 @@ class KvStagedRows:
         return len(self.rows) * (len(self.column_ids) + 3)
 
     def stored_columns(self, schema: TableSchema) -> list[tuple[int, DataType]]:
-        """Return the (id, type) of each transferred column.
-
-        As in `engine.storage.table`, ids -1 and -2 are the hidden key, and -3 and -4 the load order.
-        """
+        """Return the (id, type) of each transferred column, including any hidden key and the load order."""
         kinds = []
         for column_id in self.column_ids:
             column = schema.column_by_id(column_id)
             assert column is not None
             kinds.append((column_id, column.type))
-        key_ids = [] if schema.primary_key else [-1, -2]
-        return kinds + [(column_id, DataType.INT64) for column_id in (*key_ids, -3, -4)]
+        key_ids = [] if schema.primary_key else [HIDDEN_POSITION, HIDDEN_ORDINAL]
+        return kinds + [(column_id, DataType.INT64) for column_id in (*key_ids, STAGED_ATTEMPT, STAGED_ROW)]
 
     def keep(self, row_ids: Iterable[_RowId]) -> None:
         """Drop all rows except these."""
@@ -101,8 +104,10 @@ class KvStagedRows:
             column_id: [self.rows[row_id][column_id] for row_id in row_ids] for column_id in self.column_ids
         }
         if not schema.primary_key:
-            lists[-1], lists[-2] = ([self.hidden_keys[row_id][n] for row_id in row_ids] for n in (0, 1))
-        lists[-3], lists[-4] = ([row_id[n] for row_id in row_ids] for n in (0, 1))
+            lists[HIDDEN_POSITION], lists[HIDDEN_ORDINAL] = (
+                [self.hidden_keys[row_id][n] for row_id in row_ids] for n in (0, 1)
+            )
+        lists[STAGED_ATTEMPT], lists[STAGED_ROW] = ([row_id[n] for row_id in row_ids] for n in (0, 1))
         return tuple(to_column(as_value(lists[i], kind)) for i, kind in self.stored_columns(schema))
 
 
@@ -348,9 +353,9 @@ class KvLoads(LoadExecutor[KvTable, _KvStepCounts]):
                     f"staged rows of table {schema.name!r} are outside the expected key ranges"
                 )
             values: dict[int, Any] = {column_id: items[row] for column_id, items in lists.items()}
-            row_id = values.pop(-3), values.pop(-4), ring_position
+            row_id = values.pop(STAGED_ATTEMPT), values.pop(STAGED_ROW), ring_position
             if not schema.primary_key:
-                staged.hidden_keys[row_id] = values.pop(-1), values.pop(-2)
+                staged.hidden_keys[row_id] = values.pop(HIDDEN_POSITION), values.pop(HIDDEN_ORDINAL)
             staged.rows[row_id] = values
         self._update_reservations()
 

@@ -20,6 +20,12 @@ from numpy.typing import NDArray
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.runs import RunLengthColumn
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.system_columns import (
+    HIDDEN_ORDINAL,
+    HIDDEN_POSITION,
+    STAGED_ATTEMPT,
+    STAGED_ROW,
+)
 from crescando.engine.expressions.values import Value, new_dictionary
 from crescando.engine.statement.partition import position_rule
 from crescando.engine.storage.segment import Block, Segment, SegmentSnapshot, code_dtype
@@ -41,15 +47,6 @@ SEARCH_ROWS = 1 << 14
 
 RESERVED_ROWS = 1 << 18
 """Block size for scanning reserved keys."""
-
-HIDDEN_POSITION, HIDDEN_ORDINAL = -1, -2
-"""Column ids of the hidden key of a table without a primary key.
-
-The key is the insert's log position and the row's ordinal within the insert.
-"""
-
-STAGED_ATTEMPT, STAGED_ROW = -3, -4
-"""Column ids of a staged row's order in its load; see `load_state.pack_attempt` and `pack_row`."""
 
 
 class StagedRows(SegmentSet):

@@ -14,6 +14,10 @@ from collections.abc import Iterable, Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.system_columns import (
+    STAGED_ATTEMPT,
+    STAGED_ROW,
+)
 from crescando.engine.expressions.values import Errors, Value, concatenate
 from crescando.engine.load_executor import StepCounts
 from crescando.engine.load_state import pack_attempt
@@ -30,7 +34,7 @@ from crescando.engine.statement.partition import U64, carries_positions
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import SegmentSet
-from crescando.engine.storage.table import STAGED_ATTEMPT, STAGED_ROW, ScanTable, StagedRows
+from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 

@@ -11,6 +11,12 @@ from collections.abc import Sequence
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.system_columns import (
+    HIDDEN_ORDINAL,
+    HIDDEN_POSITION,
+    STAGED_ATTEMPT,
+    STAGED_ROW,
+)
 from crescando.engine.expressions.values import Value, normalise_zero
 from crescando.engine.load_executor import LoadExecutor
 from crescando.engine.load_state import pack_attempt, pack_row
@@ -29,10 +35,6 @@ from crescando.engine.statement.partition import row_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.export import export_staged
 from crescando.engine.storage.table import (
-    HIDDEN_ORDINAL,
-    HIDDEN_POSITION,
-    STAGED_ATTEMPT,
-    STAGED_ROW,
     ScanTable,
     StagedRows,
 )

@@ -16,6 +16,10 @@ import numpy as np
 
 from crescando.engine.base import Partials, Rows
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.system_columns import (
+    HIDDEN_ORDINAL,
+    HIDDEN_POSITION,
+)
 from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.constants import Constants
@@ -32,7 +36,7 @@ from crescando.engine.statement.partition import carries_positions, position_of
 from crescando.engine.statement.shape import Column, ColumnRef, Kind, Operation, Parameter, Row, Shape, Term
 from crescando.engine.storage.locator import hash_key
 from crescando.engine.storage.segment import Block, Segment
-from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, ScanTable
+from crescando.engine.storage.table import ScanTable
 from crescando.engine.validate import StaleShape, fits, parameters_in, validate_parameters
 from crescando.engine.write_batches import STEP_ROWS
 from crescando.engine.write_results import Written

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
@@ -24,6 +26,8 @@ ROWS_PER_STRIPE = 2
 
 _COLUMNS_MAX = 3
 _SPAN_MAX = 1 << 62
+_NARROW_BITS = 30
+_WORD_BITS = 64
 
 
 def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
@@ -73,20 +77,35 @@ def leading_pairs(operations: I64, keys: I64, limits: I64, stripes: int) -> I64:
 def leading_rows(found: Bitmaps, keys: I64, limits: I64, stripes: int) -> Bitmaps:
     """Return the rows that may be among the first, given a key for every row and a limit for every bitmap."""
     # Narrower keys are compared faster. The ties that they add are left to `leading_pairs`.
-    shift = max(int(keys.max()).bit_length() - 30, 0)
-    narrow, step = (
-        found.padded(keys >> shift if shift else keys, np.int32),
-        -(-64 * found.words.shape[1] // stripes),
-    )
-    minima = np.full((len(limits), max(stripes, 64)), KEY_MAX)
-    for index, start in enumerate(range(0, found.words.shape[1], step)):
-        words, numbers = found.words[:, start : start + step], narrow[64 * start : 64 * (start + step)]
-        minima[:, 64 * index : 64 * index + 64] = kernels.selected(reduce_lanes)(words, numbers, True)
-    code, every = np.tile(np.array([0, KEY_MIN, 0, INSIDE]), (len(limits), 1)), np.arange(len(limits) + 1)
-    code[:, 2] = _bounds(minima, limits)
-    kept = kernels.selected(select)(
-        [(narrow, 0, 1, None, 0)], len(keys), every, code, every[:-1], found.words
-    )
+    shift = max(int(keys.max()).bit_length() - _NARROW_BITS, 0)
+    narrow = found.padded(keys >> shift if shift else keys, np.int32)
+    minima = _stripe_minima(found, narrow, stripes)
+    return _rows_up_to(found, narrow, len(keys), _bounds(minima, limits))
+
+
+def _stripe_minima(found: Bitmaps, keys: NDArray[Any], stripes: int) -> I64:
+    """Return each bitmap's smallest key in each stripe, which is one bit position of consecutive words."""
+    n_bitmaps, n_words = found.words.shape
+    step = -(-_WORD_BITS * n_words // stripes)
+    minima = np.full((n_bitmaps, max(stripes, _WORD_BITS)), KEY_MAX)
+    for index, start in enumerate(range(0, n_words, step)):
+        words = found.words[:, start : start + step]
+        numbers = keys[_WORD_BITS * start : _WORD_BITS * (start + step)]
+        first = _WORD_BITS * index
+        minima[:, first : first + _WORD_BITS] = kernels.selected(reduce_lanes)(words, numbers, True)
+    return minima
+
+
+def _rows_up_to(found: Bitmaps, keys: NDArray[Any], n_rows: int, bounds: I64) -> Bitmaps:
+    """Keep the rows of each bitmap whose key is at most its bound; see `kernels.comparing` for the format."""
+    base, scale, valid, first = 0, 1, None, 0  # The keys are not encoded, and never NULL.
+    columns = [(keys, base, scale, valid, first)]
+    # The program of each bitmap is one instruction: KEY_MIN <= columns[0] <= its bound.
+    instructions = np.empty((len(bounds), 4), np.int64)
+    column, low, high, kind = instructions.T
+    column[:], low[:], high[:], kind[:] = 0, KEY_MIN, bounds, INSIDE
+    starts, operations = np.arange(len(bounds) + 1), np.arange(len(bounds))
+    kept = kernels.selected(select)(columns, n_rows, starts, instructions, operations, found.words)
     return Bitmaps(found.operations, *kept)
 
 

@@ -19,6 +19,10 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, expand_ranges, order_keys
+from crescando.engine.columns.system_columns import (
+    HIDDEN_ORDINAL,
+    HIDDEN_POSITION,
+)
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.values import (
     Errors,
@@ -38,7 +42,7 @@ from crescando.engine.statement.owned_ranges import range_index_of
 from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions
 from crescando.engine.statement.shape import Column, Kind, Row
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, ScanTable
+from crescando.engine.storage.table import ScanTable
 from crescando.engine.write_batches import STEP_ROWS
 from crescando.schema import DataType
 from crescando.types import KeyRange
