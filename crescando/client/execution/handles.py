@@ -232,10 +232,31 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return self._operation.is_done()
 
 
-def read_together(dispatcher: Dispatcher, requests: Sequence[Request]) -> ReadHandle[list[ReadOutcome]]:
+class ConsistentReadsHandle(StepsHandle[list[ReadOutcome]]):
+    """The handle of reads that see one state. Outside a transaction, each wait sends them anew."""
+
+    __slots__ = ("_reads",)
+
+    def __init__(self, dispatcher: Dispatcher, requests: Sequence[Request]) -> None:
+        self._reads = dispatcher.send_together(requests)
+        super().__init__(dispatcher.home, self._reads.outcome_steps, "the reads of a statement")
+
+    def cancel(self) -> None:
+        """Cancel the reads; any thread may call this."""
+        self._reads.cancel()
+
+    def only_result(self, timeout_s: float | None = None) -> list[ReadOutcome]:
+        """Like `result`, but cancel the reads if the timeout expires."""
+        try:
+            return self.result(timeout_s)
+        except DeadlineError:
+            self.cancel()
+            raise
+
+
+def read_together(dispatcher: Dispatcher, requests: Sequence[Request]) -> ConsistentReadsHandle:
     """Return the handle of reads that see one state. It raises `TableChangedError` instead of rebinding."""
-    finish: Any = list
-    return ReadHandle(dispatcher.home, finish, dispatcher.send_together(requests))
+    return ConsistentReadsHandle(dispatcher, requests)
 
 
 class _WriteHandleBase(_Handle[T]):

@@ -36,23 +36,12 @@ def are_consecutive(positions: Sequence[int]) -> bool:
 
 
 class ConsistentReads:
-    """Several reads that a `ReadHandle` treats as one `SentOperation`.
-
-    Nothing is sent until the handle waits, and each wait sends the reads again.
-    """
-
-    # Attributes of `SentOperation` that handles read; `_value` stays None, so no result is ever ready.
-    number = 0
-    _value = None
+    """Several reads for consecutive log positions. Nothing is sent before `outcome_steps` runs."""
 
     def __init__(self, backend: Backend, requests: Sequence[Request]) -> None:
         self._backend, self._requests = backend, requests
         self._sent: tuple[Pending, ...] = ()
         self._is_cancelled = False
-
-    def done(self) -> bool:
-        """Return True although nothing was sent: there is no promise to wait for before `outcome_steps`."""
-        return True
 
     def cancel(self) -> None:
         """Cancel the reads; any thread may call this."""
