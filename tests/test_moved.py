@@ -4,7 +4,9 @@ import pickle
 import pkgutil
 import subprocess
 import sys
+from dataclasses import replace
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +15,7 @@ from crescando._moved import MOVED, RENAMED
 from crescando.engine import KvEngine
 from crescando.engine.plugin import capabilities
 from crescando.engine.scan import ScanEngine
+from crescando.nodes.clusterfile import read_cluster_file
 from crescando.testing.conformance import check_engine
 from crescando.types import FULL_RING
 
@@ -135,3 +138,14 @@ def test_engine_plugin_with_the_released_names_conforms():
 @pytest.mark.parametrize("name", ["beside", "shadow"])
 def test_subclass_of_an_engine_may_withdraw_a_method_by_either_name(name):
     assert "migration" not in capabilities(type("Fixed", (KvEngine,), {name: None})())
+
+
+def test_renamed_arguments_and_fields_keep_working():
+    file = read_cluster_file(Path(__file__).parents[1] / "docs" / "examples" / "cluster.toml")
+    first = file.entries[0]
+
+    assert (file.seats, file.seat(first.node)) == (file.entries, first)
+    assert replace(file, seats=(first,)).entries == (first,)
+    with crescando.open() as store:
+        table = store.create_table("t", like={"id": [1]}, primary_key="id")
+        assert crescando.Table(desk=table._dispatcher, name="t").count() == 0

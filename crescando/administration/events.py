@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 
+from crescando._arguments import former_arguments
 from crescando.administration.plans import describe, ring_share
 from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Dispatcher
@@ -223,6 +224,7 @@ class EventLog:
         return None
 
 
+@former_arguments(desk="dispatcher", chronicle="event_log")
 class EventStream:
     """An iterator over cluster events in log order, for ``for`` and ``async for``.
 
@@ -236,10 +238,12 @@ class EventStream:
         have been consumed, those are repeated.
     """
 
-    def __init__(self, desk: Dispatcher, chronicle: EventLog, after: int, timeout_s: float | None) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, event_log: EventLog, after: int, timeout_s: float | None
+    ) -> None:
         self.position = after
-        self._dispatcher = desk
-        self._event_log = chronicle
+        self._dispatcher = dispatcher
+        self._event_log = event_log
         self._timeout_s = checked_timeout(timeout_s, TIMEOUT_S_MAX)
         self._ready: deque[Occurrence] = deque()
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 
+from crescando._arguments import former_arguments
 from crescando.administration.events import EventLog
 from crescando.administration.plans import MovePlan, describe, plan_of
 from crescando.administration.progress import MoveState, Progress, progress_of
@@ -75,6 +76,7 @@ class Moved:
         return f"{describe(self.transformation)}; done in {self.took_s:.1f} s"
 
 
+@former_arguments(desk="dispatcher")
 class Move(ControlHandle[Moved]):
     """A ring change in progress, returned by ``expand``, ``contract``, ``replace`` and ``rebalance``.
 
@@ -96,10 +98,10 @@ class Move(ControlHandle[Moved]):
     )
 
     def __init__(
-        self, desk: Dispatcher, wish: ChangeRequest | None, cancel: Callable[[Move], None], what: str
+        self, dispatcher: Dispatcher, wish: ChangeRequest | None, cancel: Callable[[Move], None], what: str
     ) -> None:
         self.outcome: Future[Moved] = Future()
-        super().__init__(desk, self.outcome, lambda moved: moved, what)
+        super().__init__(dispatcher, self.outcome, lambda moved: moved, what)
         self.wish = wish
         self.plan: MovePlan | None = None
         """The plan being executed; None until planning is complete."""

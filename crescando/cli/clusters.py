@@ -229,7 +229,7 @@ def _run_node(file: ClusterFile, args: argparse.Namespace, timeout_s: float) -> 
     node = make_node(file, args.node, 1 if args.found else time.time_ns() // 1_000_000)
     return run_node(
         node,
-        ready=lambda: _report_ready(f"{node.me} takes part, at {file.seat(args.node).address}"),
+        ready=lambda: _report_ready(f"{node.me} takes part, at {file.entry(args.node).address}"),
         failed=lambda why: print(f"crescando: {node.me}: {why}", file=sys.stderr),
         ready_s=timeout_s,
     )
@@ -409,7 +409,7 @@ def find_file(path: Path | None) -> tuple[ClusterFile, Path]:
 
 def url_of(file: ClusterFile) -> str:
     """Return the ``crescando://`` URL that lists the cluster's routers."""
-    routers = [seat.address for seat in file.seats if seat.role == "router"]
+    routers = [entry.address for entry in file.entries if entry.role == "router"]
     return f"crescando://{','.join(routers)}"
 
 

@@ -57,7 +57,7 @@ def _restart(args: argparse.Namespace) -> int:
     from crescando.nodes.monitor.health import fetch_health
 
     file, folder = find_file(args.file)
-    entries = [file.seat(node) for node in args.nodes]
+    entries = [file.entry(node) for node in args.nodes]
     restart = _by_launcher(file) if args.exec is None else _by_command(args.exec, args.timeout)
     credentials = client_credentials(folder / file.certificates, ADMIN)
 

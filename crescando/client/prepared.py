@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 import numpy as np
 
+from crescando._arguments import former_arguments
 from crescando.client.binder.normalize import (
     Uncacheable,
     call_key,
@@ -136,6 +137,7 @@ class _CurrentPlan(msgspec.Struct, Generic[H], frozen=True):
     handle: Callable[[OperationFuture], H]
 
 
+@former_arguments(desk="dispatcher")
 class PreparedStatement(Generic[H]):
     """A reusable statement, returned by the ``prepare_*`` methods of `Table`.
 
@@ -144,14 +146,14 @@ class PreparedStatement(Generic[H]):
     statement is prepared, and again if the table's schema changes.
     """
 
-    def __init__(self, desk: Dispatcher, table: str, build: Build) -> None:
-        self._dispatcher = desk
+    def __init__(self, dispatcher: Dispatcher, table: str, build: Build) -> None:
+        self._dispatcher = dispatcher
         self._table = table
         self._build = build
         try:
-            self._plan = self._prepare(desk.backend.catalog(), desk.schema(table))
+            self._plan = self._prepare(dispatcher.backend.catalog(), dispatcher.schema(table))
         except SCHEMA_ERRORS:
-            desk.recheck_catalog()
+            dispatcher.recheck_catalog()
             raise
 
     def __call__(self, params: Params = ()) -> H:

@@ -17,6 +17,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
+from crescando._arguments import former_arguments
 from crescando.client.alteration.changes import alter_table
 from crescando.client.alteration.definitions import without_constraint
 from crescando.client.binder.arguments import (
@@ -73,6 +74,7 @@ PreparedRead = PreparedStatement[ReadHandle[Answer]]
 PreparedWrite = PreparedStatement[WriteHandle]
 
 
+@former_arguments(desk="dispatcher")
 class Table:
     """A table, returned by `Session.table` and `Session.create_table`.
 
@@ -102,8 +104,8 @@ class Table:
     [{'id': 1, 'stock': 4}]
     """
 
-    def __init__(self, desk: Dispatcher, name: str) -> None:
-        self._dispatcher = desk
+    def __init__(self, dispatcher: Dispatcher, name: str) -> None:
+        self._dispatcher = dispatcher
         self.name = name
 
     @property

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from crescando._arguments import former_arguments
 from crescando.composition.assembly import InitialProcesses
 from crescando.errors import PluginError, SpecError, nearest_name
 from crescando.registry import Choice, plugin
@@ -99,6 +100,7 @@ class NodeEntry:
         return f"{self.host}:{self.port}"
 
 
+@former_arguments(seats="entries")
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
     """A parsed cluster file.
@@ -111,7 +113,7 @@ class ClusterFile:
         Cluster name, as it appears in certificates.
     spec : ClusterSpec
         The founding processes, and all timeouts and limits.
-    seats : tuple of NodeEntry
+    entries : tuple of NodeEntry
         All nodes: routers, storage processes, then supervisors, each in numeric order.
     certificates : Path
         Certificate directory, as created by ``crescando certs``.
@@ -132,7 +134,7 @@ class ClusterFile:
     path: Path
     name: str
     spec: ClusterSpec
-    seats: tuple[NodeEntry, ...]
+    entries: tuple[NodeEntry, ...]
     certificates: Path
     restart: bool
     listen: str = ""
@@ -144,7 +146,7 @@ class ClusterFile:
     @property
     def remaining(self) -> tuple[NodeEntry, ...]:
         """The nodes that are not in `without`."""
-        return tuple(entry for entry in self.seats if entry.node not in self.without)
+        return tuple(entry for entry in self.entries if entry.node not in self.without)
 
     def leaving_out(self, nodes: Iterable[str]) -> ClusterFile:
         """Return this file with more nodes in `without`.
@@ -154,7 +156,7 @@ class ClusterFile:
         SpecError
             If a node is unknown, a role would have no node left, or there is no ``data_dir``.
         """
-        without = tuple(sorted({*self.without, *(self.seat(node).node for node in nodes)}))
+        without = tuple(sorted({*self.without, *(self.entry(node).node for node in nodes)}))
         if without and self.data_dir is None:
             raise SpecError("only a cluster with cluster.data_dir can start without some of its nodes")
         file = replace(self, without=without)
@@ -166,7 +168,7 @@ class ClusterFile:
                 )
         return file
 
-    def seat(self, node: str) -> NodeEntry:
+    def entry(self, node: str) -> NodeEntry:
         """Return the entry of the named node.
 
         Raises
@@ -174,13 +176,17 @@ class ClusterFile:
         SpecError
             If there is no such node.
         """
-        for entry in self.seats:
+        for entry in self.entries:
             if node in (entry.node, f"{entry.role}/{entry.node}"):
                 return entry
-        names = tuple(entry.node for entry in self.seats)
+        names = tuple(entry.node for entry in self.entries)
         raise SpecError(
             f"{self.path} has no process {node!r}{_suggestion(node, names)}; it has {', '.join(names)}"
         )
+
+    # The names of earlier releases.
+    seat = entry
+    seats = property(lambda self: self.entries)
 
 
 def read_cluster_file(path: Path | str) -> ClusterFile:
@@ -251,7 +257,7 @@ def _parse(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         path=path,
         name=name,
         spec=spec,
-        seats=_with_monitoring(entries, tables.get("monitoring", {})),
+        entries=_with_monitoring(entries, tables.get("monitoring", {})),
         certificates=Path(cluster.get("certificates", "certs")),
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),

@@ -120,7 +120,7 @@ def describe_all(
 
 def command_consensus(file: ClusterFile, credentials: FileCredentials, words: tuple[str, ...]) -> str:
     """Send a command to every router and return one that accepted it; raises `CrescandoError` if none did."""
-    nodes = [entry.node for entry in file.seats if entry.role == "router"]
+    nodes = [entry.node for entry in file.entries if entry.role == "router"]
 
     async def send(rpc: NodeClient, _: NetworkTransport) -> list[str | None]:
         change = ChangeRouters(command=words)
@@ -142,7 +142,7 @@ def as_client(
     loop = LoopThread("crescando-asking", new_event_loop())
     client = min(credentials.certificate.identities, key=lambda each: each.role != "client")
     me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
-    book = AddressBook(addresses_of(file.seats))
+    book = AddressBook(addresses_of(file.entries))
 
     async def run() -> T:
         transport = make_client_transport(file.spec.transport, loop.loop, book.locate, file.name, credentials)

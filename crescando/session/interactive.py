@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from crescando._arguments import former_arguments
 from crescando.client.binder.template import Params
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from crescando.query.executor import Executor
 
 
+@former_arguments(desk="dispatcher")
 class SerializableTransaction:
     """Reads and writes that commit together or not at all; see `Session.run_transaction` and `Session.begin`.
 
@@ -25,8 +27,8 @@ class SerializableTransaction:
     raises it. A ``with`` or ``async with`` block commits, or rolls back after an exception.
     """
 
-    def __init__(self, desk: TransactionDispatcher, find: Callable[[str], Table]) -> None:
-        self._dispatcher, self._find = desk, find
+    def __init__(self, dispatcher: TransactionDispatcher, find: Callable[[str], Table]) -> None:
+        self._dispatcher, self._find = dispatcher, find
         self._executor: Executor | None = None
         self._n_savepoints = 0
 

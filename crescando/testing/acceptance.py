@@ -92,9 +92,9 @@ def launched(folder: Path | str, settings: str, **options: Any) -> Iterator[Stor
     path.write_text(settings)
     file = read_cluster_file(path)
     with ExitStack() as stack:
-        probes = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in file.seats]
+        probes = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in file.entries]
         addresses = [f"127.0.0.1:{probe.getsockname()[1]}" for probe in probes]
-    lines = [f"{seat.node} = '{address}'" for seat, address in zip(file.seats, addresses, strict=True)]
+    lines = [f"{entry.node} = '{address}'" for entry, address in zip(file.entries, addresses, strict=True)]
     path.write_text("\n".join([settings, "[addresses]", *lines, ""]))
     if not (folder / file.certificates).exists():
         Authority.create(folder / file.certificates, cluster=file.name)

@@ -97,7 +97,7 @@ def test_a_consensus_plugin_serves_real_processes_and_mismatches_are_refused(
         )
 
         file = read_cluster_file("cluster.toml")
-        seats = (*file.seats, replace(file.seat("s1"), node="s2", port=0, is_founding=False))
+        seats = (*file.entries, replace(file.entry("s1"), node="s2", port=0, is_founding=False))
         for consensus, version, problem in (
             ("multipaxos", 1, "'multipaxos', but .* uses 'sequencer'"),
             ("sequencer", 1, "'sequencer' with different options"),
@@ -105,7 +105,7 @@ def test_a_consensus_plugin_serves_real_processes_and_mismatches_are_refused(
         ):
             monkeypatch.setattr(Sequencer, "version", version, raising=False)
             node = make_node(
-                replace(file, seats=seats, spec=replace(file.spec, consensus=consensus)), "s2", 2
+                replace(file, entries=seats, spec=replace(file.spec, consensus=consensus)), "s2", 2
             )
             try:
                 node.start()

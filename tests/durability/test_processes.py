@@ -51,7 +51,7 @@ def test_cluster_recovers_by_itself_from_what_replication_cannot_mask(tmp_path, 
             store.create_table("t", like=ROWS, primary_key="k").insert(ROWS).result()
         for pid in [site.running.nodes[node] for node in victims]:
             os.kill(pid, signal.SIGKILL)
-        until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.seats), site.output)
+        until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.entries), site.output)
         with site.connect() as store:
             assert store.table("t").count() == 1000
 
@@ -69,7 +69,7 @@ def test_constraints_and_counters_survive_a_cluster_recovery(tmp_path, monkeypat
         shop.write_unfinished(owner)
         crash(site, "r1", "r2")
         if is_durable:
-            until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.seats), site.output)
+            until(lambda: site.output().count("#1 takes part") == 2 * len(site.file.entries), site.output)
         else:
             assert main(["recover", "--from-storages"]) == 0
         with site.connect() as store:

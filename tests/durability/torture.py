@@ -174,7 +174,7 @@ class Site:
             self.launcher.kill()
             self.launcher.wait()
             until(
-                lambda: not any(map(is_alive, pids)) and not any(listens(x.port) for x in self.file.seats),
+                lambda: not any(map(is_alive, pids)) and not any(listens(x.port) for x in self.file.entries),
                 "all nodes have ended",
             )
 
@@ -182,7 +182,7 @@ class Site:
         return (self.folder / "output").read_text()
 
     def connect(self):
-        url = f"crescando://{self.file.seats[0].address}"
+        url = f"crescando://{self.file.entries[0].address}"
         return crescando.connect(
             url, tls=self.folder / "certs", client="admin", connect_s=PATIENCE_S, timeout_s=PATIENCE_S
         )

@@ -46,7 +46,7 @@ class Hosts:
 
     def start(self, *nodes, without=()):
         """Start nodes, by default all; return the output of one that exits, or None when all are ready."""
-        nodes = nodes or [seat.node for seat in self.file.seats if seat.node not in without]
+        nodes = nodes or [seat.node for seat in self.file.entries if seat.node not in without]
         environment = os.environ | {"CRESCANDO_KERNELS": "numpy", "PYTHONPATH": str(ROOT)}
         for node in nodes:
             command = [sys.executable, "-m", "crescando", "up", "--node", node]
@@ -77,7 +77,7 @@ class Hosts:
             process.wait()
 
     def connect(self):
-        routers = [x.address for x in self.file.seats if x.role == "router" and x.node in self.running]
+        routers = [x.address for x in self.file.entries if x.role == "router" and x.node in self.running]
         url, certificates = f"crescando://{','.join(routers)}", self.file.certificates
         return crescando.connect(
             url, tls=certificates, client="admin", connect_s=PATIENCE_S, timeout_s=PATIENCE_S
@@ -119,7 +119,7 @@ def keys_of(store):
 
 
 def torture(hosts, rounds, rng, seen):
-    storages = [seat.node for seat in hosts.file.seats if seat.role == "storage"]
+    storages = [seat.node for seat in hosts.file.entries if seat.role == "storage"]
     volume = hosts.folder / "volume"
     refusal = hosts.start()
     assert refusal is None, refusal

@@ -43,7 +43,7 @@ def measure(folder: Path, seconds: float) -> dict[str, object]:
     n_rotations = n_done = 0
     slowest_s, faults = 0.0, list[str]()
     try:
-        url = "crescando://" + ",".join(seat.address for seat in file.seats if seat.role == "router")
+        url = "crescando://" + ",".join(seat.address for seat in file.entries if seat.role == "router")
         with crescando.connect(url, tls=folder / "certs") as store:
             table = store.create_table("counters", like={"id": [1], "n": [1]}, primary_key="id")
             table.insert([{"id": number, "n": 0} for number in range(KEYS)]).result()

@@ -75,7 +75,7 @@ def measure(folder: Path, stop_s: float) -> dict[str, object]:
     try:
         running = find_running()
         assert running is not None
-        url = "crescando://" + ",".join(seat.address for seat in file.seats if seat.role == "router")
+        url = "crescando://" + ",".join(seat.address for seat in file.entries if seat.role == "router")
         with crescando.connect(url, tls=folder / "certs") as store:
             table = store.create_table("long", like={"id": [1], "text": ["some"]}, primary_key="id")
             for first in range(0, ROWS, ROWS_AT_ONCE):

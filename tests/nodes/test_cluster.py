@@ -50,14 +50,14 @@ def file(folder: Path) -> Iterator[ClusterFile]:
             assert main(["down"]) == 0
         assert running is not None
         assert [pid for pid in (running.pid, *running.nodes.values()) if is_alive(pid)] == []
-        assert [seat for seat in file.seats if listens(seat.port)] == []
+        assert [seat for seat in file.entries if listens(seat.port)] == []
         assert sorted(os.listdir(folder)) == ["certs", "cluster.toml"]
     finally:
         os.chdir(before)
 
 
 def url(file: ClusterFile) -> str:
-    return "crescando://" + ",".join(seat.address for seat in file.seats if seat.role == "router")
+    return "crescando://" + ",".join(seat.address for seat in file.entries if seat.role == "router")
 
 
 def running() -> RunRecord:
@@ -85,7 +85,7 @@ def test_clients_work_as_with_an_embedded_store(file: ClusterFile, folder: Path)
 
     # Any process is an entry, and one that is not there does no harm.
     nowhere = free_ports(1)[0]
-    entry = f"crescando://127.0.0.1:{nowhere},{file.seat('s3').address}"
+    entry = f"crescando://127.0.0.1:{nowhere},{file.entry('s3').address}"
 
     async def ask() -> list[tuple[object, ...]]:
         async with await crescando.connect_async(entry, tls=folder / "certs", client="other") as store:
@@ -123,7 +123,9 @@ def test_the_same_cluster_is_not_started_twice(
     taken = folder / "other.toml"
     taken.write_text(file.path.read_text().replace("'test'", "'other'", 1))
     assert main(["up", "-f", str(taken)]) == 2
-    assert f"r1 cannot listen at {file.seat('r1').address}: Address already in use" in capsys.readouterr().err
+    assert (
+        f"r1 cannot listen at {file.entry('r1').address}: Address already in use" in capsys.readouterr().err
+    )
     assert main(["up", "-d", "-f", str(taken)]) == 2
     taken.unlink()
     assert find_running("other") is None
@@ -305,7 +307,7 @@ def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path:
             assert process.stdout is not None
             assert (
                 process.stdout.readline()
-                == f"{file.seat(node).process} takes part, at {file.seat(node).address}\n"
+                == f"{file.entry(node).process} takes part, at {file.entry(node).address}\n"
             )
         with crescando.connect(url(file), tls=tmp_path / "certs") as store:
             table = store.create_table("kept", like={"key": [1]}, primary_key="key")
@@ -331,7 +333,7 @@ def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path:
             process.stdout.close()
     # s1 had the only copy of a row.
     assert statuses == [0, 4, 0]
-    assert not any(listens(seat.port) for seat in file.seats)
+    assert not any(listens(seat.port) for seat in file.entries)
 
 
 @full_only
@@ -342,7 +344,7 @@ def test_the_first_routers_wait_for_the_last_of_them(tmp_path: Path) -> None:
     try:
         for node in ("r1", "r2", "s1", "u1"):
             nodes[node] = begin(file, node, "--found")
-        until(lambda: all(listens(file.seat(node).port) for node in nodes), "those there are listen")
+        until(lambda: all(listens(file.entry(node).port) for node in nodes), "those there are listen")
         time.sleep(5.0)
         nodes["r3"] = begin(file, "r3", "--found")
         for process in nodes.values():
@@ -368,10 +370,10 @@ def test_a_node_that_cannot_begin_says_why(tmp_path: Path, capsys: pytest.Captur
     assert main(["up", "-f", str(file.path), "--found"]) == 2
     assert "--found requires --node" in capsys.readouterr().err
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", file.seat("r1").port))
+        taken.bind(("127.0.0.1", file.entry("r1").port))
         taken.listen()
         assert main(["up", "-f", str(file.path), "--node", "r1", "--found"]) == 2
-        assert f"r1 cannot listen at {file.seat('r1').address}" in capsys.readouterr().err
+        assert f"r1 cannot listen at {file.entry('r1').address}" in capsys.readouterr().err
     for kept in (tmp_path / "certs").glob("authority*"):
         kept.unlink()
     (tmp_path / "certs" / "router-r1.pem").unlink()

@@ -24,15 +24,26 @@ def test_an_empty_file_is_a_whole_cluster(tmp_path: Path) -> None:
     file = read(tmp_path, "")
 
     names = "r1 r2 r3 s1 s2 s3 s4 u1 u2 u3"
-    assert [seat.node for seat in file.seats] == names.split()
-    assert [seat.port for seat in file.seats] == [7401, 7402, 7403, 7421, 7422, 7423, 7424, 7461, 7462, 7463]
+    assert [seat.node for seat in file.entries] == names.split()
+    assert [seat.port for seat in file.entries] == [
+        7401,
+        7402,
+        7403,
+        7421,
+        7422,
+        7423,
+        7424,
+        7461,
+        7462,
+        7463,
+    ]
     assert (file.name, file.spec.replication, file.certificates, file.restart) == (
         "crescando",
         3,
         Path("certs"),
         True,
     )
-    assert all(seat.is_founding for seat in file.seats)
+    assert all(seat.is_founding for seat in file.entries)
 
 
 def test_the_example_says_what_is_the_default_anyway(tmp_path: Path) -> None:
@@ -79,7 +90,7 @@ def test_every_part_can_be_set(tmp_path: Path) -> None:
         """,
     )
 
-    places = {seat.node: (seat.address, seat.is_founding) for seat in file.seats}
+    places = {seat.node: (seat.address, seat.is_founding) for seat in file.entries}
     assert places == {
         "r1": ("127.0.0.1:7401", True),
         "r2": ("127.0.0.1:7402", True),
@@ -168,10 +179,10 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
 def test_a_process_is_found_by_name_and_missed_with_the_nearest(tmp_path: Path) -> None:
     file = read(tmp_path, "")
 
-    assert file.seat("s2") is file.seat("storage/s2")
-    assert str(file.seat("s2").process) == "storage/s2#1"
+    assert file.entry("s2") is file.entry("storage/s2")
+    assert str(file.entry("s2").process) == "storage/s2#1"
     with pytest.raises(SpecError, match=r"no process 'storage-2'.*it has r1, r2"):
-        file.seat("storage-2")
+        file.entry("storage-2")
 
 
 def test_addresses_may_be_of_the_sixth_version() -> None:

@@ -40,13 +40,15 @@ def test_a_good_cluster_has_no_fault(file: ClusterFile) -> None:
 
 def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
     # Skip the handshake timeout against the silent listener.
-    monkeypatch.setattr(health, "describe_all", lambda *_: {seat.node: "no response" for seat in file.seats})
+    monkeypatch.setattr(
+        health, "describe_all", lambda *_: {seat.node: "no response" for seat in file.entries}
+    )
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", file.seat("s2").port))
+        taken.bind(("127.0.0.1", file.entry("s2").port))
         taken.listen()
         (fault, rest) = found(file, "ports")
     assert fault.grade == "fault"
-    assert f"s2 cannot listen at {file.seat('s2').address}" in fault.text
+    assert f"s2 cannot listen at {file.entry('s2').address}" in fault.text
     assert "choose another address" in fault.fix
     assert "8 of 9" in rest.text
 
@@ -54,10 +56,10 @@ def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
 def test_a_node_of_another_protocol_is_reported_instead_of_its_port(file: ClusterFile, monkeypatch) -> None:
     # As the released versions word it.
     refusal = "refused by the peer: received protocol version 3, expected 2; run the same crescando version"
-    replies = {seat.node: "no response" for seat in file.seats} | {"s2": refusal}
+    replies = {seat.node: "no response" for seat in file.entries} | {"s2": refusal}
     monkeypatch.setattr(health, "describe_all", lambda *_: replies)
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", file.seat("s2").port))
+        taken.bind(("127.0.0.1", file.entry("s2").port))
         taken.listen()
         (fault,) = [finding for finding in run_checks(file, client="admin") if finding.grade == "fault"]
     assert fault.what == "versions"
@@ -126,7 +128,7 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def described(version: str, ahead_s: float) -> NodeStatus:
-        process = file.seat("s1").process
+        process = file.entry("s1").process
         host = ProcessState(process, True, True, "", process, 1, {})
         return NodeStatus(version, 1, now_s + ahead_s, (host,), (), b"", ())
 
@@ -135,7 +137,7 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     def heard(version: str, ahead_s: float, ago_s: float = 0.0) -> NodeReply:
         return NodeReply(described(version, ahead_s - ago_s), now_s - ago_s, now_s - ago_s + 0.1)
 
-    told: dict[str, NodeReply | str] = {seat.node: heard(VERSION, 0.0) for seat in file.seats}
+    told: dict[str, NodeReply | str] = {seat.node: heard(VERSION, 0.0) for seat in file.entries}
     told |= {"s1": heard("0.0.1", 0.0), "s2": heard(VERSION, -60.0), "s3": "nobody there"}
     # While another one was waited for, some seconds have passed.
     told["r1"] = heard(VERSION, 4.0, ago_s=6.0)
@@ -158,10 +160,10 @@ def test_every_node_that_is_not_well_is_told_with_what_mends_it(
         return NodeReply(NodeStatus(VERSION, 1, now_s, hosts, (), b"", ()), now_s, now_s)
 
     def host(node: str, *, runs: bool, ready: bool) -> ProcessState:
-        return ProcessState(file.seat(node).process, runs, ready, "expelled", None, 1, {})
+        return ProcessState(file.entry(node).process, runs, ready, "expelled", None, 1, {})
 
     told: dict[str, NodeReply | str] = {
-        seat.node: heard(host(seat.node, runs=True, ready=True)) for seat in file.seats
+        seat.node: heard(host(seat.node, runs=True, ready=True)) for seat in file.entries
     }
     told |= {
         "s1": "Connection refused",
@@ -182,7 +184,7 @@ def test_every_node_that_is_not_well_is_told_with_what_mends_it(
 def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path) -> None:
     # Of TEST-NET-1: nobody's address.
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
-    file.path.write_text(file.path.read_text().replace(file.seat("s1").address, "192.0.2.7:7421"))
+    file.path.write_text(file.path.read_text().replace(file.entry("s1").address, "192.0.2.7:7421"))
     file = read_cluster_file(file.path)
     authority = Authority(file.certificates)
     for name in ("router/r1", "super/u1"):

@@ -48,7 +48,7 @@ def look(tmp_path, monkeypatch):
         )
 
     def look(config=CONFIG, data_dir=None, others="", **states):
-        replies = {seat.node: reply(seat, states.get(seat.node, others), config) for seat in file.seats}
+        replies = {seat.node: reply(seat, states.get(seat.node, others), config) for seat in file.entries}
         monkeypatch.setattr(health, "describe_all", lambda *_: replies)
         return health.fetch_health(replace(file, data_dir=data_dir), None)
 

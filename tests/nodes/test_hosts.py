@@ -105,7 +105,7 @@ def write_file(folder: Path, network: list[Host], listen: str) -> ClusterFile:
     )
     authority = Authority.create(folder / "certs", cluster="hosts")
     file = read_cluster_file(path)
-    for seat in file.seats:
+    for seat in file.entries:
         authority.ensure(f"{seat.role}/{seat.node}", f"node/{seat.node}")
     authority.ensure("client/app")
     return file
@@ -137,10 +137,10 @@ def test_a_host_that_is_cut_off_is_done_without_and_comes_back(
     def up(host: Host, node: str, *more: str) -> subprocess.Popen[str]:
         return start(host, "crescando", "up", "-f", str(file.path), "--node", node, *more)
 
-    nodes = {seat.node: up(network[int(seat.node[1]) - 1], seat.node, "--found") for seat in file.seats}
+    nodes = {seat.node: up(network[int(seat.node[1]) - 1], seat.node, "--found") for seat in file.entries}
     for node, process in nodes.items():
         assert "takes part" in line(process), f"{node}: {(tmp_path / 'log').read_text()}"
-    url = "crescando://" + ",".join(seat.address for seat in file.seats if seat.role == "router")
+    url = "crescando://" + ",".join(seat.address for seat in file.entries if seat.role == "router")
     client = Client(start(network[3], "tests.nodes.hosts_client", url, str(tmp_path / "certs")))
     client.ask("write", 0, AT_ONCE)
     assert client.ask("read") == [AT_ONCE] * 3

@@ -54,14 +54,14 @@ def begin() -> tuple[subprocess.Popen[str], RunRecord]:
 
 def left_of(running: RunRecord, file: ClusterFile) -> list[object]:
     alive = [pid for pid in running.nodes.values() if is_alive(pid)]
-    return alive + [seat for seat in file.seats if listens(seat.port)]
+    return alive + [seat for seat in file.entries if listens(seat.port)]
 
 
 def test_what_a_node_prints_beside_its_own_words_is_told_and_does_no_harm(file: ClusterFile) -> None:
     told: list[str] = []
     launcher = Launcher(file, told.append)
     with subprocess.Popen([sys.executable, "-c", ""]) as process:
-        child = _Child(file.seat("s1"), 1, process, 0.0)
+        child = _Child(file.entry("s1"), 1, process, 0.0)
         launcher._on_line(child, b"a library greets \xff")
         launcher._on_line(child, b'["ready"]')
         launcher._on_line(child, b'{"ready": "storage/s1#1"}')
@@ -133,7 +133,7 @@ def test_a_start_that_takes_too_long_is_ended(
     assert main(["up", "--timeout", "0.01"]) == 2
 
     assert "not ready after" in capsys.readouterr().err
-    assert not any(listens(seat.port) for seat in file.seats)
+    assert not any(listens(seat.port) for seat in file.entries)
     assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
 
 

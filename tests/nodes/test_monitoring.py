@@ -92,9 +92,9 @@ def read(folder, settings):
 
 
 def test_monitoring_is_opt_in_and_binds_loopback(tmp_path):
-    assert {seat.monitoring for seat in read(tmp_path, "").seats} == {None}
+    assert {seat.monitoring for seat in read(tmp_path, "").entries} == {None}
     file = read(tmp_path, "enabled = true\nports = { s2 = 9100 }\n[storages]\nhost = 'db.example'")
-    assert [file.seat(x).monitoring for x in ("s1", "s2")] == [("127.0.0.1", 9421), ("127.0.0.1", 9100)]
+    assert [file.entry(x).monitoring for x in ("s1", "s2")] == [("127.0.0.1", 9421), ("127.0.0.1", 9100)]
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_a_healthy_cluster_logs_nothing_from_up_to_down(settings):
                 PATIENCE_S
             )
         until(lambda: main(["status"]) == 0, "the cluster is healthy")
-        ports = {seat.node: seat.monitoring[1] for seat in file.seats}
+        ports = {seat.node: seat.monitoring[1] for seat in file.entries}
         until(lambda: all(get(port, "/readyz")[0] == 200 for port in ports.values()), "all are ready")
         assert {get(port, "/healthz") for port in ports.values()} == {(200, "ok\n")}
         until(lambda: scrape(ports["s2"])["rows"] == {"s2": 1}, "s2 exports its row")
@@ -100,14 +100,14 @@ def test_a_removed_node_leaves_the_cluster_healthy_and_real_trouble_is_reported(
             rows = table.select().to_arrow()
             assert sorted(rows["key"].to_pylist()) == list(range(2000))
 
-        with socket.create_connection(("127.0.0.1", file.seat("s1").port), PATIENCE_S) as scraper:
+        with socket.create_connection(("127.0.0.1", file.entry("s1").port), PATIENCE_S) as scraper:
             scraper.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
             scraper.recv(1)
         os.kill(find_running().nodes["s2"], signal.SIGKILL)
         until(lambda: list(hints()) == ["under_replicated"], lambda: str(status()))
         os.kill(find_running().nodes["r1"], signal.SIGKILL)
         until(lambda: "recover --from-storages" in hints().get("no_router_majority", ""), "no majority")
-        port = file.seat("s1").monitoring[1]
+        port = file.entry("s1").monitoring[1]
         until(lambda: get(port, "/readyz")[0] == 503, "s1 is not ready")
         assert get(port, "/healthz")[0] == 200
 

@@ -116,9 +116,9 @@ def test_storage_may_give_up_only_its_own_position():
 def test_rolling_restart_stops_before_it_does_harm(replication, absent, error, message, stopped):
     assert main(["init"]) == 0
     file = read_cluster_file("cluster.toml")
-    file = replace(file, seats=tuple(seat for seat in file.seats if seat.node != absent))
+    file = replace(file, entries=tuple(seat for seat in file.entries if seat.node != absent))
     nodes = tuple(
-        NodeHealth(seat, ProcessState(seat.process, True, True, "", R1, 0, {}), "") for seat in file.seats
+        NodeHealth(seat, ProcessState(seat.process, True, True, "", R1, 0, {}), "") for seat in file.entries
     )
     health, calls = Health(file.name, nodes, R1, genesis(replication)), []
     with pytest.raises(error, match=message):

@@ -103,7 +103,7 @@ def test_a_paused_client_is_expelled_and_continues(tmp_path):
     site = Site(tmp_path, replication=1, routers=1, storages=1, supers=1)
     path = site.file.path
     path.write_text(path.read_text().replace("suspicion_s = 20.0", f"suspicion_s = {2 * SUSPICION_S}"))
-    url = f"crescando://{site.file.seats[0].address}"
+    url = f"crescando://{site.file.entries[0].address}"
     with site.up(), site.connect() as store, paused_writer(url, tmp_path / "certs") as client:
         assert client.startswith("client/")
         until(lambda: client not in map(str, store.cluster.config().members()), "the client is expelled")

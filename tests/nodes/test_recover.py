@@ -50,7 +50,7 @@ def crash(site, *nodes):
             os.kill(before[node], number)
     for node in nodes:
         until(lambda n=node: site.running.nodes.get(n, before[n]) != before[n], site.output)
-        until(lambda n=node: listens(site.file.seat(n).port), site.output)
+        until(lambda n=node: listens(site.file.entry(n).port), site.output)
 
 
 @pytest.mark.slow

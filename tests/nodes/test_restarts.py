@@ -39,7 +39,7 @@ def cluster_file(replication, *, durable=False, routers=1, supers=1, **options):
     file = write_cluster(Path.cwd(), routers=routers, supers=supers, more=TIMING, **options)
     settings = f"replication = {replication}" + "\ndata_dir = 'data'" * durable
     file.path.write_text(file.path.read_text().replace(f"replication = {file.spec.replication}", settings))
-    for seat in file.seats:
+    for seat in file.entries:
         certificate_for(file, seat)
     return read_cluster_file(file.path)
 
@@ -89,7 +89,7 @@ class Nodes(dict):
 def separate_nodes(file):
     nodes = Nodes()
     try:
-        for seat in file.seats:
+        for seat in file.entries:
             nodes.start(seat.node, *["--found"] * seat.is_founding)
         for node in nodes:
             nodes.expect(node)
@@ -142,7 +142,7 @@ def test_readiness_and_handover_without_automatic_repair(capsys):
         with connect(file) as store:
             until(lambda: any(x.incarnation > 1 for x in store.cluster.config().standbys), "s2 has joined")
             until(lambda: len(store.cluster.config().standbys) == 1, "its predecessor is expelled")
-            store.cluster.replace(file.seat("s1").process).result(PATIENCE_S)
+            store.cluster.replace(file.entry("s1").process).result(PATIENCE_S)
         systemd.settimeout(PATIENCE_S)
         assert systemd.recv(64) == b"READY=1"
         assert main(["status", "--wait", WAIT]) == 0

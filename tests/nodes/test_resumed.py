@@ -125,7 +125,7 @@ def test_a_process_that_goes_on_answers_no_old_question_with_old_rows(
     wire = Wire(monkeypatch)
     pids = find_running(folder=tmp_path / ".crescando").nodes  # type: ignore[union-attr]
     stopped = {node: ProcessId("storage", node, 1) for node in (CAREFUL, CARELESS)}
-    url = f"crescando://{file.seat('r1').address}"
+    url = f"crescando://{file.entry('r1').address}"
     with crescando.connect(url, tls=tmp_path / "certs", timeout_s=PATIENCE_S) as store:
         table = store.create_table("kept", like={"key": [1], "value": [1]}, primary_key="key")
         table.insert([{"key": key, "value": OLD} for key in range(N_ROWS)]).result()

@@ -20,6 +20,7 @@ from functools import partial
 from types import TracebackType
 from typing import Literal, Self
 
+from crescando._arguments import former_arguments
 from crescando.client.bulk.chunks import ChunkBuffer, LoadChunk
 from crescando.client.bulk.counters import LoadCounters
 from crescando.client.bulk.defaults import completed_rows, supplied_by
@@ -80,6 +81,7 @@ _Commit = Callable[[int], Steps[LoadOutcome]]
 """Commits a load, given the version of its table if that is locked, or else 0."""
 
 
+@former_arguments(desk="dispatcher", lock="locked_version")
 class Load:
     """An atomic bulk load, returned by `Session.begin_load`.
 
@@ -103,16 +105,18 @@ class Load:
     3
     """
 
-    def __init__(self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema, *, lock: int = 0) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, ticket: LoadTicket, schema: TableSchema, *, locked_version: int = 0
+    ) -> None:
         self.ticket = ticket
         self._plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
-        self._held = lock
+        self._locked_version = locked_version
         """The table's version if the caller has locked it, and so is responsible for validation."""
         self._validated: Promise[LoadOutcome] | None = None
         """The result of the latest commit in the background."""
-        self._dispatcher = desk
+        self._dispatcher = dispatcher
         self._schema = schema
-        self._lock = threading.Lock()
+        self._mutex = threading.Lock()
         self._pendings: dict[tuple[str, int], Pending] = {}
         self._outcome: LoadOutcome | None = None
         self._rejected: RowsRejectedError | None = None
@@ -170,8 +174,8 @@ class Load:
             self._dispatcher.unordered, self._schema, given, may_skip=self.ticket.rule == "keep"
         )
         commit = partial(self._commit_steps, winners, staged_at, counters=counters)
-        steps = partial(commit, self._held)
-        if self._plan.needs_lock and not self._held and not self.ticket.is_committed:
+        steps = partial(commit, self._locked_version)
+        if self._plan.needs_lock and not self._locked_version and not self.ticket.is_committed:
             steps = partial(_result_of, self._start(self._validated_steps(commit, staged_at, evidence)))
         elif counters.are_needed:
             steps = partial(_result_of, self._start(steps()))
@@ -197,7 +201,7 @@ class Load:
         return handle
 
     def _abort_steps(self) -> Steps[None]:
-        with self._lock:
+        with self._mutex:
             if self._is_ended or self.ticket.is_committed:
                 return
             if self._aborting is None:
@@ -206,7 +210,7 @@ class Load:
         yield future
         error = future.exception()
         is_ended = error is None or _is_gone(error)
-        with self._lock:
+        with self._mutex:
             # Cleared so that a retry submits the abort again.
             self._aborting = None
             self._is_ended = self._is_ended or is_ended
@@ -307,7 +311,7 @@ class Load:
 
     def _start(self, steps: Steps[LoadOutcome]) -> Promise[LoadOutcome]:
         """Run a commit in the background, unless one is running or has ended the load."""
-        with self._lock:
+        with self._mutex:
             latest = self._validated
             if latest is not None and (self._is_ended or not latest.done()):
                 return latest
@@ -370,7 +374,7 @@ class Load:
         return (yield from commit(table.version))
 
     def _commit_steps(
-        self, winners: Winners, staged_at: int, lock: int, counters: LoadCounters | None = None
+        self, winners: Winners, staged_at: int, locked_version: int, counters: LoadCounters | None = None
     ) -> Steps[LoadOutcome]:
         """Publish in one step, or seal first if duplicate keys must fail the load. Safe to repeat."""
         if self.ticket.is_committed:
@@ -382,7 +386,7 @@ class Load:
         ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
         # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":
-            sealed = yield from self._run_step("seal", winners, staged_at, lock)
+            sealed = yield from self._run_step("seal", winners, staged_at, locked_version)
             if sealed is None:
                 return self._set_outcome(REPEAT)
             n_reserved = sum(count.affected for count in sealed.counts if count.step == LoadCount.RESERVED)
@@ -391,9 +395,9 @@ class Load:
                     # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
                 raise _conflict_error(self._schema, sealed, n_staged - n_reserved)
-            publish = self._run_step("publish", (), staged_at, lock)
+            publish = self._run_step("publish", (), staged_at, locked_version)
         else:
-            publish = self._run_step("commit", winners, staged_at, lock)
+            publish = self._run_step("commit", winners, staged_at, locked_version)
         is_sent, counters = (
             False,
             counters or LoadCounters(self._dispatcher, self._schema, (), may_skip=False),
@@ -427,24 +431,24 @@ class Load:
         kind: Literal["commit", "seal", "publish"],
         winners: Winners,
         staged_at: int,
-        lock: int,
+        locked_version: int,
     ) -> Steps[WriteOutcome | None]:
         """Run one step of the commit; return None if the job has already committed this epoch."""
         waits = pauses(self._dispatcher)
         while True:
-            pending = self._submit_step(kind, winners, staged_at, lock)
+            pending = self._submit_step(kind, winners, staged_at, locked_version)
             yield pending.outcome
             error = pending.exception()
             if error is None:
                 outcome: WriteOutcome = pending.result()
                 return outcome
-            with self._lock:
+            with self._mutex:
                 # A retry submits the step again. If it did take effect, it is refused as a repeat.
-                if self._pendings.get((kind, lock)) is pending:
-                    del self._pendings[kind, lock]
+                if self._pendings.get((kind, locked_version)) is pending:
+                    del self._pendings[kind, locked_version]
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
-            if not lock and _needs_lock(error) and not self._plan.needs_lock:
+            if not locked_version and _needs_lock(error) and not self._plan.needs_lock:
                 yield next(waits)  # Another statement has locked the table.
                 continue
             # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
@@ -457,25 +461,32 @@ class Load:
         kind: Literal["commit", "seal", "publish"],
         winners: Winners,
         staged_at: int,
-        lock: int,
+        locked_version: int,
     ) -> Pending:
         """Submit a step unless an earlier call already has, and return its pending result."""
         ticket = self.ticket
-        with self._lock:
-            pending = self._pendings.get((kind, lock))
+        with self._mutex:
+            pending = self._pendings.get((kind, locked_version))
             if pending is None:
                 self._dispatcher.check_usable()
                 if kind != "publish":
                     # Closes staging ahead of the step, whose result also reports a failure to close.
                     self._dispatcher.backend.close_load(ticket.load)
                 end = LoadEnd(
-                    kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged_at, lock
+                    kind,
+                    ticket.load,
+                    ticket.table_id,
+                    ticket.job,
+                    ticket.epoch,
+                    winners,
+                    staged_at,
+                    locked_version,
                 )
-                pending = self._pendings[kind, lock] = Pending()
+                pending = self._pendings[kind, locked_version] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
                 request = Request(shape, (), (FULL_RING,), load=end, schema=self._schema)
                 # The session's undecided writes may be waiting for the lock or the reserved keys.
-                is_blocking = lock or kind == "publish"
+                is_blocking = locked_version or kind == "publish"
                 dispatcher = self._dispatcher.unordered if is_blocking else self._dispatcher
                 dispatcher.backend.submit_batch((request,), (pending,))
             return pending
@@ -484,6 +495,7 @@ class Load:
 INTERRUPTED = "it was interrupted while sending rows"
 
 
+@former_arguments(desk="dispatcher")
 class StagedPart:
     """One attempt to stage a partition of a load, returned by `Session.stage`.
 
@@ -492,13 +504,13 @@ class StagedPart:
     """
 
     def __init__(
-        self, desk: Dispatcher, ticket: LoadTicket, schema: TableSchema, partition: int, attempt: int
+        self, dispatcher: Dispatcher, ticket: LoadTicket, schema: TableSchema, partition: int, attempt: int
     ) -> None:
         self.ticket = ticket
         self.partition = partition
         self.attempt = attempt
-        self._dispatcher = desk
-        self._writer = _new_writer_id(desk, attempt)
+        self._dispatcher = dispatcher
+        self._writer = _new_writer_id(dispatcher, attempt)
         self._plan = plan = LoadPlan(schema, ticket.write, ticket.rule, ticket.columns)
         self._buffer = ChunkBuffer(schema, plan.staged, ticket.write)
         self._evidence = Evidence(plan) if plan.needs_evidence else None

@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar
 
 import numpy as np
 
+from crescando._arguments import former_arguments
 from crescando.client.binder.arguments import Columns, Where, read_template
 from crescando.client.binder.template import Params, Prepared
 from crescando.client.data.answer import Answer
@@ -81,18 +82,19 @@ TABLE_DROPPED = "table was dropped"
 """The start of the routers' refusal of a table id that no longer exists."""
 
 
+@former_arguments(desk="dispatcher")
 class Pinned:
     """A pin's ticket, parts and lease. The public `crescando.Pinned` adds queries."""
 
     def __init__(
         self,
-        desk: Dispatcher,
+        dispatcher: Dispatcher,
         ticket: PinTicket,
         arcs: Sequence[PinnedRange] | Mapping[int, Sequence[PinnedRange]],
         holdings: Mapping[ProcessId, PinHolding] | None = None,
     ) -> None:
         self._holdings = holdings or {}
-        self._dispatcher = desk
+        self._dispatcher = dispatcher
         self._ranges = arcs if isinstance(arcs, Mapping) else {each.id: tuple(arcs) for each in ticket.tables}
         self._is_closed = False
         self.ticket = ticket

@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from crescando._arguments import former_arguments
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.dispatcher import Dispatcher, SentOperation
 from crescando.client.execution.outcome import WriteResult, summarise
@@ -114,13 +115,16 @@ class _Handle(Generic[T]):
         return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'in flight'}>"
 
 
+@former_arguments(desk="dispatcher")
 class ControlHandle(_Handle[T]):
     """A pending catalog or control request. Call `result` or await the handle."""
 
     __slots__ = ("_description", "_dispatcher", "_finish", "_future")
 
-    def __init__(self, desk: Dispatcher, future: Future[Any], finish: Callable[[Any], T], what: str) -> None:
-        self._dispatcher = desk
+    def __init__(
+        self, dispatcher: Dispatcher, future: Future[Any], finish: Callable[[Any], T], what: str
+    ) -> None:
+        self._dispatcher = dispatcher
         self._future = future
         self._finish = finish
         self._description = what
@@ -340,7 +344,7 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
     def of_one(
         desk: Dispatcher, schema: TableSchema, returning: Sequence[Returned], flight: OperationFuture
     ) -> WriteHandle:
-        """Create the handle of a write that consists of one operation."""
+        """Create the handle of a write that consists of one operation. The argument names are released."""
         return WriteHandle(desk, schema, returning, (flight,))
 
     @property

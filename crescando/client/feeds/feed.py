@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
+from crescando._arguments import former_arguments
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.feeds.subscription import ChangeBatch, Subscription
 from crescando.client.feeds.tap import Tap
@@ -17,6 +18,7 @@ from crescando.schema import TableSchema
 RETAIN_S_MIN, RETAIN_S_MAX = 1.0, 7 * 86_400.0
 
 
+@former_arguments(desk="dispatcher")
 class Feed:
     """The rows that match a predicate and then their changes, returned by `Table.subscribe`.
 
@@ -27,29 +29,29 @@ class Feed:
 
     def __init__(
         self,
-        desk: Dispatcher,
+        dispatcher: Dispatcher,
         table: str,
         bind: Callable[[TableSchema], Request],
         keep: str,
         after: str | None,
         retain_s: float,
     ) -> None:
-        desk.check_usable()
-        if desk.home is not desk:
+        dispatcher.check_usable()
+        if dispatcher.home is not dispatcher:
             raise StatementError("a transaction cannot subscribe; use a table of the session")
         if keep not in ("latest", "all"):
             raise StatementError(f"keep must be 'latest' or 'all', not {keep!r}")
         if not (isinstance(retain_s, (int, float)) and RETAIN_S_MIN <= retain_s <= RETAIN_S_MAX):
             raise StatementError(f"retain_s must be between 1 and {RETAIN_S_MAX:.0f}, not {retain_s!r}")
-        request = bind(desk.schema(table))
-        with desk.lock:
-            tap: Tap = desk.taps.get(table) or desk.taps.setdefault(table, Tap(desk, table))
+        request = bind(dispatcher.schema(table))
+        with dispatcher.lock:
+            tap: Tap = dispatcher.taps.get(table) or dispatcher.taps.setdefault(table, Tap(dispatcher, table))
         sub = Subscription(bind, request, keep == "all", float(retain_s), tap.lock)
         sub.update_prefix()
         if after is not None:
             sub.resume(after)
         self._dispatcher, self._tap, self._subscription, self._label = (
-            desk,
+            dispatcher,
             tap,
             sub,
             f"the subscription to table {table!r}",

@@ -163,9 +163,9 @@ def _check_topology(file: ClusterFile) -> Iterator[CheckResult]:
             "rows are not replicated: a storage process failure loses data",
             "set cluster.replication to 3",
         )
-    if any(entry.monitoring for entry in file.seats) and (missing := missing_package()):
+    if any(entry.monitoring for entry in file.entries) and (missing := missing_package()):
         yield CheckResult("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
-    hosts = {entry.host for entry in file.seats}
+    hosts = {entry.host for entry in file.entries}
     if len(hosts) == 1:
         yield CheckResult(
             "cluster", "good", f"all nodes are on {next(iter(hosts))}, which is a single point of failure"
@@ -186,7 +186,7 @@ def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
     n_good = 0
     elsewhere = []
     now = datetime.datetime.now(datetime.UTC)
-    for entry in file.seats:
+    for entry in file.entries:
         path = certificate_path(folder, entry.role, entry.node)
         if not path.exists():
             if not _is_local(entry):
@@ -223,7 +223,7 @@ def _check_certificates(file: ClusterFile) -> Iterator[CheckResult]:
 
 def _certificate_hint(file: ClusterFile, node: str) -> str:
     try:
-        certificate_for(file, file.seat(node))
+        certificate_for(file, file.entry(node))
     except CrescandoError as error:
         return str(error).rpartition("; ")[2]
     return ""
@@ -270,7 +270,7 @@ def _check_nodes(file: ClusterFile, client: str) -> Iterator[CheckResult]:
 def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
     """Return the files that were set aside in the data directories on this host."""
     paths: list[str] = []
-    for entry in file.seats:
+    for entry in file.entries:
         if file.data_dir is not None and entry.role == "storage":
             with suppress(DiskError):  # The directory may belong to the service's user.
                 paths += set_aside_paths(LocalDisk((file.data_dir / entry.node).expanduser().absolute()))

@@ -270,7 +270,7 @@ class Launcher:
         n_before = len(self._children)
         for node, restart in self._restarts.items():
             if node not in self._children and time.monotonic() >= restart.at_s:
-                entry = self.file.seat(node)
+                entry = self.file.entry(node)
                 try:
                     self._spawn(entry, certificate_for(self.file, entry), self._incarnations[node] + 1)
                 except (CrescandoError, OSError) as error:

@@ -176,13 +176,13 @@ class Health:
 
 def fetch_health(file: ClusterFile, credentials: FileCredentials) -> Health:
     """Query every node of a cluster file and assess the replies."""
-    results = describe_all(file, credentials, [entry.node for entry in file.seats])
+    results = describe_all(file, credentials, [entry.node for entry in file.entries])
     config = _newest_config(results)
     retired = set(() if config is None else config.retired)
     replies = [result.described for result in results.values() if isinstance(result, NodeReply)]
     retired.update(node for reply in replies for node in reply.without if isinstance(results.get(node), str))
     nodes = tuple(
-        _health_of(entry, results[entry.node], is_retired=entry.node in retired) for entry in file.seats
+        _health_of(entry, results[entry.node], is_retired=entry.node in retired) for entry in file.entries
     )
     return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)
 

@@ -91,7 +91,7 @@ class _Coordinator:
         self._present: dict[str, NodeStatus] = {}
 
     async def run(self, *, force: bool) -> RecoveryReport:
-        nodes = [entry.node for entry in self._file.seats]
+        nodes = [entry.node for entry in self._file.entries]
         replies = await asyncio.gather(*(self._rpc.ask(node_of(node)) for node in nodes))
         self._present = {node: reply for node, reply in zip(nodes, replies, strict=True) if reply}
         if await self._resume():
@@ -152,12 +152,12 @@ class _Coordinator:
             )
         # An unreachable router may still be serving.
         self._require(
-            x.node for x in self._file.seats if x.role == "router" or (x.role == "super" and x.is_founding)
+            x.node for x in self._file.entries if x.role == "router" or (x.role == "super" and x.is_founding)
         )
 
     def _nodes_of(self, role: str) -> tuple[str, ...]:
         return tuple(
-            entry.node for entry in self._file.seats if entry.role == role and entry.node in self._present
+            entry.node for entry in self._file.entries if entry.role == role and entry.node in self._present
         )
 
     def _require(self, nodes: Iterable[str]) -> None:

@@ -97,7 +97,7 @@ class RecoveryParticipant:
 
     def handle(self, peer: ProcessId, message: StartupRequest | ReadFile) -> FileContent:
         """Let the other storage nodes read this node's checkpoint."""
-        is_storage = any(entry.node == peer.node and entry.role == "storage" for entry in self._file.seats)
+        is_storage = any(entry.node == peer.node and entry.role == "storage" for entry in self._file.entries)
         if isinstance(message, ReadFile) and is_storage and message.view == self._state.attempt:
             return serve_file(self._disk, message)
         return FileContent(is_refused=True)

@@ -78,9 +78,9 @@ class DurableStartup:
         self.activity = "it is starting"
         self.absent: tuple[str, ...] = ()
         self._file, self._entry, self._stop = file, entry, stop
-        self._nodes = [each.node for each in file.seats]
+        self._nodes = [each.node for each in file.entries]
         self._set_aside: tuple[str, ...] = ()
-        self._storages = [each.node for each in file.seats if each.role == "storage"]
+        self._storages = [each.node for each in file.entries if each.role == "storage"]
         self._directory: DataDirectory | None = None
         with ExitStack() as stack:
             if entry.role == "storage":
@@ -283,7 +283,7 @@ class DurableStartup:
 
     def _assembly(self) -> Assembly:
         state, position, absent = self._genesis()
-        spec, entries = self._file.spec, [entry for entry in self._file.seats if entry.node not in absent]
+        spec, entries = self._file.spec, [entry for entry in self._file.entries if entry.node not in absent]
         routers, storages, supers = (
             tuple(entry.process for entry in entries if entry.role == role)
             for role in ("router", "storage", "super")
@@ -339,7 +339,7 @@ class DurableStartup:
 
         routers = [each for each in described.values() if each.config]
         newest = max(routers, key=lambda each: each.hosts[0].position, default=None)
-        members = newest.routers if newest else [x.process for x in self._file.seats if x.role == "router"]
+        members = newest.routers if newest else [x.process for x in self._file.entries if x.role == "router"]
         n_gone = sum(map(is_gone, members))
         if n_gone == len(members) or (newest is not None and 2 * n_gone >= len(members)):
             return "a majority of the routers has restarted"

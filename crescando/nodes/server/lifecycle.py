@@ -51,7 +51,7 @@ def make_node(
     compiles: bool = True,
 ) -> Node:
     """Create the named node. `certificate` overrides the file in the cluster's certificate directory."""
-    entry = file.seat(name)
+    entry = file.entry(name)
     path = certificate_for(file, entry) if certificate is None else certificate
     return Node(file, entry, FileCredentials(path), incarnation=incarnation, compiles=compiles)
 

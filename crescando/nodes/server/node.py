@@ -103,7 +103,7 @@ class Node:
         self._entry = entry
         self._compiles = compiles
         self._file_mtime = _mtime_of(file)
-        self._book = AddressBook(addresses_of(file.seats))
+        self._book = AddressBook(addresses_of(file.entries))
         self._assembly = Assembly(file.spec)
         self._components = self._assembly.components
         self._scanner: ScanThreads | None = None
@@ -226,7 +226,9 @@ class Node:
         self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, meter)
-        n_local = sum(entry.role == "storage" and entry.host == self._entry.host for entry in self.file.seats)
+        n_local = sum(
+            entry.role == "storage" and entry.host == self._entry.host for entry in self.file.entries
+        )
         processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
         # Assigned last, because other threads look the process up.
         self._processes = processes
@@ -268,7 +270,7 @@ class Node:
         return list(
             {
                 entry.node: error.reason
-                for entry in self.file.seats
+                for entry in self.file.entries
                 if entry.role == "router"
                 for peer in (entry.process, node_of(entry.node))
                 if (error := self._transport.error_of(peer))
@@ -296,7 +298,7 @@ class Node:
             return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
-        has_peers = sum(entry.role == "storage" for entry in self.file.seats) > 1
+        has_peers = sum(entry.role == "storage" for entry in self.file.entries) > 1
         grace_s = GRACE_S + self.file.spec.super_.suspicion_s if has_peers else 0.0
         handover = Handover(self._processes[self.me], self._rpc, grace_s)
         outcome = asyncio.run_coroutine_threadsafe(handover.run(), self._loop.loop)
@@ -341,7 +343,7 @@ class Node:
 
     async def _current_routers(self) -> tuple[ProcessId, ...]:
         """Wait for a router that is ready, and return the router group that it reports."""
-        others = [s.process for s in self.file.seats if s.role == "router" and s.node != self.me.node]
+        others = [s.process for s in self.file.entries if s.role == "router" and s.node != self.me.node]
         if self._startup is not None:
             absent = self._startup.absent
             # A request to a lost host takes a whole timeout, so try those last.
@@ -358,14 +360,14 @@ class Node:
     async def _wait_for_routers(self) -> None:
         """Wait for the other founding routers, which could otherwise be removed before they start."""
         await self._wait_for_nodes(
-            [entry for entry in self.file.seats if entry.is_founding and entry.role == "router"],
+            [entry for entry in self.file.entries if entry.is_founding and entry.role == "router"],
             f"{self.me} is waiting for the other founding routers",
             limit_s=FOUNDING_S,
         )
 
     async def _wait_for_supervised(self) -> None:
         absent = self._startup.absent if self._startup else ()
-        founders = [entry for entry in self.file.seats if entry.is_founding and entry.node not in absent]
+        founders = [entry for entry in self.file.entries if entry.is_founding and entry.node not in absent]
         await self._wait_for_nodes(
             [entry for entry in founders if entry.role in ("storage", "super")],
             f"{self.me} is waiting for the processes it supervises",
@@ -398,7 +400,7 @@ class Node:
             # The cluster file has changed and may list the process now.
             self._file_mtime = mtime
             try:
-                self._book.learn(addresses_of(read_cluster_file(self.file.path).seats))
+                self._book.learn(addresses_of(read_cluster_file(self.file.path).entries))
             except SpecError as error:
                 logger.error("could not reload the cluster file, keeping the current addresses: %s", error)
             found = self._book.locate(process)

@@ -153,7 +153,7 @@ class Rubberband:
 
     @classmethod
     def found(cls, founding: Founding, ring_ids: Sequence[int] | None = None) -> Self:
-        """Found a store: return its first Config. This is `genesis` with its arguments in a `Founding`."""
+        """Return the first Config of a store, through the interface that all routing plug-ins provide."""
         return cls.genesis(
             storages=founding.storages,
             replication=founding.replication,
@@ -175,7 +175,7 @@ class Rubberband:
         labels: Mapping[str, Mapping[str, str]] | None = None,
         placement: Plugin | None = None,
     ) -> Self:
-        """Return the first Config of a cluster.
+        """Like `found`, but from separate arguments, which can also name clients that are already members.
 
         `ring_ids` holds the ring position of each process in `storages`; by default, they are evenly spaced
         within each zone. `labels` is keyed by node name.

@@ -216,7 +216,7 @@ class Run:
         events: list[tuple[float, str, Gust]] = []
         for gust in self._episode.gusts:
             events += [(gust.when_s, "begin", gust), (gust.when_s + gust.length_s, "end", gust)]
-        nodes = sorted(seat.node for seat in self._site.file.seats)
+        nodes = sorted(seat.node for seat in self._site.file.entries)
         for when_s, what, gust in sorted(events, key=lambda event: event[:2]):
             time.sleep(max(0.0, self._begun_s + when_s - time.monotonic()))
             node = nodes[gust.choice % len(nodes)]

@@ -93,7 +93,7 @@ class Site:
         self.learned.mkdir()
         self._seed = seed
         self.relays = Relays(
-            [(seat.node, (seat.host, seat.port), (INNER, seat.port)) for seat in self.file.seats], seed
+            [(seat.node, (seat.host, seat.port), (INNER, seat.port)) for seat in self.file.entries], seed
         )
         self._launcher: subprocess.Popen[bytes] | None = None
         self._clients: list[subprocess.Popen[str]] = []
@@ -104,7 +104,7 @@ class Site:
     @property
     def url(self) -> str:
         """Where clients enter: at the routers' relays."""
-        return "crescando://" + ",".join(s.address for s in self.file.seats if s.role == "router")
+        return "crescando://" + ",".join(s.address for s in self.file.entries if s.role == "router")
 
     @property
     def cluster(self) -> RemoteCluster:
@@ -278,7 +278,7 @@ class Site:
         self._log.close()
         return [
             *(f"process {pid} is left" for pid in sorted(self._pids) if is_alive(pid)),
-            *(f"{seat.node}'s port {seat.port} is left" for seat in self.file.seats if listens(seat.port)),
+            *(f"{seat.node}'s port {seat.port} is left" for seat in self.file.entries if listens(seat.port)),
             *(["the record of the run is left"] if (self.folder / ".crescando").exists() else []),
         ]
 
