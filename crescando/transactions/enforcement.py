@@ -262,8 +262,12 @@ def _net(changes: Iterable[RowChange]) -> list[_NetChange]:
     net: list[_NetChange] = []
     latest: dict[int, int] = {}
     for _, before, after in changes:
-        index = len(net) if before is None else latest.pop(id(before), len(net))
-        net[index : index + 1] = [(net[index][0] if index < len(net) else before, after)]
+        index = None if before is None else latest.pop(id(before), None)
+        if index is None:
+            index = len(net)
+            net.append((before, after))
+        else:
+            net[index] = net[index][0], after
         if after is not None:
             latest[id(after)] = index
     return net
