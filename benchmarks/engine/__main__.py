@@ -2,7 +2,7 @@
 
 Runs batches of reads and writes on a table of airline tickets (47 columns, 350 bytes per row).
 Each system uses its fastest method. Systems alternate in one process and must return equal rows.
-Prints a JSON object with the keys E2 (reads), E4 (mixed load), E5 (updates), E8 (bandwidth) and E9 (memory).
+Prints a JSON object with the keys reads, mixed, updates, bandwidth and memory.
 """
 
 from __future__ import annotations
@@ -29,16 +29,19 @@ from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_i
 from crescando.warming import warm_kernels
 
 MEASURES: dict[str, Callable[[Stock], Outcome]] = {
-    "E2": reads.e2,
-    "E9": loading.e9,
-    "E4": writes.e4,
-    "E5": writes.e5,
-    "E8": volume.e8,
+    "reads": reads.measure_reads,
+    "memory": loading.measure_memory,
+    "mixed": writes.measure_mixed,
+    "updates": writes.measure_updates,
+    "bandwidth": volume.measure_bandwidth,
 }
 """In the order in which they are taken: those that read before those that change rows."""
 
 
-KEYS = tuple(sorted(MEASURES))
+KEYS = ("reads", "mixed", "updates", "bandwidth", "memory")
+
+FORMER_KEYS = dict(zip(("E2", "E4", "E5", "E8", "E9"), KEYS, strict=True))
+"""`--only` still accepts these."""
 
 
 def measure(plan: Plan, wanted: Sequence[str]) -> dict[str, Any]:
@@ -83,9 +86,10 @@ def setting(plan: Plan) -> dict[str, Any]:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark."""
-    parser = parser_of("python -m benchmarks.engine", __doc__, KEYS, "E")
+    parser = parser_of("python -m benchmarks.engine", __doc__, KEYS, "NAME")
     parser.add_argument("--rows", type=int, help=argparse.SUPPRESS)
-    options = parser.parse_args(arguments)
+    given = sys.argv[1:] if arguments is None else arguments
+    options = parser.parse_args([FORMER_KEYS.get(x, x) for x in given])
     plan = QUICK if options.quick else Plan()
     if options.rows:
         plan = (

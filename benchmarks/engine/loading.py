@@ -1,4 +1,4 @@
-"""E9: the memory that an engine needs for the tickets.
+"""The memory that an engine needs for the tickets.
 
 Rules of the file: ours is measured in a process of its own, with one thread,
 since memory is what the operating system says it is: resident pages after the
@@ -32,7 +32,7 @@ PIECE_ROWS = 1 << 18
 TIMEOUT_S = 900
 
 
-def e9(stock: Stock) -> Outcome:
+def measure_memory(stock: Stock) -> Outcome:
     """Measure memory relative to the size of the values."""
     sizes = _in_a_process_of_its_own(stock)
     ratio = max(sizes["resident"], sizes["accounted"]) / sizes["values"]

@@ -27,10 +27,10 @@ class Plan:
     Attributes
     ----------
     rows, large_rows : int
-        Of the usual table, and of that of E8.
+        Of the usual table, and of that of the bandwidth measure.
     trials : int
     batches : tuple of int
-        Operations of the batches that E2 compares at.
+        Operations of the batches that the reads measure compares.
     batch : int
         Operations of the other batches.
     read_bytes : int

@@ -1,4 +1,4 @@
-"""E2: batches of equality reads at the engine's interface, against a join with the constants in Polars.
+"""Batches of equality reads at the engine's interface, against a join with the constants in Polars.
 
 Both sides take Python values and return Arrow tables of decoded strings, which are compared in full.
 The better of our one and two threads counts.
@@ -16,12 +16,12 @@ OURS = {"1 thread": 1, "2 threads": 2}
 GOALS = {1_000: (2.5, 4.0), 10_000: (1.5, 2.5), 50_000: (1.3, 2.0)}
 
 
-def e2(stock: Stock) -> Outcome:
+def measure_reads(stock: Stock) -> Outcome:
     """Compare each batch size with the fastest of Polars's joins."""
     polars, draw = stock.rival(Polars), stock.draw.points
     batches, goals = {}, []
     for n in stock.plan.batches:
-        progress(f"E2: batches of {n:,}")
+        progress(f"reads: batches of {n:,}")
         sides = {name: stock.engine(threads).points for name, threads in OURS.items()}
         if polars is not None:
             ways = polars.points()

@@ -1,4 +1,4 @@
-"""E8: how near a scan comes to the memory's own speed.
+"""How near a scan comes to the memory's own speed.
 
 Rules of the file: operations are pending as the engine gets them and answers
 are arrays. The speed of memory is measured in
@@ -89,7 +89,7 @@ def read_bandwidth(n_bytes: int, trials: int) -> dict[str, Any]:
     return {"gb_s": spread(rates), "how": how}
 
 
-def e8(stock: Stock) -> Outcome:
+def measure_bandwidth(stock: Stock) -> Outcome:
     """How near a probe and a whole cycle come to reading the column, and what a second core adds."""
     volume = Volume(stock)
     memory = read_bandwidth(stock.plan.read_bytes, max(stock.plan.trials, 3))

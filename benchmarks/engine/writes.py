@@ -1,7 +1,7 @@
-"""E4 and E5: reads while updates run, and updates, beside stores that have the right index.
+"""Reads while updates run, and updates, beside stores that have the right index.
 
-Rules of the file: E4 uses the store as its users do, down to row tuples; E5 the
-engine's interface, as E2 does. Every side may give up the order of
+The mixed load uses the public API, down to row tuples; the updates use the
+engine's interface. Every side may give up the order of
 reads among updates, which keep theirs, if that makes it faster; then the column that is
 written is compared only with those who do so too. Goals say which side does.
 """
@@ -22,16 +22,16 @@ from benchmarks.tickets.work import Mixed
 from benchmarks.verdicts import Goal, Outcome, judge
 
 UPDATES = 0.1
-"""Share of updates among the operations of E4."""
+"""Share of updates among the operations of the mixed load."""
 
 
-E4_GOALS = {"sqlite": (4.0, 8.0), "postgresql": (8.0, 15.0)}
-E5_SQLITE = (10.0, 20.0)
+MIXED_GOALS = {"sqlite": (4.0, 8.0), "postgresql": (8.0, 15.0)}
+UPDATES_GOAL = (10.0, 20.0)
 
 
 @dataclass(slots=True)
 class _Player:
-    """A side of E4 with its ways, of which the fastest is kept."""
+    """A side of the mixed load with its ways, of which the fastest is kept."""
 
     ways: Sequence[tuple[str, bool, Callable[[Any], Any]]]
     """Name, whether it keeps the order, and what does the work."""
@@ -68,7 +68,7 @@ class _Player:
         }
 
 
-def e4(stock: Stock) -> Outcome:
+def measure_mixed(stock: Stock) -> Outcome:
     """Reads as row tuples beside updates, which run in strict order, against the right index."""
     n = stock.plan.batch
     side = StoreSide(stock.store())
@@ -93,7 +93,7 @@ def e4(stock: Stock) -> Outcome:
         require_equal(partial)
     told = {name: player.told(n) for name, player in players.items()}
     goals = []
-    for name, goal in E4_GOALS.items():
+    for name, goal in MIXED_GOALS.items():
         ratio = None if name not in told else _rate(told["ours"]) / _rate(told[name])
         why = stock.skipped.get(name, "") or stock.plan.unjudged()
         how = "" if name not in told else f" ({_how(told['ours'])} / {_how(told[name])})"
@@ -126,7 +126,7 @@ def _rate(told: Mapping[str, Any]) -> float:
     return float(told["rate_s"]["median"])
 
 
-def e5(stock: Stock) -> Outcome:
+def measure_updates(stock: Stock) -> Outcome:
     """Updates by a predicate that is not the key, in strict order."""
     n, sqlite = stock.plan.batch, stock.rival(SQLite)
     engines = {"1 thread": stock.engine(1), "2 threads": stock.engine(2)}
@@ -141,7 +141,7 @@ def e5(stock: Stock) -> Outcome:
     ratio = max(timings[name].rate_s for name in engines) / timings[sqlite.name].rate_s if sqlite else None
     why = stock.skipped.get(SQLite.name) or stock.plan.unjudged()
     return judge(
-        [Goal(f"sqlite, indexed, {n:,}", ratio, *E5_SQLITE, unjudged=why)],
+        [Goal(f"sqlite, indexed, {n:,}", ratio, *UPDATES_GOAL, unjudged=why)],
         payload="miles = miles + ? where rloc = ?; Python values in, counts out; equal sums at the end",
         timings={name: timing.told() for name, timing in timings.items()},
         **stock.about([sqlite] if sqlite else []),

@@ -160,11 +160,11 @@ def test_peers_that_are_missing_are_skipped_by_name_and_not_judged(
     for rival in Rival.__subclasses__():
         monkeypatch.setattr(rival, "available", lambda self: f"no {self.name} here")
 
-    engine.main(["--rows", "500", "--only", "E2", "E5", "--out", str(tmp_path / "engine.json")])
+    engine.main(["--rows", "500", "--only", "reads", "E5", "--out", str(tmp_path / "engine.json")])
 
     told = json.loads((tmp_path / "engine.json").read_text(encoding="utf-8"))
     assert "polars is skipped: no polars here" in capsys.readouterr().err
-    for key, peer in (("E2", "polars"), ("E5", "sqlite")):
+    for key, peer in (("reads", "polars"), ("updates", "sqlite")):
         assert told[key]["ok"] is None
         assert told[key]["skipped"][peer] == f"no {peer} here"
         assert all(goal["not_judged"] == f"no {peer} here" for goal in told[key]["goals"].values())
