@@ -164,7 +164,7 @@ def test_how_a_change_ended_is_known() -> None:
     assert describe_event(dropped.what) == "change 2 of client/administration#1 was dropped: why not"
 
 
-def test_whoever_waits_is_woken_and_the_end_ends_all() -> None:
+def test_waiting_readers_are_woken_and_closing_ends_all_streams() -> None:
     world = Scripted(U1)
     _, changed = world.chronicle.after(-1)
     world.tell(U1, made(1))

@@ -186,7 +186,7 @@ def make_room_aside(submitted: SubmissionQueue) -> threading.Thread:
     return thread
 
 
-def test_whoever_is_far_ahead_waits_until_what_he_submitted_is_taken(desk: Desk) -> None:
+def test_a_submitter_far_ahead_blocks_until_its_requests_are_taken(desk: Desk) -> None:
     turns, submitted, taken = desk
     submit(desk, *range(5))
     submitted.throttle()

@@ -227,7 +227,7 @@ def test_a_change_of_authority_that_an_older_version_left_half_done_goes_on(fold
     assert Authority(folder).rotate_authority() == "finished"
 
 
-def test_a_step_that_is_none_is_told_of(folder: Path) -> None:
+def test_an_unknown_rotation_step_is_reported(folder: Path) -> None:
     (folder / "rotation.txt").write_text("halfway")
 
     with pytest.raises(CredentialsError, match=r"rotation\.txt: 'halfway' is not a CA rotation step"):
@@ -292,7 +292,7 @@ def test_a_file_is_made_anew_only_if_there_is_a_reason(folder: Path) -> None:
         (["check", "--dir", "empty"], "crescando certs issue"),
     ],
 )
-def test_what_cannot_be_done_is_said_with_its_mend(
+def test_an_impossible_command_is_reported_with_a_hint(
     folder: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -229,7 +229,7 @@ def test_a_move_that_is_cancelled_leaves_the_layout(
     move.cancel()
 
 
-def test_whoever_comes_after_a_dead_administrator_finds_the_move_and_may_end_it(
+def test_another_administrator_can_end_the_move_of_a_dead_one(
     patient: crescando.Store[Cluster],
 ) -> None:
     first = Administration(patient.cluster.connect)

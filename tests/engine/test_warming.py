@@ -61,7 +61,7 @@ def test_a_broken_numba_means_numpy_and_one_line(tmp_path: Path) -> None:
     assert "no LLVM on this machine" in told[0]
 
 
-def test_of_many_who_want_to_compile_one_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_of_several_processes_compiles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiling: list[Path] = []
 
     def load(place: Path) -> None:

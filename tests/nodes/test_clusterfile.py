@@ -164,7 +164,7 @@ def test_every_part_can_be_set(tmp_path: Path) -> None:
         ("[routers]\nport = 65535", "r2 must be host:port with a port of 1 to 65535"),
     ],
 )
-def test_what_cannot_be_is_refused_with_its_key_and_the_mend(tmp_path: Path, text: str, words: str) -> None:
+def test_an_invalid_setting_is_refused_with_its_key_and_a_hint(tmp_path: Path, text: str, words: str) -> None:
     with pytest.raises(SpecError, match=words) as refused:
         read(tmp_path, text)
 

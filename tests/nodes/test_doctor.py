@@ -82,7 +82,7 @@ def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
     assert (fault.grade, fault.fix) == ("fault", "run: crescando certs init --dir nowhere")
 
 
-def test_certificates_that_are_of_no_use_are_told_with_the_command_that_mends_them(tmp_path: Path) -> None:
+def test_unusable_certificates_are_reported_with_the_command_that_fixes_them(tmp_path: Path) -> None:
     file = write_cluster(tmp_path, routers=1, storages=1, supers=1)
     authority = Authority(file.certificates)
     authority.issue("router/r1")
@@ -151,7 +151,7 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     assert doctor.SKEW_MAX_S < 60.0
 
 
-def test_every_node_that_is_not_well_is_told_with_what_mends_it(
+def test_every_unhealthy_node_is_reported_with_a_fix(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = datetime.datetime.now().timestamp()

@@ -311,7 +311,7 @@ def test_what_a_role_may_not_say_is_refused(roles: tuple[str, str]) -> None:
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda m: type(m).__name__)
-def test_whoever_names_another_as_the_sender_is_refused(message: Any) -> None:
+def test_a_forged_sender_is_refused(message: Any) -> None:
     named = SENDERS[type(message)](message) if type(message) in SENDERS else None
     for sender, receiver in [roles for roles in PERMITS if type(message) in PERMITS[roles]]:
         stranger = wire.decoder_for(ProcessId(sender, "stranger"), ProcessId(receiver, "b"))

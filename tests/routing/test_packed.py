@@ -118,7 +118,7 @@ def test_a_form_of_its_own_leaves_no_field_out() -> None:
 @pytest.mark.parametrize("n", [1, 2, 127, 128, 1024, 1025])
 @pytest.mark.parametrize("kind", list(MessageKind))
 @pytest.mark.parametrize("table", [-1, 0, 5, -(1 << 63), (1 << 63) - 1])
-def test_what_is_alike_does_not_travel(n: int, kind: MessageKind, table: int) -> None:
+def test_fields_common_to_a_batch_are_not_repeated_on_the_wire(n: int, kind: MessageKind, table: int) -> None:
     batch = points(n, kind=kind, table=table)
 
     data = wire.encode(RouteRequest(batch))

@@ -205,7 +205,7 @@ def test_null_in_a_key_is_told_with_its_partition(
     assert there(table) == []
 
 
-def test_a_place_that_is_none_is_told(
+def test_a_wrong_address_certificate_or_table_is_reported(
     spark: SparkSession, at: dict[str, str], table: Table, tmp_path: Path
 ) -> None:
     one = frame(spark, rows(1))
@@ -222,7 +222,7 @@ def test_a_place_that_is_none_is_told(
 
 
 @full_only
-def test_a_job_of_no_name_is_told(spark: SparkSession, at: dict[str, str], table: Table) -> None:
+def test_an_invalid_job_name_is_reported(spark: SparkSession, at: dict[str, str], table: Table) -> None:
     one = frame(spark, rows(1))
     with pytest.raises(StatementError, match="job must be a name of 1 to"):
         load(one, table.name, job="x" * 1000, **at)
@@ -242,7 +242,7 @@ BAD_MODES = [
 
 # Sampled because Spark restarts a Python worker after each error.
 @pytest.mark.parametrize(("mode", "options", "text"), scaled(BAD_MODES[1:3], BAD_MODES))
-def test_a_mode_that_is_none_is_told(
+def test_an_invalid_mode_is_reported(
     spark: SparkSession, at: dict[str, str], table: Table, mode: str, options: dict[str, str], text: str
 ) -> None:
     with pytest.raises(AnalysisException, match=text) as told:

@@ -93,7 +93,7 @@ def test_the_keys_of_a_filtered_table_filter_its_partner(store, monkeypatch):
     assert (store.sql(query).rows(), sum(rows)) == ([(20, 1)], 2)
 
 
-def test_a_desk_can_fetch_with_ordinary_reads(store, monkeypatch):
+def test_a_dispatcher_can_fetch_with_ordinary_reads(store, monkeypatch):
     monkeypatch.setattr(store._dispatcher, "fetch_tables", lambda fetch: fetch.by_reads(store._dispatcher))
     monkeypatch.delattr(extracts, "pin")
 

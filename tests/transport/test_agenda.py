@@ -75,7 +75,7 @@ def test_a_callback_that_raises_takes_nobodys_turn() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_callback_comes_at_its_time_unless_it_is_called_off(is_cancelled: bool) -> None:
+def test_a_callback_runs_at_its_time_unless_it_is_cancelled(is_cancelled: bool) -> None:
     def scenario(_: asyncio.AbstractEventLoop, agenda: LoopScheduler, log: list[str]) -> None:
         handle = agenda.call_at(agenda.now_s() + 0.001, lambda: log.append("due"))
         if is_cancelled:

@@ -83,7 +83,7 @@ def forged(forgery: Forgery) -> Callable[[Path, Forger], None]:
         (forged(Forgery(uses=Forgery().uses[1:])), "may not be used for this side"),
     ],
 )
-def test_a_file_of_no_use_is_refused_with_its_mend(
+def test_an_unusable_file_is_refused_with_a_hint(
     spoil: Callable[[Path, Forger], None], told: str, path: Path, forger: Forger
 ) -> None:
     spoil(path, forger)

@@ -135,7 +135,7 @@ def test_above_the_bound_the_oldest_makes_room(forger: Forger, loop: asyncio.Abs
     good.transport.close()
 
 
-def test_whoever_only_looks_whether_somebody_listens_is_not_told_of(
+def test_a_port_probe_is_not_reported(
     forger: Forger, loop: asyncio.AbstractEventLoop, caplog: pytest.LogCaptureFixture
 ) -> None:
     near, address = router(forger, loop, SocketLimits(handshake_s=60.0))
@@ -149,7 +149,9 @@ def test_whoever_only_looks_whether_somebody_listens_is_not_told_of(
     near.transport.close()
 
 
-def test_whoever_drips_is_cut_off_in_time(forger: Forger, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_peer_that_sends_too_slowly_is_disconnected_in_time(
+    forger: Forger, loop: asyncio.AbstractEventLoop
+) -> None:
     """A byte now and then does not put the end off."""
     near, address = router(forger, loop, SocketLimits(handshake_s=0.3))
     with ExitStack() as stack:
@@ -171,7 +173,7 @@ def test_whoever_drips_is_cut_off_in_time(forger: Forger, loop: asyncio.Abstract
     near.transport.close()
 
 
-def test_whoever_says_much_and_not_who_it_is_is_cut_off(
+def test_a_peer_that_sends_much_before_identifying_itself_is_disconnected(
     forger: Forger, loop: asyncio.AbstractEventLoop
 ) -> None:
     near, address = router(forger, loop, SocketLimits(handshake_s=60.0))
@@ -563,7 +565,7 @@ def test_a_greeting_that_is_nested_deeply_is_refused() -> None:
     assert pipe.is_closed
 
 
-def test_whoever_is_silent_in_a_session_is_asked_and_then_given_up(
+def test_a_silent_peer_is_probed_and_then_disconnected(
     forger: Forger, loop: asyncio.AbstractEventLoop
 ) -> None:
     limits = SocketLimits(idle_s=0.6)
@@ -597,7 +599,7 @@ def test_hello_bytes_are_those_of_a_word() -> None:
     target.close()
 
 
-def test_whoever_did_not_run_for_long_gives_nobody_up_for_that(
+def test_a_paused_process_does_not_time_out_its_peers(
     forger: Forger, loop: asyncio.AbstractEventLoop
 ) -> None:
     """What has come meanwhile waits unread, and the look that is late must not be the judge of it."""

@@ -311,9 +311,7 @@ def test_another_protocol_within_tls_is_refused(
     assert "does not use the crescando protocol" in answered(loop, near, Site(loop, A, other))
 
 
-def test_whoever_greets_in_another_clusters_name_is_refused(
-    forger: Forger, loop: asyncio.AbstractEventLoop
-) -> None:
+def test_a_greeting_for_another_cluster_is_refused(forger: Forger, loop: asyncio.AbstractEventLoop) -> None:
     near = Site(loop, ROUTER, FileCredentials(forger.authority.issue("router/r0")))
     both = Forgery(uris=[uri(A), uri(A, "other")])
     far = Site(loop, A, Shown(forger.make(both), forger.trusted, claims(A, "other")), cluster="other")
@@ -447,7 +445,7 @@ def test_a_certificate_that_was_taken_back_is_refused(
 
 
 @pytest.mark.parametrize("what", ["serial denied", "name denied"])
-def test_whoever_is_denied_loses_its_session_and_gets_no_other(
+def test_a_denied_peer_is_disconnected_and_cannot_reconnect(
     what: str, forger: Forger, loop: asyncio.AbstractEventLoop, tmp_path: Path
 ) -> None:
     forgery = Forgery()
@@ -568,7 +566,7 @@ def link_certificate(forgery: Forgery) -> Certificate:
     return Certificate(frozenset({claims(A)}), f"{forgery.serial:x}", 0.0, 0.0)
 
 
-def test_whoever_ought_to_renew_its_certificate_is_told_so_once(
+def test_a_certificate_that_needs_renewal_is_reported_once(
     forger: Forger, loop: asyncio.AbstractEventLoop, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = forger.make(Forgery([uri(ROUTER)], begins=-3 * DAY, ends=DAY / 2))

@@ -85,7 +85,7 @@ def is_closed(raw: socket.socket) -> bool:
         hello(A, B) + frame(FrameKind.MESSAGE, b"unconfirmed"),
     ],
 )
-def test_whoever_breaks_the_handshake_is_cut_off(world: SocketWorld, said: bytes) -> None:
+def test_a_peer_that_violates_the_handshake_is_disconnected(world: SocketWorld, said: bytes) -> None:
     b = Witness(world, B)
     with stranger(world) as raw:
         raw.sendall(said)
@@ -96,7 +96,7 @@ def test_whoever_breaks_the_handshake_is_cut_off(world: SocketWorld, said: bytes
 
 
 @short_handshake
-def test_whoever_says_nothing_is_cut_off_in_time(world: SocketWorld) -> None:
+def test_a_peer_that_sends_nothing_is_disconnected_in_time(world: SocketWorld) -> None:
     Witness(world, B)
     with stranger(world) as raw:
         while world.sockets._links:

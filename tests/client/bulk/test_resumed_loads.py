@@ -75,7 +75,7 @@ def test_one_that_clashes_leaves_its_epoch_to_the_next(store: Store[Cluster], ta
     assert ended(store, begun(store, table), range(4, 6), "feed", 1).inserted == 2
 
 
-def test_what_is_no_name_is_told(store: Store[Cluster], table: Table) -> None:
+def test_an_invalid_job_epoch_or_ticket_is_reported(store: Store[Cluster], table: Table) -> None:
     ticket = begun(store, table)
     with pytest.raises(StatementError, match="epoch must be a non-negative integer"):
         store.resume_load(ticket, job="feed", epoch=AT_COMMIT)

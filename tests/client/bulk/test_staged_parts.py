@@ -127,9 +127,7 @@ def test_a_write_that_waits_in_vain_takes_nothing_and_loses_nothing(slow: Slow) 
     assert [request.load.chunk for request, _ in slow.sent] == list(range(len(slow.sent)))  # type: ignore[union-attr]
 
 
-def test_whoever_writes_renews_the_lease_and_whoever_pauses_does_not(
-    slow: Slow, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_an_active_writer_renews_the_lease(slow: Slow, monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
     monkeypatch.setattr(progress.time, "monotonic", lambda: now_s)
     monkeypatch.setattr("crescando.client.bulk.chunks.BUFFER_ROWS", 1_000)

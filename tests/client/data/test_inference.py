@@ -98,7 +98,7 @@ def test_keys_are_not_nullable_and_the_rest_is() -> None:
         (np.array([b"x"]), r"\|S1"),
     ],
 )
-def test_what_cannot_be_told_is_refused_with_the_column(values, said: str) -> None:
+def test_a_type_that_cannot_be_inferred_is_refused_with_its_column(values, said: str) -> None:
     with pytest.raises(TypeMismatchError, match=said):
         types_of({"k": [1], "x": values})
 

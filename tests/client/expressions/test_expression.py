@@ -58,7 +58,7 @@ def test_operators_build_trees_that_read_well(built: Expr, shown: str) -> None:
         lambda: "x" in a,
     ],
 )
-def test_what_python_would_evaluate_is_refused_with_the_mend(mistake) -> None:
+def test_what_python_would_evaluate_is_refused_with_a_hint(mistake) -> None:
     with pytest.raises(PredicateError) as caught:
         mistake()
 

@@ -23,7 +23,7 @@ from crescando.errors import DeadlineError, RefusedError
 from crescando.schema import DataType
 
 
-def test_whoever_asks_is_told_once_in_the_order_of_asking() -> None:
+def test_callbacks_run_once_in_the_order_of_registration() -> None:
     promise: Promise[int] = Promise()
     told: list[str] = []
     promise.add_done_callback(lambda _: told.append("first"))

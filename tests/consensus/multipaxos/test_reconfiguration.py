@@ -336,7 +336,7 @@ def test_of_two_that_live_under_one_name_the_member_stays() -> None:
     assert list(care.due_changes(known, (R2,), 0.0)) == [Change(0, remove=R3)]
 
 
-def test_a_wish_that_cannot_be_does_not_hinder_the_next() -> None:
+def test_an_invalid_change_request_does_not_block_the_next() -> None:
     known = MembershipHistory.initial(8, Membership(0, (R1, R2, R3)))
     care = MembershipPolicy(R1, removal_s=5.0, minimum=2)
     care.on_join_request(R3_AGAIN)

@@ -62,7 +62,7 @@ def singles(some: list[TokenBatch]) -> list[TokenRequest]:
     return [one for each in some for one in each.pairs()]
 
 
-def test_each_is_the_request_that_it_stands_for() -> None:
+def test_a_batch_expands_to_its_requests() -> None:
     some = alike(random.Random(1), 9)
     made = [
         Request(some.shape, parameters, ranges)
@@ -128,7 +128,7 @@ def test_submissions_hold_what_single_requests_would(seed: int) -> None:
     assert not expected
 
 
-def test_what_is_alike_is_no_longer_than_a_submission_and_stays_together() -> None:
+def test_a_long_batch_is_split_into_batches_of_the_submission_size() -> None:
     some = alike(random.Random(3), 100)
     waiting: deque[TokenBatch] = deque([TokenBatch.of_one(0, read_all()), TokenBatch(range(1, 101), some)])
 
@@ -140,7 +140,7 @@ def test_what_is_alike_is_no_longer_than_a_submission_and_stays_together() -> No
     assert sizes == [(1, False), (70, True), (30, True)]
 
 
-def test_no_more_is_encoded_than_a_stretch_beyond_what_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_at_most_one_slice_is_encoded_beyond_what_fits(monkeypatch: pytest.MonkeyPatch) -> None:
     encoded: list[int] = []
 
     def counted(shape: int, parameters: list[tuple[object, ...]]) -> tuple[bytes, list[int]]:
@@ -165,7 +165,7 @@ def requests_of(*some: TokenBatch, direct: DirectReads | None = None) -> Request
 
 
 @pytest.mark.parametrize("seed", range(scaled(10, 40)))
-def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) -> None:
+def test_queued_requests_are_counted_cancelled_and_dropped_individually(seed: int) -> None:
     rng = random.Random(seed)
     some = asked(rng)
     expected = singles(some)
@@ -185,7 +185,7 @@ def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) ->
     assert len(requests) == 0
 
 
-def test_reads_behind_alike_writes_wait_for_the_last_of_them() -> None:
+def test_reads_after_a_batch_of_writes_wait_for_its_last_write() -> None:
     seen: list[WriteBarrier] = []
 
     class Direct:
@@ -272,7 +272,7 @@ def test_a_batch_is_split_where_its_route_changes(route: str, odd: dict[str, obj
     ]
 
 
-def test_a_client_submits_what_is_alike_and_tells_of_each() -> None:
+def test_a_client_submits_a_batch_and_reports_each_outcome() -> None:
     desk = Desk(connected=(S0,))
     desk.core.request_batch(reads(range(2, 5), "sequential"))
     desk.core.request(5, msgspec.structs.replace(add(1, 1), ranges=(FULL_RING,)))
@@ -290,7 +290,7 @@ def test_a_client_submits_what_is_alike_and_tells_of_each() -> None:
 
 
 @pytest.mark.parametrize("isolation", ["snapshot", "basic"])
-def test_reads_around_the_order_are_looked_at_one_by_one(isolation: Isolation) -> None:
+def test_out_of_band_reads_of_a_batch_are_tracked_individually(isolation: Isolation) -> None:
     desk = Desk(connected=(S0,))
     desk.core.request_batch(reads(range(2, 5), isolation))
 
@@ -299,7 +299,7 @@ def test_reads_around_the_order_are_looked_at_one_by_one(isolation: Isolation) -
     assert len(desk.core._direct) == 3
 
 
-def test_who_takes_nothing_more_refuses_what_is_alike_one_by_one() -> None:
+def test_a_closed_client_fails_each_request_of_a_batch() -> None:
     desk = Desk(connected=(S0,))
     desk.core._closed = "it is over"
     desk.core.request_batch(reads(range(2, 4), "sequential"))

@@ -51,7 +51,7 @@ def test_a_write_happens_whatever_its_client_says() -> None:
     assert desk.rows() == {1: (15, 1)}
 
 
-def test_a_read_that_is_called_off_before_it_comes_never_runs() -> None:
+def test_a_read_cancelled_before_it_arrives_never_runs() -> None:
     desk = Desk()
     desk.tell(ALICE, CancelReads((2, -7)))
     desk.deliver(ALICE, 1, insert(1), read_all(), read_all())

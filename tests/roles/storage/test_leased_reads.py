@@ -205,7 +205,7 @@ def test_nothing_older_is_shown_than_what_anybody_had_been_told_when_the_lease_w
     assert values(desk.run()) == {-1: [10]}
 
 
-def test_who_does_not_own_a_range_says_who_does() -> None:
+def test_a_process_that_does_not_own_a_range_names_its_owners() -> None:
     desk = served(config=_spread())
     mine, other = _arcs(desk.core.config)
     reach(desk, 9)
@@ -280,7 +280,7 @@ def test_what_is_held_is_bounded() -> None:
     assert sum(held.request.reads.n_bytes for held in desk.core._leased_reads._waiting) <= 20_000
 
 
-def test_a_read_that_is_called_off_while_it_is_held_never_runs() -> None:
+def test_a_read_cancelled_while_it_is_held_never_runs() -> None:
     desk = served()
     ask(desk, seen=80)
 

@@ -175,7 +175,7 @@ def test_refused_sessions_mean_that_nobody_is_there_any_more() -> None:
     assert watch.votes() == [Suspect(S0)]
 
 
-def test_who_was_never_heard_may_be_starting_and_is_given_time() -> None:
+def test_a_process_without_a_first_heartbeat_gets_time_to_start() -> None:
     watch = Watch()
     for _ in range(5 * TIMING.refusals):
         watch.core.on_refused(S0, watch.now_s)

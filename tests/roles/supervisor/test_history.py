@@ -54,7 +54,7 @@ def test_a_new_question_takes_the_place_of_an_older_one() -> None:
     assert told.request == 2
 
 
-def test_who_has_gone_is_told_nothing() -> None:
+def test_a_disconnected_reader_receives_no_events() -> None:
     history = full(1)
     history.watch(ALICE, Watch(1, 0))
     history.watch(BOB, Watch(2, 0))

@@ -32,7 +32,7 @@ def configs(parts: tuple[Delivery, ...]) -> list[bytes]:
 
 
 @pytest.mark.parametrize("joiner", [NEW, LATE])
-def test_only_the_joiner_is_told_and_only_of_its_own_join(joiner: ProcessId) -> None:
+def test_only_the_joiner_receives_the_config_and_only_with_its_join(joiner: ProcessId) -> None:
     found = entry(
         of(configure(1, CreateTable(schema("a")))),
         of(configure(1, Join(joiner), sender=joiner)),
@@ -45,14 +45,14 @@ def test_only_the_joiner_is_told_and_only_of_its_own_join(joiner: ProcessId) -> 
     assert configs(found.deliveries[U0]) == [b"", b"", b""]
 
 
-def test_two_that_join_in_one_instance_are_each_told_what_comes_before() -> None:
+def test_joiners_in_one_instance_each_receive_the_config_at_their_join() -> None:
     found = entry(JOIN, of(configure(1, Join(LATE), sender=LATE)))
 
     assert configs(found.deliveries[NEW]) == [AFTER.encode(), b""]
     assert configs(found.deliveries[LATE]) == [after(AFTER, (LATE, Join(LATE))).encode()]
 
 
-def test_a_join_that_is_refused_tells_nothing() -> None:
+def test_a_refused_join_delivers_no_config() -> None:
     without = after(CONFIG, (U0, Suspect(S0)))
     # It holds its ring position still, so it cannot come back as the old one.
     found = entry(of(configure(1, Join(S0), sender=S0)), of(write(1)), config=without)
@@ -61,13 +61,13 @@ def test_a_join_that_is_refused_tells_nothing() -> None:
     assert configs(found.deliveries[S1]) == [b""]
 
 
-def test_clients_are_no_destinations_and_are_told_nothing() -> None:
+def test_a_joining_client_receives_no_delivery() -> None:
     client = ProcessId("client", "c9", 1)
 
     assert client not in entry(of(configure(1, Join(client), sender=client))).deliveries
 
 
-def test_it_travels() -> None:
+def test_the_join_config_survives_serialisation() -> None:
     part = entry(JOIN).deliveries[NEW][0]
 
     carried = wire.decode(wire.encode(Deliver(Desk().order.ballot, 1, -1, 9, (part,)))).parts[0]
@@ -83,7 +83,7 @@ def hello(desk: Desk, peer: ProcessId) -> None:
     desk.flush()
 
 
-def test_a_leader_tells_it_again_in_a_new_session() -> None:
+def test_the_leader_resends_the_join_config_after_a_reconnect() -> None:
     desk = Desk()
     hello(desk, NEW)
     first = to(desk.order_now(JOIN, of(configure(1, CreateTable(schema("a"))))), NEW, Deliver)
@@ -96,7 +96,7 @@ def test_a_leader_tells_it_again_in_a_new_session() -> None:
     assert to(again, NEW, Deliver)[0].parts[0].config == AFTER.encode()
 
 
-def test_a_new_leader_tells_it_though_the_configuration_has_gone_on() -> None:
+def test_a_new_leader_sends_the_join_config_after_later_changes() -> None:
     desk = Desk(leads=False)
     desk.order.learn(batch(JOIN, of(configure(1, CreateTable(schema("a"))))))
     desk.flush()
@@ -110,7 +110,7 @@ def test_a_new_leader_tells_it_though_the_configuration_has_gone_on() -> None:
     assert desk.router.mseq.config != AFTER
 
 
-def test_a_router_that_took_a_snapshot_over_tells_it_too() -> None:
+def test_a_router_snapshot_retains_the_join_config() -> None:
     mseq, window = MSeq(CONFIG), SendWindow[Rubberband]()
     window.add(entry_of(1, mseq.learn(1, batch(of(write(1)), JOIN)).runs, set()))
     mseq.learn(2, batch(of(configure(2, CreateTable(schema("a"))))))

@@ -825,7 +825,7 @@ def test_a_leader_does_not_believe_another_that_something_is_stable() -> None:
     assert list(desk.router.window.entries) == [1]
 
 
-def test_the_configuration_is_told_to_whoever_asks() -> None:
+def test_the_configuration_is_sent_on_request() -> None:
     desk = Desk()
     desk.order_now(of(configure(1, CreateTable(schema("u")))))
 

@@ -160,7 +160,7 @@ def test_streaks_of_any_length_equal_the_oracle(monkeypatch: pytest.MonkeyPatch)
         play(seed, Shares(), (), 6)
 
 
-def test_most_writes_of_a_hot_row_are_in_streaks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_most_writes_of_a_hot_row_are_coalesced(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the tests above would compare the rounds with themselves."""
     store = streaks.Coalescer.store
     counted = []
@@ -174,7 +174,7 @@ def test_most_writes_of_a_hot_row_are_in_streaks(monkeypatch: pytest.MonkeyPatch
     assert sum(counted) > 60
 
 
-def test_a_planted_bug_in_a_streak_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_planted_bug_in_coalesced_updates_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     versions = streaks._ColumnWrites.versions
 
     def planted(self: Any, base: Value, first: Any, owner: Any) -> Any:

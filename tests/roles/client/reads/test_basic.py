@@ -354,7 +354,7 @@ def test_a_silent_owner_is_given_up_and_the_other_one_asked() -> None:
     assert isinstance(desk.outcome(100), ReadOutcome)
 
 
-def test_only_who_owes_an_answer_is_taken_for_silent() -> None:
+def test_only_a_replica_that_owes_a_reply_counts_as_unresponsive() -> None:
     desk = Desk()
     output = ask(desk, 100)
     (quick, message), (slow, _) = asked(output).items()

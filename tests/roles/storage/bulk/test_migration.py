@@ -301,7 +301,7 @@ def test_a_sender_that_is_behind_is_asked_again() -> None:
     world.check()
 
 
-def test_progress_is_told_to_whoever_asks() -> None:
+def test_progress_is_reported_on_request() -> None:
     world = begin_an_expansion(town(limits=SMALL))
     (sender,) = {copy.sender for copy in world.config.changes[0].copies}
 

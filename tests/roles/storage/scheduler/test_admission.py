@@ -286,7 +286,7 @@ def test_who_was_left_waiting_is_first_after_a_cycle_of_few_reads() -> None:
     assert taken_by(waiting) == {BOB: 1}
 
 
-def test_what_was_called_off_counts_no_more() -> None:
+def test_cancelled_reads_no_longer_count() -> None:
     waiting = admission()
     many(waiting, 1_000, ALICE)
     many(waiting, 5_000, BOB, 1_000)
