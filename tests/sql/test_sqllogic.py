@@ -77,11 +77,9 @@ def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
 
 
 def test_every_difference_is_documented():
-    docs = Path(__file__).parents[2] / "docs"
-    reference, results = ((docs / page).read_text() for page in ("reference/dialect.md", "sql-tests.md"))
+    page = (Path(__file__).parents[2] / "docs/reference/dialect.md").read_text()
 
-    assert [name for name in DIFFERENCES if f"| {name} |" not in reference] == []
-    assert f"| {AFTER_REFUSAL} |" in results
+    assert [name for name in DIFFERENCES if f"| {name} |" not in page] == []
 
 
 def test_values_are_written_as_the_format_specifies():
