@@ -50,6 +50,7 @@ _STATEMENT = re.compile(
 _QUERY = re.compile(r"(?is)[\s(]*(SELECT|VALUES|TABLE|EXPLAIN|WITH(?!.*\b(INSERT|UPDATE|DELETE)\b))")
 _VOLATILE = re.compile(r"(?i)random|now\(|_timestamp\(|current_(time|date)|localtime|backend_pid|version\(")
 _ENDLESS = re.compile(r"(?s)pg_sleep|RECURSIVE(?!.*WHERE)")
+_HIDDEN_KEY = re.compile(r"(?<=key )\(-?\d{5,}, \d+\)")
 _PARAMETER_TYPES = {"int": (int, 23), "decimal": (Decimal, 1700), "float": (float, 701), "str": (str, 25)}
 _PARAMETER_TYPES["unknown"] = str, 0
 
@@ -133,7 +134,7 @@ class _Recorder:
             outcome = getattr(self, f"_{action}")(sql, parameters)
         except Exception as error:  # noqa: BLE001  # An internal error is an outcome too.
             outcome = {"error": type(error).__name__, "position": getattr(error, "position", None)}
-            outcome["message"] = str(error)
+            outcome["message"] = _HIDDEN_KEY.sub("<hidden key>", str(error))
         if action not in ("clear", "setup", "stored", "describe"):
             outcome |= self._requests([*schemas.values(), *self.store.schemas().values()])
         if "rows" in outcome:
@@ -179,7 +180,11 @@ def _stable_rows(sql, rows):
         return len(rows)
     if sql.lstrip().upper().startswith("EXPLAIN"):
         return [re.sub(r"\d[\d.,]*", "#", str(row)) for row in rows]
-    return rows if _QUERY.match(sql) and "ORDER BY" in sql.upper() else sorted(rows, key=str)
+    depth, is_ordered = 0, False
+    for token in re.finditer(_TOKEN, sql):
+        depth += (token[0] == "(") - (token[0] == ")")
+        is_ordered |= depth == 0 and token[0].upper() == "ORDER"
+    return rows if is_ordered and _QUERY.match(sql) else sorted(rows, key=str)
 
 
 class _StoreRecorder(_Recorder):
