@@ -9,7 +9,11 @@ All exceptions can be pickled.
 
 from __future__ import annotations
 
+import re
 from difflib import get_close_matches
+from enum import Enum
+from functools import cached_property
+from string import Formatter
 from typing import Literal
 from unicodedata import combining, east_asian_width
 
@@ -39,6 +43,8 @@ class SpecError(CrescandoError):
 
 class PluginError(SpecError):
     """A plug-in is missing, has another version, failed or lacks a capability. The message names it."""
+
+    sqlstate = "38000"
 
 
 class ClosedError(CrescandoError):
@@ -98,7 +104,7 @@ class UnknownTableError(StatementError):
 
     def __str__(self) -> str:
         hint = f"; did you mean {self.nearest!r}?" if self.nearest else ""
-        return f"table {self.table!r} does not exist{hint}"
+        return Refused.NO_TABLE(table=self.table, hint=hint)
 
 
 class UnknownColumnError(StatementError):
@@ -129,7 +135,7 @@ class UnknownColumnError(StatementError):
         hint = f"; did you mean {self.nearest!r}?" if self.nearest else ""
         if self.hint:
             hint = f"{hint} Otherwise, {self.hint}" if hint else f"; {self.hint}"
-        return f"table {self.table!r} has no column {self.column!r}{hint}"
+        return Refused.NO_COLUMN(table=self.table, column=self.column, hint=hint)
 
 
 class TableChangedError(StatementError):
@@ -175,9 +181,28 @@ class PostgresError(StatementError):
 
 
 class TypeMismatchError(StatementError):
-    """A value, operator or function is used with an incompatible type."""
+    """A value, operator or function is used with an incompatible type.
+
+    If it concerns a value for a column, ``column`` is its name and ``row`` the row's index, where known.
+    """
 
     sqlstate = "42804"
+
+    def __init__(
+        self, *args: object, sqlstate: str | None = None, column: str = "", row: int | None = None
+    ) -> None:
+        super().__init__(*args, sqlstate=sqlstate)
+        self.column, self.row, self.problem = column, row, str(self)
+
+    @classmethod
+    def of_value(
+        cls, column: str, row: int | None, problem: str, sqlstate: str | None = None
+    ) -> TypeMismatchError:
+        """Return the error for a value that does not fit a column; ``problem`` omits the location."""
+        location = f"column {column!r}" + ("" if row is None else f", row {row}")
+        error = cls(f"{location}: {problem}", sqlstate=sqlstate, column=column, row=row)
+        error.problem = problem
+        return error
 
 
 class PredicateError(StatementError):
@@ -269,8 +294,9 @@ class FileError(CrescandoError):
         column: str | None = None,
         path: str = "",
         unit: str = "line",
+        sqlstate: str | None = None,
     ) -> None:
-        super().__init__(problem)
+        super().__init__(problem, sqlstate=sqlstate)
         self.problem, self.line, self.column, self.path, self.unit = problem, line, column, path, unit
 
     def __str__(self) -> str:
@@ -307,8 +333,9 @@ class RefusedError(OperationError):
     applied: Applied = "no"
     sqlstate = "55000"
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
+    def __init__(self, reason: str, sqlstate: str | None = None) -> None:
+        template = Refused.of(reason)
+        super().__init__(reason, sqlstate=sqlstate or (template and template.sqlstate))
         self.reason = reason
 
 
@@ -323,6 +350,83 @@ LOCKED = "a table is locked by a schema change or a bulk load"
 
 MEMORY_FULL = "not enough memory for this write"
 """Prefix of the refusal that clients raise as `MemoryFullError`; part of the wire protocol."""
+
+
+_NAME = r"""(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
+
+
+class Refused(Enum):
+    """The templates of the refusals that have a code of their own. Calling one fills in its fields.
+
+    A router sends a refusal as a string, so a template's wording up to its first unquoted field is part of
+    the wire protocol. A quoted field matches exactly one name, whose contents cannot select a template.
+    """
+
+    CHANGED = "40001", OUTDATED
+    GONE = "40001", DROPPED
+    BUSY = "40001", LOCKED
+    NO_TABLE = "42P01", "table {table!r} does not exist{hint}"
+    NO_COLUMN = "42703", "table {table!r} has no column {column!r}{hint}"
+    TABLE_EXISTS = "42P07", "a table named {table!r} already exists"
+    COLUMN_EXISTS = "42701", "column {column!r} of table {table!r} already exists; choose another name"
+    INVALID_SCHEMA = "42P16", "invalid schema: {problem}"
+    LOAD_INTO_VIEW = "42809", "{view!r} is a view; load the rows into one of its tables"
+    TABLE_REFERENCED = (
+        "2BP01",
+        "table {target!r} cannot be dropped, because foreign key {key!r} of table {table!r} references it; "
+        "drop that first, or use DROP TABLE ... CASCADE",
+    )
+    KEY_WITHOUT_TARGET = (
+        "42830",
+        "foreign key {key!r} of table {table!r} needs a primary key or an enforced unique constraint on "
+        "({columns}) of table {target!r}; declare one, or drop the foreign key first",
+    )
+    KEY_LENGTH = (
+        "42830",
+        "foreign key {key!r} of table {table!r} must have one column for each of ({columns})",
+    )
+    KEY_TYPES = (
+        "42804",
+        "foreign key {key!r} of table {table!r} cannot link column {column!r} ({type}) to {other!r} "
+        "({other_type}) of table {target!r}; use the same type for both",
+    )
+    SOURCE_OF_VIEW = (
+        "2BP01",
+        "{kind} {table!r} cannot be dropped or renamed, because view {view!r} uses it; drop that view first, "
+        "or use DROP ... CASCADE",
+    )
+    COLUMN_OF_VIEW = (
+        "2BP01",
+        "column {column!r} of {kind} {table!r} cannot be dropped or renamed, because view {view!r} uses it; "
+        "drop that view first",
+    )
+    TYPE_IN_VIEW = (
+        "0A000",
+        "column {column!r} of {kind} {table!r} cannot change its type, because view {view!r} uses it; "
+        "drop that view first",
+    )
+
+    def __init__(self, sqlstate: str, template: str) -> None:
+        self.sqlstate, self.template = sqlstate, template
+
+    def __call__(self, **fields: str) -> str:
+        """Return the message."""
+        return self.template.format(**fields)
+
+    @cached_property
+    def _pattern(self) -> re.Pattern[str]:
+        pattern = ""
+        for literal, field, _, conversion in Formatter().parse(self.template):
+            pattern += re.escape(literal)
+            if not conversion and field != "kind":
+                break
+            pattern += _NAME if conversion else "(?:table|view)"
+        return re.compile(pattern)
+
+    @classmethod
+    def of(cls, reason: str) -> Refused | None:
+        """Return the template from which a message was made, if any."""
+        return next((each for each in cls if each._pattern.match(reason)), None)
 
 
 class MemoryFullError(RefusedError):
@@ -353,6 +457,8 @@ class MemoryFullError(RefusedError):
 class PluginRefusedError(RefusedError, PluginError):
     """The routing plug-in failed on the operation or cannot perform it. Nothing was applied."""
 
+    sqlstate = PluginError.sqlstate
+
 
 def is_contention(error: BaseException | None) -> bool:
     """Return whether a request was refused only because of a lock or a concurrent schema change."""
@@ -379,6 +485,12 @@ class ReadOnlyError(StatementError):
     sqlstate = "25006"
 
 
+class TableInUseError(StatementError):
+    """A transaction with uncommitted writes tried to alter or drop a table that it has used."""
+
+    sqlstate = "25001"
+
+
 class UnknownSavepointError(StatementError):
     """The transaction has no savepoint of that name. The transaction can continue."""
 
@@ -395,6 +507,8 @@ class TransactionTooLargeError(OperationError):
 class LostError(OperationError):
     """All replicas of a key range failed before confirming the operation. Its outcome is unknown."""
 
+    sqlstate = "40003"
+
 
 class CountUnknownError(OperationError):
     """A write is durable, but its row counts are no longer available.
@@ -409,6 +523,7 @@ class CountUnknownError(OperationError):
     """
 
     applied: Applied = "yes"
+    sqlstate = "40003"
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -430,6 +545,7 @@ class ReturnedLostError(OperationError):
     """
 
     applied: Applied = "yes"
+    sqlstate = "40003"
 
     def __init__(self, affected: int, limit: int) -> None:
         super().__init__(affected, limit)
@@ -464,8 +580,10 @@ class RowsRejectedError(OperationError):
     applied: Applied = "partial"
     sqlstate = "22000"
 
-    def __init__(self, affected: int, rejected: int, key: tuple[object, ...], cause: str) -> None:
-        super().__init__(affected, rejected, key, cause)
+    def __init__(
+        self, affected: int, rejected: int, key: tuple[object, ...], cause: str, sqlstate: str | None = None
+    ) -> None:
+        super().__init__(affected, rejected, key, cause, sqlstate=sqlstate)
         self.affected = affected
         self.rejected = rejected
         self.key = key
@@ -477,6 +595,9 @@ class RowsRejectedError(OperationError):
             f"{self.rejected} {rows} rejected and {self.affected} written; "
             f"cause at the smallest rejected key {self.key!r}: {self.cause}"
         )
+
+
+_VIOLATIONS = {"unique": "23505", "foreign key": "23503", "check": "23514", "not null": "23502"}
 
 
 class ConstraintError(RowsRejectedError):
@@ -498,6 +619,13 @@ class ConstraintError(RowsRejectedError):
     """
 
     applied: Applied = "no"
+    sqlstate = "23000"
+    is_existing: bool = False
+    """Whether a row that was already stored violates a new constraint."""
+    referenced: str = ""
+    """The table whose referenced row was to be deleted or changed, if that is the violation."""
+    declared: str = ""
+    """The type whose length a value exceeds, such as ``varchar(3)``, if that is the violation."""
 
     def __init__(
         self,
@@ -508,7 +636,7 @@ class ConstraintError(RowsRejectedError):
         key: tuple[object, ...],
         cause: str,
     ) -> None:
-        super().__init__(0, 1, key, cause)
+        super().__init__(0, 1, key, cause, _VIOLATIONS.get(kind))
         self.args = kind, table, constraint, columns, key, cause
         self.kind = kind
         self.table = table
@@ -534,10 +662,46 @@ class ReadCancelledError(OperationError):
 
 
 class ReadFailedError(OperationError):
-    """An expression failed on a row. The whole read fails; other operations are unaffected."""
+    """An expression failed on a row. The whole read fails; other operations are unaffected.
+
+    ``cause`` is the problem without its location.
+    """
 
     applied: Applied = "no"
     sqlstate = "22000"
+
+    def __init__(self, *args: object, sqlstate: str | None = None, cause: str = "") -> None:
+        super().__init__(*args, sqlstate=sqlstate)
+        self.cause = cause or super().__str__()
+
+
+class ConversionError(ReadFailedError):
+    """A column cannot change its type, because a value cannot be converted. Nothing has changed.
+
+    Parameters
+    ----------
+    table, column : str
+        The column whose type was to change.
+    type : str
+        The target of the cast that failed.
+    value : object
+        Its operand.
+    sqlstate : str
+        ``22P02`` or ``22007`` if the value is not valid for the type, or ``22003`` if it is out of range.
+    """
+
+    def __init__(self, table: str, column: str, type: str, value: object, sqlstate: str) -> None:
+        problem = "is out of range for" if sqlstate == "22003" else "is not a valid"
+        shown = repr(value) if isinstance(value, (str, bytes)) else str(value)
+        cause = f"{shown:.200} {problem} {type}"
+        super().__init__(table, column, type, value, sqlstate, sqlstate=sqlstate, cause=cause)
+        self.table, self.column, self.type, self.value = table, column, type, value
+
+    def __str__(self) -> str:
+        return (
+            f"column {self.column!r} of table {self.table!r} cannot be converted: {self.cause}; "
+            "correct the value, or convert it with USING"
+        )
 
 
 class ReadLostError(OperationError):

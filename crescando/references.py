@@ -12,7 +12,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from crescando.constraints import Check, Constraint, ForeignKey, Reference, Unique
-from crescando.errors import RefusedError
+from crescando.errors import Refused, RefusedError
 from crescando.schema import DataType, TableSchema
 
 _SUFFIXES = {Unique: "key", Check: "check", ForeignKey: "fkey"}
@@ -74,10 +74,7 @@ def linked(tables: Sequence[TableSchema], before: Sequence[TableSchema]) -> list
                     _check_target(table, key, target)
                     references.setdefault(target.name, []).append(Reference(table.name, key))
             elif key.is_enforced and key.table in existed:
-                raise RefusedError(
-                    f"table {key.table!r} cannot be dropped, because foreign key {key.name!r} of table "
-                    f"{table.name!r} references it; drop that first, or use DROP TABLE ... CASCADE"
-                )
+                raise RefusedError(Refused.TABLE_REFERENCED(target=key.table, key=key.name, table=table.name))
         resolved.append(replace(table, constraints=tuple(constraints)))
     return [each.with_references(tuple(references.get(each.name, ()))) for each in resolved]
 
@@ -89,20 +86,22 @@ def is_unique_key(table: TableSchema, columns: Sequence[str]) -> bool:
 
 
 def _check_target(table: TableSchema, key: ForeignKey, target: TableSchema) -> None:
-    subject = f"foreign key {key.name!r} of table {table.name!r}"
+    names = {"key": key.name, "table": table.name, "target": target.name}
+    columns = ", ".join(key.references) or "the referenced columns"
     if not is_unique_key(target, key.references):
-        columns = ", ".join(key.references) or "the referenced columns"
-        raise RefusedError(
-            f"{subject} needs a primary key or an enforced unique constraint on ({columns}) of table "
-            f"{target.name!r}; declare one, or drop the foreign key first"
-        )
+        raise RefusedError(Refused.KEY_WITHOUT_TARGET(columns=columns, **names))
     if len(key.references) != len(key.columns):
-        raise RefusedError(f"{subject} must have one column for each of ({', '.join(key.references)})")
+        raise RefusedError(Refused.KEY_LENGTH(columns=columns, **names))
     for own, other in zip(map(table.column, key.columns), map(target.column, key.references), strict=True):
         if not _are_comparable(own.type, other.type):
             raise RefusedError(
-                f"{subject} cannot link column {own.name!r} ({own.type.value}) to {other.name!r} "
-                f"({other.type.value}) of table {target.name!r}; use the same type for both"
+                Refused.KEY_TYPES(
+                    column=own.name,
+                    type=own.type.value,
+                    other=other.name,
+                    other_type=other.type.value,
+                    **names,
+                )
             )
 
 

@@ -134,7 +134,8 @@ class DataType(Enum):
         if found is None:
             raise SpecError(
                 f"decimal({precision},{scale}) is not a valid type: the precision must be 1 to {DIGITS_MAX} "
-                "digits, and the scale 0 to the precision"
+                "digits, and the scale 0 to the precision",
+                sqlstate="22023",
             )
         return found
 
@@ -442,16 +443,19 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             raise SpecError(f"table {self.name!r} has no columns")
         if len(self.columns) > COLUMNS_MAX:
             raise SpecError(
-                f"table {self.name!r} has {len(self.columns)} columns; at most {COLUMNS_MAX} are allowed"
+                f"table {self.name!r} has {len(self.columns)} columns; at most {COLUMNS_MAX} are allowed",
+                sqlstate="54011",
             )
         known: set[str] = set()
         for name in self.column_names:
             check_column_name(name)
             if name in known:
-                raise SpecError(f"column {name!r} is declared twice")
+                raise SpecError(f"column {name!r} is declared twice", sqlstate="42701")
             known.add(name)
         if len(set(self.primary_key)) < len(self.primary_key):
-            raise SpecError(f"the primary key {self.primary_key!r:.200} names a column twice")
+            raise SpecError(
+                f"the primary key {self.primary_key!r:.200} names a column twice", sqlstate="42701"
+            )
         is_keyless = self.partition_key == ""
         if is_keyless and (self.primary_key or not isinstance(self.partition, HashPartition)):
             raise SpecError(
@@ -489,7 +493,9 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         names = self.constraint_names
         for name in names:
             if names.count(name) > 1:
-                raise SpecError(f"table {self.name!r} already has a constraint or index named {name!r}")
+                raise SpecError(
+                    f"table {self.name!r} already has a constraint or index named {name!r}", sqlstate="42710"
+                )
 
     def _validate_range(self, partition: RangePartition) -> None:
         kind = self.column(self.partition_key).type

@@ -203,7 +203,7 @@ class CatalogRequests(ConfigRequests):
         self, schema: TableSchema | None, start: Callable[[], None], done: Future[Any]
     ) -> None:
         """Schedule a request that names a table by id; it fails if the table is replaced while it waits."""
-        error = RefusedError("the table was dropped or recreated; retry")
+        error = RefusedError("the table was dropped or recreated; retry", sqlstate="40001")
         self._schedule(lambda: start() if self._is_current(schema) else fail(done, error), done)
 
 

@@ -261,7 +261,8 @@ class SequenceRequests(CatalogRequests):
             return
         name, kind = f"{want.column.name!r} of table {want.schema.name!r}", want.column.type.value
         error = StatementError(
-            f"identity column {name} has no more values of type {kind}; widen its type or restart it"
+            f"identity column {name} has no more values of type {kind}; widen its type or restart it",
+            sqlstate="2200H",
         )
         want.session._look_up(
             reserve, want, error

@@ -62,13 +62,15 @@ def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[Col
 def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object]]]) -> list[object]:
     fields, values = line.removesuffix("\r").split("\t"), list[object]()
     if len(fields) != len(readers):
-        raise StatementError(f"row {number} of COPY has {len(fields)} fields instead of {len(readers)}")
+        raise StatementError(
+            f"row {number} of COPY has {len(fields)} fields instead of {len(readers)}", sqlstate="22P04"
+        )
     for field, (name, read) in zip(fields, readers, strict=True):
         try:
             values.append(None if field == r"\N" else read(unescaped(field) if "\\" in field else field))
         except (ValueError, KeyError, ArithmeticError, StatementError):
             raise StatementError(
-                f"row {number} of COPY: {field!r:.80} does not fit column {name!r}"
+                f"row {number} of COPY: {field!r:.80} does not fit column {name!r}", sqlstate="22P02"
             ) from None
     return values
 

@@ -83,7 +83,7 @@ class Interpreter:
                 try:
                     self.execute(command)
                 except CrescandoError as error:
-                    raise StatementError(f"{path}, line {line}: {error}") from error
+                    raise StatementError(f"{path}, line {line}: {error}", sqlstate=error.sqlstate) from error
                 if self.has_quit:
                     break
         finally:
@@ -203,7 +203,7 @@ def _psql_command(command: str) -> None:
     # These only restrict the other backslash commands, none of which exists here.
     if name not in (r"\restrict", r"\unrestrict"):
         fix = "choose the store with --db" if name in (r"\c", r"\connect") else ".help lists the commands"
-        raise StatementError(f"the psql command {name:.80} is not supported; {fix}")
+        raise StatementError(f"the psql command {name:.80} is not supported; {fix}", sqlstate="0A000")
 
 
 def _resolve(name: str, tables: tuple[str, ...]) -> str:

@@ -141,7 +141,7 @@ class Table:
         try:
             column = ColumnDef(name, data_type(type))
         except StatementError as error:
-            raise SpecError(f"column {name!r}: {error}") from None
+            raise SpecError(f"column {name!r}: {error}", sqlstate=error.sqlstate) from None
         return self._alter(self._dispatcher.backend.add_column, column)
 
     def drop_column(self, name: str, *, timeout_s: float | None = None) -> None:

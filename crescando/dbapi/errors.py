@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from crescando import errors
-from crescando.engine.statement.functions import Cause
-
-_VIOLATIONS = (Cause.DUPLICATE_KEY.message, Cause.NULL_VALUE.message)
-_NULL_VIOLATION = re.compile(r"""['"] is (NOT NULL|not nullable)""")
 
 
 class Warning(UserWarning):
@@ -22,7 +17,10 @@ class UnenforcedConstraintWarning(Warning):
 
 
 class Error(errors.CrescandoError):
-    """The base class of the driver's errors. ``__cause__`` is the store's error, if there is one."""
+    """The base class of the driver's errors.
+
+    ``__cause__`` is the store's error, if there is one, and ``sqlstate`` its code.
+    """
 
     applied: errors.Applied = "no"
     """Whether the failed statement or commit took effect; see `crescando.errors.OperationError`."""
@@ -30,6 +28,8 @@ class Error(errors.CrescandoError):
 
 class InterfaceError(Error):
     """The connection, cursor or store is closed."""
+
+    sqlstate = "08003"
 
 
 class DatabaseError(Error):
@@ -39,17 +39,25 @@ class DatabaseError(Error):
 class DataError(DatabaseError):
     """A value has the wrong type or is out of range, or an expression failed on a row."""
 
+    sqlstate = "22000"
+
 
 class OperationalError(DatabaseError):
     """The store is unavailable, refused the operation or did not complete it in time."""
+
+    sqlstate = "58000"
 
 
 class ConflictError(OperationalError, errors.ConflictError):
     """A concurrent change invalidated the transaction. Nothing was written; roll back and run it again."""
 
+    sqlstate = "40001"
+
 
 class IntegrityError(DatabaseError):
     """A write violates a constraint, or existing rows violate a new one."""
+
+    sqlstate = "23000"
 
 
 class InternalError(DatabaseError):
@@ -59,9 +67,13 @@ class InternalError(DatabaseError):
 class ProgrammingError(DatabaseError):
     """A statement, its parameters or another argument is invalid."""
 
+    sqlstate = "42000"
+
 
 class NotSupportedError(DatabaseError):
     """The statement uses a feature that the store lacks."""
+
+    sqlstate = "0A000"
 
 
 def _class_of(error: errors.CrescandoError) -> type[Error]:
@@ -75,17 +87,15 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return InterfaceError
         case errors.LoadConflictError() | errors.ConstraintError():
             return IntegrityError
-        case errors.RowsRejectedError():
-            return IntegrityError if error.cause in _VIOLATIONS else DataError
-        case errors.TypeMismatchError():
-            return IntegrityError if _NULL_VIOLATION.search(str(error)) else DataError
+        case errors.RowsRejectedError() | errors.TypeMismatchError():
+            return IntegrityError if error.sqlstate.startswith("23") else DataError
         case errors.ReadFailedError():
             return DataError
         case errors.NotSupportedError() | errors.KeyUpdateError():
             return NotSupportedError
         case errors.StatementError() | errors.SpecError():
             return ProgrammingError
-        case errors.RefusedError() if error.reason.endswith("already exists"):
+        case errors.RefusedError() if errors.Refused.of(error.reason) is errors.Refused.TABLE_EXISTS:
             return ProgrammingError
         case errors.InvariantError():
             return InternalError
@@ -104,6 +114,6 @@ def translated() -> Iterator[None]:
         hint = (
             " (with autocommit, or isolation_level='AUTOCOMMIT' in SQLAlchemy, each call commits by itself)"
         )
-        error = _class_of(cause)(f"{cause}{hint if is_large else ''}")
+        error = _class_of(cause)(f"{cause}{hint if is_large else ''}", sqlstate=cause.sqlstate)
         error.applied = getattr(cause, "applied", "no")
         raise error from cause

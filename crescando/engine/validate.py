@@ -120,7 +120,9 @@ def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any
         if not parameter.many:
             _validate_scalar(parameter, value)
             if parameter == shape.limit and (value is None or value < 0):
-                raise StatementError(f"LIMIT must be a non-negative number of rows, not {value}")
+                raise StatementError(
+                    f"LIMIT must be a non-negative number of rows, not {value}", sqlstate="2201W"
+                )
             continue
         if not isinstance(value, tuple):
             raise TypeMismatchError(f"parameter {parameter.index} must be a tuple of values")
@@ -305,7 +307,9 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
     if write in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
         lacking = [each.name for each in schema.columns if not each.nullable and each.name not in supplied]
         if lacking:
-            raise StatementError(f"column {lacking[0]!r} of {name} is not nullable and must be supplied")
+            raise StatementError(
+                f"column {lacking[0]!r} of {name} is not nullable and must be supplied", sqlstate="23502"
+            )
 
 
 class _ShapeValidator:
@@ -341,7 +345,7 @@ class _ShapeValidator:
         """Check that the shape has exactly the clauses that its kind allows."""
         outputs = (shape.projections, shape.aggregates, shape.group_by, shape.assignments, shape.columns)
         if max(map(len, (*outputs, shape.order, shape.returning))) > OUTPUTS_MAX:
-            raise StatementError(f"a statement can have at most {OUTPUTS_MAX} outputs")
+            raise StatementError(f"a statement can have at most {OUTPUTS_MAX} outputs", sqlstate="54011")
         names = [projection.name for projection in shape.projections]
         names += [aggregate.name for aggregate in shape.aggregates]
         names += [returned.name for returned in shape.returning]
@@ -364,7 +368,7 @@ class _ShapeValidator:
             self._insert(shape)
         assigned = [assignment.column for assignment in shape.assignments]
         if len(set(assigned)) != len(assigned):
-            raise StatementError("a column is assigned twice")
+            raise StatementError("a column is assigned twice", sqlstate="42701")
 
     def _read(self, shape: Shape) -> None:
         if not (shape.projections or shape.is_grouped):
@@ -398,9 +402,13 @@ class _ShapeValidator:
         """Check an expression and return its type."""
         self.n_nodes += 1
         if self.n_nodes > NODES_MAX:
-            raise PredicateError(f"a statement can have at most {NODES_MAX} nodes; simplify it")
+            raise PredicateError(
+                f"a statement can have at most {NODES_MAX} nodes; simplify it", sqlstate="54001"
+            )
         if depth > DEPTH_MAX:
-            raise PredicateError(f"an expression can nest at most {DEPTH_MAX} deep; simplify it")
+            raise PredicateError(
+                f"an expression can nest at most {DEPTH_MAX} deep; simplify it", sqlstate="54001"
+            )
         if isinstance(term, ColumnRef):
             if self._column(term.column).type is not term.type:
                 raise StaleShape(f"column {term.column} is not {term.type.value}")

@@ -422,7 +422,10 @@ class _Loader:
                 line = int(lines[as_numpy(arrays[column.name].is_null()).argmax()])
                 reason = "a key" if column.name in schema.key_columns else "NOT NULL"
                 raise FileError(
-                    f"the value is missing, but the column is {reason}; add it", line, column.name
+                    f"the value is missing, but the column is {reason}; add it",
+                    line,
+                    column.name,
+                    sqlstate="23502",
                 )
         return RowBatch(arrays, lines)
 
@@ -478,11 +481,13 @@ class _Loader:
         if not lines:
             return error
         cause = f"{error.cause} ({' and '.join(map(self._findings.location, lines))})"
-        return ConstraintError(error.kind, error.table, error.constraint, error.columns, error.key, cause)
+        located = ConstraintError(error.kind, error.table, error.constraint, error.columns, error.key, cause)
+        vars(located).update(vars(error), cause=cause)
+        return located
 
     def _duplicate(self, schema: TableSchema, conflict: LoadConflictError) -> FileError:
         if not conflict.keys:
-            return FileError(str(conflict))
+            return FileError(str(conflict), sqlstate="23505")
         key = dict(zip(schema.primary_key, conflict.keys[0], strict=True))
         lines = self._lines_with(schema, key, 2)
         where = f"already in table {schema.name!r}"
@@ -494,6 +499,7 @@ class _Loader:
             "or specify --on-conflict keep or --on-conflict replace",
             max(lines, default=None),
             ", ".join(key),
+            sqlstate="23505",
         )
 
 
@@ -513,13 +519,7 @@ def _write(part: StagedPart, batch: RowBatch) -> None:
     try:
         part.write(batch.columns)
     except TypeMismatchError as error:
-        # The message counts rows within the batch.
-        column = next((name for name in batch.columns if str(error).startswith(f"column {name!r}")), None)
-        problem = str(error).removeprefix(f"column {column!r}")
-        if found := re.match(r", row (\d+): ", problem):
-            raise FileError(problem[found.end() :], int(batch.lines[int(found[1])]), column) from error
-        if found := re.search(r"row (\d+) has NaN", problem):
-            raise FileError(
-                "a key cannot be NaN; correct it", int(batch.lines[int(found[1])]), column
-            ) from error
-        raise FileError(f"{error}, or specify --type") from error
+        if error.row is not None:  # It counts within the batch.
+            line = int(batch.lines[error.row])
+            raise FileError(error.problem, line, error.column, sqlstate=error.sqlstate) from error
+        raise FileError(f"{error}, or specify --type", sqlstate=error.sqlstate) from error

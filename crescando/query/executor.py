@@ -262,21 +262,28 @@ class Executor:
             raise StatementError(f"{verb.upper()} takes no parameters")
         own = self._dispatcher if isinstance(self._dispatcher, TransactionDispatcher) else None
         if own is None and self._dispatcher is not home:
-            raise StatementError(f"{verb.upper()} cannot run on a pinned snapshot; run it on the store")
+            raise StatementError(
+                f"{verb.upper()} cannot run on a pinned snapshot; run it on the store", sqlstate="25006"
+            )
         if own is not None and verb in ("begin", "commit", "rollback"):
             raise StatementError(
-                f"{verb.upper()} cannot run inside this transaction; end it through its object"
+                f"{verb.upper()} cannot run inside this transaction; end it through its object",
+                sqlstate="2D000",
             )
         self._dispatcher.check_usable()
         with home.lock:
             current = own or self._transaction
             if current is not None and verb == "begin":
-                raise StatementError("cannot BEGIN: a transaction is already open; end it first")
+                raise StatementError(
+                    "cannot BEGIN: a transaction is already open; end it first", sqlstate="25001"
+                )
             if verb == "begin":
                 self._transaction = TransactionDispatcher(home, home.timeout_s, None, control.mode())
                 return lambda: None
             if current is None:
-                raise StatementError(f"cannot {verb.upper()}: no transaction is open; run BEGIN first")
+                raise StatementError(
+                    f"cannot {verb.upper()}: no transaction is open; run BEGIN first", sqlstate="25P01"
+                )
             if verb in ("commit", "rollback"):
                 self._transaction = None
 

@@ -44,17 +44,23 @@ class ViewCatalog(dict[str, TableSchema]):
         self._lengths.append(len(view.view))
         subject, fix = f"view {self._path[0]!r}", "simplify it, or store a part with CREATE TABLE AS"
         if view.name in self._path[:-1]:
-            raise ViewError(f"view {view.name!r} cannot use itself: {' -> '.join(self._path)}")
+            raise ViewError(
+                f"view {view.name!r} cannot use itself: {' -> '.join(self._path)}", sqlstate="42P17"
+            )
         if len(self._path) > NESTING_MAX:
-            raise ViewError(f"{subject} nests more than {NESTING_MAX} levels of views; {fix}")
+            raise ViewError(
+                f"{subject} nests more than {NESTING_MAX} levels of views; {fix}", sqlstate="54001"
+            )
         if len(self._lengths) > EXPANSIONS_MAX or sum(self._lengths) > EXPANDED_LENGTH_MAX:
             limits = f"{EXPANSIONS_MAX} uses of views or {EXPANDED_LENGTH_MAX:,} characters"
-            raise ViewError(f"{subject} expands to more than {limits}; {fix}")
+            raise ViewError(f"{subject} expands to more than {limits}; {fix}", sqlstate="54001")
         self.columns = {source.table: source.columns for source in view.view_sources}
         for name in self.columns:
             if name not in self.root:
                 hint = "create it, or pin it with the view"
-                raise ViewError(f"view {view.name!r} uses table {name!r}, which is missing; {hint}")
+                raise ViewError(
+                    f"view {view.name!r} uses table {name!r}, which is missing; {hint}", sqlstate="42P01"
+                )
             self[name] = self.root[name]
 
 
@@ -79,4 +85,4 @@ def opened(view: TableSchema, catalog: Catalog) -> Iterator[tuple[Parsed, ViewCa
     except ViewError:
         raise
     except StatementError as error:
-        raise ViewError(f"in view {view.name!r}: {error}") from error
+        raise ViewError(f"in view {view.name!r}: {error}", sqlstate=error.sqlstate) from error

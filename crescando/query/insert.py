@@ -87,7 +87,9 @@ class InsertPlan(WritePlan):
         for column in self.schema.columns:
             if not (column.nullable or is_generated(column) or column.name in self._targets):
                 raise TypeMismatchError(
-                    f"column {column.name!r} is NOT NULL and has no default; supply a value"
+                    f"column {column.name!r} is NOT NULL and has no default; supply a value",
+                    sqlstate="23502",
+                    column=column.name,
                 )
         self._kind = Kind.INSERT
         self._columns = tuple(x for x in self.schema.columns if x.name in self._targets or is_generated(x))
@@ -288,7 +290,9 @@ class InsertPlan(WritePlan):
             definitions.append(column)
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
             if is_float_key and np.isnan(columns[-1].values).any():
-                raise TypeMismatchError(f"column {column.name!r} is the partition key and cannot take NaN")
+                raise TypeMismatchError(
+                    f"column {column.name!r} is the partition key and cannot take NaN", sqlstate="22000"
+                )
         rows = TypedRows(n_rows, tuple(definitions), tuple(columns), omitted)
         return with_defaults(self.schema, rows, sets[0][NOW.key]) if self.schema.has_rules else rows
 

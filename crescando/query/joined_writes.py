@@ -373,7 +373,9 @@ class JoinedWrite(WritePlan):
                         f"the subquery must return {counted(len(names), 'column')}, not {len(columns)}"
                     )
                 if (most := max(map(int, filter(None, counts.to_list())), default=0)) > 1:
-                    raise ReadFailedError(f"a subquery used as a row returned {most} rows; use LIMIT 1")
+                    raise ReadFailedError(
+                        f"a subquery used as a row returned {most} rows; use LIMIT 1", sqlstate="21000"
+                    )
             for name, column in zip(names, columns, strict=True):
                 # The write itself rejects NULL, as any other UPDATE does.
                 yield coerced_column(column, replace(self.schema.column(name), nullable=True))

@@ -51,7 +51,7 @@ def create_view(
                 return
             if not (may_replace and old.view):
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
-                raise RefusedError(f"a {kind} named {exact!r} already exists{hint}")
+                raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
         view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, start)
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(sources)
@@ -113,12 +113,16 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ColumnName], sta
     outputs, names = describe(parsed, catalog), list[str]()
     if len(renamed) > len(outputs):
         raise StatementError(
-            f"view {name!r} names {len(renamed)} columns, but its query has {counted(len(outputs), 'column')}"
+            f"view {name!r} names {len(renamed)} columns, "
+            f"but its query has {counted(len(outputs), 'column')}",
+            sqlstate="42601",
         )
     for at, output in enumerate(outputs):
         column = resolve(renamed[at], names) if at < len(renamed) else output.name
         if column in names:
-            raise StatementError(f"view {name!r} has two columns named {column!r}; give one of them an alias")
+            raise StatementError(
+                f"view {name!r} has two columns named {column!r}; give one of them an alias", sqlstate="42701"
+            )
         names.append(column)
     sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
     query = parsed.text[start:]
@@ -156,7 +160,8 @@ def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
         if [(x.name, x.type) for x in view.columns[at : at + 1]] != [(column.name, column.type)]:
             raise StatementError(
                 f"view {old.name!r} must keep {column.name!r} ({column.type.value}) as column {at + 1}; "
-                "add new columns at the end, or drop the view first"
+                "add new columns at the end, or drop the view first",
+                sqlstate="42P16",
             )
     columns = (*old.columns, *view.columns[len(old.columns) :])
     return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
@@ -187,7 +192,7 @@ def _dropped(
                 continue
             raise UnknownTableError(name, tuple(each.name for each in catalog.values() if each.view))
         if not catalog[name].view:
-            raise StatementError(f"{name!r} is a table, not a view; use DROP TABLE")
+            raise StatementError(f"{name!r} is a table, not a view; use DROP TABLE", sqlstate="42809")
         views += [catalog[name], *(dependent_views(catalog.values(), name) if cascade else ())]
     return list({each.name: each for each in views}.values())
 

@@ -114,7 +114,7 @@ class WriteScope(TableScope):
             return key
         if len(answer) > 1:
             raise ReadFailedError(
-                f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1"
+                f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1", sqlstate="21000"
             )
         value, kind = Literal(answer.rows()[0][0] if len(answer) else None), answer.types[0]
         # A predicate must see the type that it has in a query, whereas a stored value adapts to its column.
@@ -467,7 +467,7 @@ def _computed_after_write(result: WriteResult, compute: Callable[[Answer], Answe
 
 def failed_after_write(cause: ReadFailedError, result: WriteResult) -> OperationError:
     """Return the error for a RETURNING expression that failed."""
-    error = OperationError(f"{cause}; the write took effect, so do not retry it")
+    error = OperationError(f"{cause}; the write took effect, so do not retry it", sqlstate=cause.sqlstate)
     error.applied = "partial" if result.rejected else "yes"
     return error
 

@@ -20,7 +20,15 @@ from itertools import count, pairwise
 import msgspec
 from msgspec.structs import replace
 
-from crescando.errors import DROPPED, LOCKED, OUTDATED, CrescandoError, RefusedError, UnknownTableError
+from crescando.errors import (
+    DROPPED,
+    LOCKED,
+    OUTDATED,
+    CrescandoError,
+    Refused,
+    RefusedError,
+    UnknownTableError,
+)
 from crescando.references import has_same_layout, linked, retargeted, with_names
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
@@ -217,7 +225,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         old, names = {each.id: each for each in self.tables}, set[str]()
         for table in tables:
             if table.name in names:
-                raise Refusal(f"a table named {table.name!r} already exists")
+                raise Refusal(Refused.TABLE_EXISTS(table=table.name))
             names.add(table.name)
         tables = [x if old.get(x.id) == x else with_names(_checked(x)) for x in _without_abandoned(tables)]
         try:
@@ -287,14 +295,14 @@ def _column(table: TableSchema, name: str) -> ColumnDef:
 
 def _check_unused(table: TableSchema, name: str) -> None:
     if name in table.column_names:
-        raise Refusal(f"column {name!r} of table {table.name!r} already exists; choose another name")
+        raise Refusal(Refused.COLUMN_EXISTS(column=name, table=table.name))
 
 
 def _checked(schema: TableSchema) -> TableSchema:
     try:
         schema.validate()
     except CrescandoError as error:
-        raise Refusal(f"invalid schema: {error}") from error
+        raise Refusal(Refused.INVALID_SCHEMA(problem=str(error))) from error
     return schema
 
 

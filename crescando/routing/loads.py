@@ -32,7 +32,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from crescando.errors import LOAD_GONE, LOAD_PARTLY
+from crescando.errors import LOAD_GONE, LOAD_PARTLY, Refused
 from crescando.load_rules import LOAD_LOCKED, LOAD_OUTDATED, LoadRules, load_rules
 from crescando.routing.base import Refusal
 from crescando.routing.control import (
@@ -217,7 +217,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if body.version != table.version:
             raise Refusal(f"table {table.name!r} {LOAD_OUTDATED}")
         if table.view:
-            raise Refusal(f"{table.name!r} is a view; load the rows into one of its tables")
+            raise Refusal(Refused.LOAD_INTO_VIEW(view=table.name))
         if body.write not in WRITES or body.rule not in RULES:
             raise Refusal(f"loads do not support write mode {body.write!r} with rule {body.rule!r}")
         if not 0 < len(body.job) <= NAME_MAX:

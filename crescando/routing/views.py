@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from crescando.constraints import ViewSource
+from crescando.errors import Refused
 from crescando.routing.base import Refusal
 from crescando.schema import TableSchema, sources_of
 
@@ -27,16 +28,11 @@ def check_views(tables: Sequence[TableSchema], before: Sequence[TableSchema]) ->
 
 
 def _check_source(view: TableSchema, source: ViewSource, old: TableSchema, new: TableSchema | None) -> None:
-    subject, fix = f"{'view' if old.view else 'table'} {old.name!r}", "drop that view first"
+    names = {"kind": "view" if old.view else "table", "table": old.name, "view": view.name}
     if new is None:
-        raise Refusal(
-            f"{subject} cannot be dropped or renamed, because view {view.name!r} uses it; {fix}, "
-            "or use DROP ... CASCADE"
-        )
+        raise Refusal(Refused.SOURCE_OF_VIEW(**names))
     types = {column.name: column.type.value for column in new.columns}
     for name, kind in zip(source.columns, source.types, strict=False):
         if name in old.column_names and types.get(name) != kind:
-            change = "change its type" if name in types else "be dropped or renamed"
-            raise Refusal(
-                f"column {name!r} of {subject} cannot {change}, because view {view.name!r} uses it; {fix}"
-            )
+            template = Refused.TYPE_IN_VIEW if name in types else Refused.COLUMN_OF_VIEW
+            raise Refusal(template(column=name, **names))

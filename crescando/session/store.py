@@ -333,7 +333,7 @@ class Session:
             if name not in catalog or catalog[name].is_hidden:
                 raise UnknownTableError(name, _names(catalog, _is_table))
             if catalog[name].view:
-                raise StatementError(f"{name!r} is a view, not a table; use it in SQL")
+                raise StatementError(f"{name!r} is a view, not a table; use it in SQL", sqlstate="42809")
             return Table(self._dispatcher, name)
 
         return self._fetch_catalog(found, f"the lookup of table {name!r}")

@@ -15,6 +15,8 @@ from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
+from msgspec import structs
+
 from crescando.client.execution.backend import OperationFuture
 from crescando.client.execution.batches import statements_of, writes_of
 from crescando.client.execution.claims import Claims, identities_of, keys_by_id, logged_keys, may_have_applied
@@ -40,6 +42,7 @@ from crescando.errors import (
     SnapshotExpiredError,
     StatementError,
     TableChangedError,
+    TableInUseError,
     TransactionTooLargeError,
     is_contention,
 )
@@ -60,7 +63,6 @@ from crescando.transactions.sender import Sender
 
 V = TypeVar("V")
 
-_ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
 
 _TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
@@ -207,7 +209,7 @@ class TransactionDispatcher(Dispatcher):
         """Refuse statements after the end, the deadline or an error that requires a rollback."""
         self._home.check_usable()
         if self._is_ended:
-            raise StatementError("the transaction has ended; begin another one")
+            raise StatementError("the transaction has ended; begin another one", sqlstate="25P01")
         if self._fatal is not None:
             raise self._fatal
         if self._remaining_s is not None:
@@ -216,7 +218,9 @@ class TransactionDispatcher(Dispatcher):
     def before_ddl(self, table: str | None) -> None:
         """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
         if self.is_retried:
-            raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
+            raise StatementError(
+                "DDL cannot be rolled back or retried; run it outside run_transaction", sqlstate="25001"
+            )
         self._check_writable()
         super().before_ddl(table)
         if table in self._overlays or self._sender.snapshot is not None:
@@ -228,7 +232,7 @@ class TransactionDispatcher(Dispatcher):
             yield from leave_snapshot(self._sender, list(self._overlays.values()))
             return
         if any(each.log for each in self._overlays.values()):
-            raise StatementError(
+            raise TableInUseError(
                 f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
                 "uncommitted writes; commit or roll back first"
             )
@@ -247,7 +251,9 @@ class TransactionDispatcher(Dispatcher):
         """Change the mode, which is possible until the first statement."""
         self.check_usable()
         if self._has_begun and mode != self.mode:
-            raise StatementError("SET TRANSACTION must precede the first query or write of the transaction")
+            raise StatementError(
+                "SET TRANSACTION must precede the first query or write of the transaction", sqlstate="25001"
+            )
         if not self._has_begun:
             self.mode, self._needs_snapshot = mode, mode.reads_snapshot
 
@@ -376,8 +382,8 @@ class TransactionDispatcher(Dispatcher):
         catalog = yield from self._refreshed_catalog()
         changed = [x for x in overlays if catalog.get(x.layout.schema.name) != x.layout.schema]
         if changed or not isinstance(error, RefusedError):
-            is_conflict = any(each.is_used for each in changed)
-            raise (ConflictError(_ALTERED) if is_conflict else TableChangedError()) from None
+            used = [each.layout.schema for each in changed if each.is_used]
+            raise (_schema_conflict(used, catalog) if used else TableChangedError()) from None
 
     def _read(self, reads: list[tuple[Overlay, Request]], is_recorded: bool) -> Steps[list[Any]]:
         is_recorded &= not (self.mode.is_read_only and self._sender.snapshot)
@@ -454,7 +460,7 @@ class TransactionDispatcher(Dispatcher):
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
             if overlay is not None and overlay.is_used:
-                self._fatal = ConflictError(_ALTERED)
+                self._fatal = _schema_conflict([overlay.layout.schema], {schema.name: schema})
                 raise self._fatal
             kind = KeyedOverlay if schema.primary_key else KeylessOverlay
             overlay = self._overlays[schema.name] = kind(layout_of(self, schema), ReadSet(self._sender))
@@ -483,7 +489,7 @@ class TransactionDispatcher(Dispatcher):
                 raise
             overlay = overlay or self._overlays.get(schema.name)
             if overlay and overlay.is_used and catalog.get(schema.name) != overlay.layout.schema:
-                raise ConflictError(_ALTERED) from None
+                raise _schema_conflict([overlay.layout.schema], catalog) from None
         # The statement was planned for another version of the table than the transaction sees.
         rebound = [source.rebind(each, catalog) for source, each in zip(sources, inputs, strict=True)]
         parts = [writes_of(request) for request, _ in rebound]
@@ -583,7 +589,7 @@ class TransactionDispatcher(Dispatcher):
         schema, writes = overlay.layout.schema, list(chain.from_iterable(parts))
         skips_duplicates = getattr(sources[0], "skips_duplicates", False)
         if schema.view:
-            raise StatementError(unwritable(schema))
+            raise StatementError(unwritable(schema), sqlstate="42809")
         write: Write = overlay.write
         if parts[0][0].arbiters is not None or (schema.has_rules and any(map(depends_on_rows, writes))):
             write = partial(write_resolving, overlay, self.backend)
@@ -663,7 +669,9 @@ class TransactionDispatcher(Dispatcher):
                 except Exception as error:  # noqa: BLE001  # The waiter receives it.
                     statement.error = self._fatal = self._translated(error)
                 except BaseException:
-                    self._fatal = RefusedError("a statement of the transaction was interrupted; roll it back")
+                    self._fatal = RefusedError(
+                        "a statement of the transaction was interrupted; roll it back", sqlstate="25P02"
+                    )
                     raise
                 self._queue.popleft()
         return None
@@ -675,8 +683,11 @@ class TransactionDispatcher(Dispatcher):
             return SnapshotExpiredError(str(error), in_transaction=True)
         if isinstance(error, ReadLostError):
             return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
-        is_altered = isinstance(error, SchemaChanged) or is_contention(error)
-        return ConflictError(_ALTERED) if is_altered else error
+        if isinstance(error, SchemaChanged) or is_contention(error):
+            return _schema_conflict(
+                [each.layout.schema for each in self._overlays.values()], self.backend.catalog()
+            )
+        return error
 
     def expire(self, error: DeadlineError) -> None:
         """End the waits of a transaction whose deadline has passed; any thread may call this."""
@@ -748,11 +759,10 @@ class TransactionDispatcher(Dispatcher):
         except (SchemaChanged, RefusedError) as error:
             self._is_commit_sent = False
             yield (refreshed := self.backend.refresh_catalog())
-            is_same = all(
-                refreshed.result().get(name) == x.layout.schema for name, x in self._overlays.items()
-            )
+            catalog, used = refreshed.result(), [each.layout.schema for each in self._overlays.values()]
+            is_same = all(catalog.get(each.name) == each for each in used)
             raise (
-                error if is_same and isinstance(error, RefusedError) else ConflictError(_ALTERED)
+                error if is_same and isinstance(error, RefusedError) else _schema_conflict(used, catalog)
             ) from None
         except (ReadLostError, ReadCancelledError) as error:
             raise self._translated(error) from None
@@ -802,3 +812,19 @@ class TransactionDispatcher(Dispatcher):
 def _has_identities(parts: list[list[Request]]) -> bool:
     schema = parts[0][0].schema
     return schema is not None and schema.has_rules and any(map(identities_of, chain.from_iterable(parts)))
+
+
+def _schema_conflict(used: Iterable[TableSchema], catalog: Catalog) -> ConflictError:
+    """Return the error of a transaction that has used an outdated version of a table."""
+    problem = "a table that the transaction uses was locked, altered or dropped"
+    for old in used:
+        new = catalog.get(old.name)
+        if new is None or structs.replace(new, version=old.version, locked_by=old.locked_by) != old:
+            problem = f"table {old.name!r}, which the transaction uses, was altered or dropped"
+            break
+        if new != old:  # A lock creates a version even if its statement fails.
+            problem = (
+                f"table {old.name!r}, which the transaction uses, was locked by a schema change or a bulk "
+                "load, or a view of it was changed"
+            )
+    return ConflictError(f"{problem}; run the transaction again")

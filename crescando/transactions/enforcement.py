@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps
-from crescando.client.integrity.violations import dangling, duplicate, orphaned, violation
+from crescando.client.integrity.violations import dangling, duplicate, failed, orphaned, violation
 from crescando.constraints import ForeignKey, Unique
 from crescando.engine.scalar.terms import cast_for_column, smallest_cause
 from crescando.engine.statement.functions import Cause
@@ -159,7 +159,7 @@ class Enforcement:
             for index, kind, value in zip(indices, kinds, updated[project(row)], strict=True):
                 after[index] = cast_for_column(layout.schema.columns[index], value, kind)
             if cause := smallest_cause(after):
-                raise violation(layout.schema, key, project(row), f"cannot be changed: {cause.message}")
+                raise failed(layout.schema, key, project(row), "cannot be changed", cause)
             return tuple(after)
 
         for values, is_delete in ((deleted, True), (list(updated), False)):

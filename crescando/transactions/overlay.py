@@ -23,9 +23,10 @@ from crescando.client.futures.waiting import Steps
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.ranges import merge_neighbours, union
+from crescando.engine.statement.row_errors import read_failed, rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Row, Shape, Term
 from crescando.engine.write_results import Count, Rejection
-from crescando.errors import ConflictError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+from crescando.errors import ConflictError, TransactionTooLargeError
 from crescando.protocol.commits import CONFLICT_MESSAGE
 from crescando.protocol.requests import MultiPartRead, ReadOutcome, Request
 from crescando.transactions.layout import FEW, Predicate, TableLayout, Values, excluding, projector
@@ -235,7 +236,7 @@ class Overlay:
             rows.append(tuple([output(row) for output in outputs]))
             if cause := smallest_cause(rows[-1]) if truth is True else truth:
                 key = key_of(self.layout.schema, Rejection(self.layout.key_of(row), ""))
-                raise ReadFailedError(cause.message + (f" in the row with key {key!r}" if key else ""))
+                raise read_failed(cause.message, f" in the row with key {key!r}" if key else "")
         local_outcome = outcome_of(shape, rows, self.reads.position)
         if stored is None:
             return local_outcome
@@ -345,7 +346,7 @@ class Overlay:
         ]
         if rejected:
             first = min(rejected, key=rank_of)
-            error = RowsRejectedError(0, len(rejected), key_of(schema, first), first.cause)
+            error = rows_rejected(0, len(rejected), key_of(schema, first), first.cause)
             error.applied = "no"
             raise error
         if not shape.returning:

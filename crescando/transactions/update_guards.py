@@ -16,10 +16,11 @@ from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEMPORAL, TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Apply, Parameter, Projection, Sort, Term
 from crescando.engine.validate import columns_of
 from crescando.engine.write_results import Rejection
-from crescando.errors import ConstraintError, RowsRejectedError
+from crescando.errors import ConstraintError
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType
 from crescando.transactions.guarded import Guard
@@ -56,7 +57,7 @@ class UpdateGuard:
             after = self._after(row)
             if cause := smallest_cause(after):
                 key = key_of(schema, Rejection(layout.key_of(row), ""))
-                error = RowsRejectedError(0, max(1, digest_of(counted)), key, cause.message)
+                error = rows_rejected(0, max(1, digest_of(counted)), key, cause.message)
                 error.applied = "no"
                 raise error
             for check in self._checks:

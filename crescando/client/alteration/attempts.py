@@ -21,6 +21,7 @@ from crescando.errors import (
     LOCKED,
     OUTDATED,
     ClosedError,
+    ConstraintError,
     CrescandoError,
     DeadlineError,
     NoQuorumError,
@@ -64,6 +65,9 @@ class SchemaChange:
             while True:
                 try:
                     return attempt(self.result(self.backend.refresh_catalog()))
+                except ConstraintError as error:
+                    error.is_existing = True
+                    raise
                 except RefusedError as error:
                     if not is_contention(error):
                         raise

@@ -185,7 +185,8 @@ def drop_tables(dispatcher: Dispatcher, names: Iterable[str], cascade: bool, tim
 def require_table(schema: TableSchema) -> TableSchema:
     if schema.view:
         raise StatementError(
-            f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW"
+            f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW",
+            sqlstate="42809",
         )
     return schema
 

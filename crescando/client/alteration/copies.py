@@ -20,7 +20,7 @@ from crescando.client.data.columns import take
 from crescando.client.expressions.expression import Expr, col
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
-from crescando.errors import ConstraintError, LoadConflictError
+from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import HIDDEN, NAMELESS
 
@@ -97,7 +97,7 @@ def _converted(
         else:
             defaults[column.name] = default_column(replace(filler, nullable=True), 1)
     n_before = 0
-    for page in change.pages(pinned, old.name, list(sources.values()) or [col(old.columns[0].name)]):
+    for page in _pages(change, pinned, old, sources):
         n, values = len(page[0]), dict(zip(sources, page, strict=False))
         values |= {name: take(value, np.zeros(n, np.int64)) for name, value in defaults.items()}
         for name, identity in identities.items():
@@ -107,3 +107,14 @@ def _converted(
         verify_not_null(new, new.columns, columns)
         n_before += n
         yield columns
+
+
+def _pages(
+    change: SchemaChange, pinned: Pinned, old: TableSchema, sources: dict[str, Expr]
+) -> Iterator[tuple[Column, ...]]:
+    try:
+        yield from change.pages(pinned, old.name, list(sources.values()) or [col(old.columns[0].name)])
+    except ReadFailedError as error:
+        from crescando.client.alteration.conversions import diagnosed
+
+        raise diagnosed(change, pinned, old, sources) or error from None

@@ -11,7 +11,7 @@ from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_columns_renamed
 from crescando.engine.statement.partitioner import with_fingerprint
-from crescando.errors import RefusedError, SpecError, StatementError
+from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.references import has_same_layout, linked, retargeted
 from crescando.schema import ColumnDef, HashPartition, TableSchema
 
@@ -52,7 +52,9 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
     kept = tuple(each for each in schema.constraints if each.name != name)
     if len(kept) == len(schema.constraints):
         names = ", ".join(filter(None, (schema.key_name, *(each.name for each in kept)))) or "none"
-        raise StatementError(f"table {schema.name!r} has no constraint named {name!r}; it has {names}")
+        raise StatementError(
+            f"table {schema.name!r} has no constraint named {name!r}; it has {names}", sqlstate="42704"
+        )
     return replace(schema, constraints=kept)
 
 
@@ -145,7 +147,7 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     """
     new, computed = alteration.table, alteration.using
     if new.name != old.name and new.name in catalog:
-        raise RefusedError(f"a table named {new.name!r} already exists")
+        raise RefusedError(Refused.TABLE_EXISTS(table=new.name))
     replaced = retargeted(({**catalog, old.name: new}).values(), old, new)
     after = {each.name: each for each in linked(replaced, list(catalog.values()))}
     new = after[new.name]

@@ -76,7 +76,8 @@ def in_use(part: str, table: TableSchema, user: str) -> RefusedError:
     """Return the error for the removal of a column or constraint on which another object depends."""
     return RefusedError(
         f"{part} of table {table.name!r} cannot be dropped, because {user} uses it; "
-        "drop that first, or use CASCADE"
+        "drop that first, or use CASCADE",
+        sqlstate="2BP01",
     )
 
 

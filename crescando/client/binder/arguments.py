@@ -328,7 +328,9 @@ def _ordering(item: ExpressionLike | Ordering | int, outputs: Names, names: Name
             item = int(item)
     if isinstance(item, int):
         if isinstance(item, bool) or not 1 <= item <= len(outputs):
-            raise PredicateError(f"ORDER BY position {item} is not an output column; use 1 to {len(outputs)}")
+            raise PredicateError(
+                f"ORDER BY position {item} is not an output column; use 1 to {len(outputs)}", sqlstate="42P10"
+            )
         item = outputs[item - 1]
     term = expression_of(item, 0, names)
     if isinstance(term, Identifier) and term.name not in names:
@@ -366,4 +368,4 @@ def _n_positional(named: Sequence[tuple[str, Expr]]) -> int:
 def _check_unique(names: Sequence[str], what: str) -> None:
     for name in names:
         if names.count(name) > 1:
-            raise PredicateError(f"the {what} {name!r} is named twice")
+            raise PredicateError(f"the {what} {name!r} is named twice", sqlstate="42701")

@@ -703,4 +703,6 @@ def _operand(expression: Call) -> str:
 def _with_location(error: StatementError, expression: Expr) -> TypeMismatchError:
     """Add `expression` to a type error, unless it already names an inner expression."""
     text = str(error)
-    return TypeMismatchError(text if " (in " in text else f"{text} (in {expression!r})")
+    return TypeMismatchError(
+        text if " (in " in text else f"{text} (in {expression!r})", sqlstate=error.sqlstate
+    )

@@ -91,6 +91,7 @@ def checked_size(request: Request, bytes_max: int) -> Request:
             what, fix = "the statement's values", "split long lists and strings across several statements"
         raise StatementError(
             f"{what} would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "
-            f"nothing was sent: {fix}"
+            f"nothing was sent: {fix}",
+            sqlstate="54000",
         )
     return request

@@ -231,7 +231,9 @@ class Prepared:
         constants: Sequence[str] = (),
     ) -> None:
         if schema.view:
-            raise StatementError(f"{schema.name!r} is a view and stores no rows; query it with SQL")
+            raise StatementError(
+                f"{schema.name!r} is a view and stores no rows; query it with SQL", sqlstate="42809"
+            )
         self.template = template
         self.schema = schema
         self._bytes_max = bytes_max

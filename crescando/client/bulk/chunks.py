@@ -116,7 +116,8 @@ class ChunkBuffer:
         elif len(rows) == 1:
             raise StatementError(
                 f"a row takes {len(payload):,} bytes, above the limit of {CHUNK_BYTES_MAX:,}; "
-                "split large values across rows"
+                "split large values across rows",
+                sqlstate="54000",
             )
         else:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):

@@ -38,6 +38,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.engine.statement.load_steps import ATTEMPT_MAX, LoadCount
+from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.write_results import Rejection
 from crescando.errors import (
@@ -750,7 +751,7 @@ class StagedPart:
             first = min((count.rejection for count in rejected if count.rejection), key=rank_of)
             n_rejected = sum(count.rejected for count in rejected)
             key = key_of(self._buffer.schema, first)
-            raise RowsRejectedError(self._n_rows - n_rejected, n_rejected, key, first.cause)
+            raise rows_rejected(self._n_rows - n_rejected, n_rejected, key, first.cause)
         self._in_flight.popleft()
         self._in_flight_bytes -= n_bytes
         self._position = max(self._position, int(outcome.position))
@@ -823,7 +824,7 @@ def _rejection_error(
     if not n_rejected:
         return None
     first = min((count.rejection for count in published.counts if count.rejection is not None), key=rank_of)
-    return RowsRejectedError(n_applied, n_rejected, key_of(schema, first), first.cause)
+    return rows_rejected(n_applied, n_rejected, key_of(schema, first), first.cause)
 
 
 def _conflict_error(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:

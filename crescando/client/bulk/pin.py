@@ -24,12 +24,12 @@ from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.ranges import intersect
+from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Shape, encode_parameters
 from crescando.errors import (
     CrescandoError,
     DeadlineError,
     InvariantError,
-    ReadFailedError,
     ReadLostError,
     RefusedError,
     SnapshotExpiredError,
@@ -125,7 +125,9 @@ class Pinned:
             If `table` is a view.
         """
         if self.ticket.schema(table).view:
-            raise StatementError(f"{table!r} is a view and stores no rows; query it with SQL")
+            raise StatementError(
+                f"{table!r} is a view and stores no rows; query it with SQL", sqlstate="42809"
+            )
         return parts_of(self.ticket, self._ranges[self.ticket.schema(table).id], table, n)
 
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
@@ -463,7 +465,7 @@ class _PartReader:
         if not isinstance(answer, PinFault):
             raise InvariantError(f"{owner} returned {answer!r} instead of rows")
         if answer.kind == "read":
-            raise ReadFailedError(f"{answer.text} (smallest key {answer.key!r})")
+            raise read_failed(answer.text, f" (smallest key {answer.key!r})")
         if answer.kind == "invalid":
             raise StatementError(f"{owner}: {answer.text}")
         self._is_busy = answer.kind == "busy"

@@ -67,4 +67,4 @@ class _PinnedBackend:
 
 
 def _refuse(*_: object) -> NoReturn:
-    raise StatementError(READ_ONLY)
+    raise StatementError(READ_ONLY, sqlstate="25006")

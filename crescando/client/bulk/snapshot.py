@@ -62,7 +62,7 @@ class Snapshot:
         """
         self._dispatcher.check_usable()
         if any(each.shape.kind is not Kind.READ or each.entry for each in requests):
-            raise StatementError(READ_ONLY)
+            raise StatementError(READ_ONLY, sqlstate="25006")
         if not self._reference:
             for pending in pendings:
                 pending.set_exception(self._pin.error(CLOSED))

@@ -246,7 +246,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
     for name in names:
         schema.column(name)
         if names.count(name) > 1:
-            raise StatementError(f"column {name!r} is named twice")
+            raise StatementError(f"column {name!r} is named twice", sqlstate="42701")
     required = set(keys)
     if write in ("insert", "overwrite"):
         required |= {column.name for column in schema.columns if not column.nullable}

@@ -114,7 +114,8 @@ class LoadPlan:
                         f"a load with write={self.write!r} can remove values of table {self.table.name!r} "
                         f"that foreign key {key.name!r} of table {reference.table!r} references, and loads "
                         f"do not perform its ON {event} {action.upper()}; use {event} in SQL, or load with "
-                        f"write='upsert' and only the key and unreferenced columns"
+                        f"write='upsert' and only the key and unreferenced columns",
+                        sqlstate="0A000",
                     )
 
 
@@ -123,7 +124,8 @@ def check_size(table: TableSchema, n_bytes: int) -> None:
     if n_bytes > EVIDENCE_BYTES_MAX:
         raise StatementError(
             f"the keys and constrained columns of a load into table {table.name!r} exceed "
-            f"{EVIDENCE_BYTES_MAX >> 20:,} MiB; split the load, or add the constraints after it"
+            f"{EVIDENCE_BYTES_MAX >> 20:,} MiB; split the load, or add the constraints after it",
+            sqlstate="54000",
         )
 
 

@@ -135,7 +135,7 @@ def _check_unicode(strings: StringArray, definition: ColumnDef) -> StringArray:
     try:
         strings.check()
     except TypeMismatchError as error:
-        raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
+        raise TypeMismatchError.of_value(definition.name, None, str(error), error.sqlstate) from error
     return strings
 
 

@@ -74,7 +74,7 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
         try:
             column = string_column(kind, stored, valid)
         except TypeMismatchError as error:
-            raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
+            raise TypeMismatchError.of_value(definition.name, None, str(error), error.sqlstate) from error
         return check_nullable(column, definition)
     if has_null:
         stored = [0 if value is None else value for value in stored]
@@ -82,7 +82,9 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
         # A UTC offset can move a valid datetime out of range.
         for row, value in enumerate(stored):
             if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
-                raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {_YEAR_ERROR}")
+                raise TypeMismatchError.of_value(
+                    definition.name, row, f"{values[row]} {_YEAR_ERROR}", "22008"
+                )
     if kind.is_integer:
         return check_nullable(Column(kind, _integers(stored, definition), valid), definition)
     return check_nullable(Column(kind, np.array(stored, PHYSICAL[kind]), valid), definition)
@@ -112,7 +114,7 @@ def _convert_each(
             problem = str(error)
             if is_nan(value):
                 problem = f"NaN is not {definition.type.value}; pass nan_is_null=True to store it as NULL"
-            raise TypeMismatchError(f"column {definition.name!r}, row {row}: {problem}") from error
+            raise TypeMismatchError.of_value(definition.name, row, problem, error.sqlstate) from error
     return converted
 
 
@@ -139,10 +141,8 @@ def _cast_integers(wide: NDArray[Any], definition: ColumnDef, valid: Mask | None
 
 def _out_of_range(definition: ColumnDef, row: int, value: object) -> TypeMismatchError:
     low, high = INTEGER_RANGE[definition.type]
-    return TypeMismatchError(
-        f"column {definition.name!r}, row {row}: {value} is out of range for {definition.type.value} ({low} "
-        f"to {high})"
-    )
+    problem = f"{value} is out of range for {definition.type.value} ({low} to {high})"
+    return TypeMismatchError.of_value(definition.name, row, problem, "22003")
 
 
 def string_column(kind: DataType, values: Sequence[Any], valid: Mask | None) -> Column:
@@ -259,7 +259,7 @@ def _narrow_floats(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
     with np.errstate(over="ignore"):
         stored = values.astype(PHYSICAL[definition.type])
     lost = np.isinf(stored) & ~np.isinf(values)
-    _reject_rows(lost, valid, values, definition, f"is out of range for {definition.type.value}")
+    _reject_rows(lost, valid, values, definition, f"is out of range for {definition.type.value}", "22003")
     return stored
 
 
@@ -270,7 +270,7 @@ def _whole_numbers(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
     low, high = INTEGER_RANGE[definition.type]
     # As a float, the int64 maximum rounds up to 2**63, so the upper bound must be exclusive.
     outside = (present < low) | (present >= high + 1)
-    _reject_rows(outside, valid, values, definition, f"is out of range for {definition.type.value}")
+    _reject_rows(outside, valid, values, definition, f"is out of range for {definition.type.value}", "22003")
     _reject_rows(present != np.trunc(present), valid, values, definition, "is not a whole number")
     return present.astype(PHYSICAL[definition.type])
 
@@ -307,24 +307,33 @@ def _check_years(
     ticks: I64, low: int, high: int, valid: Mask | None, values: NDArray[Any], definition: ColumnDef
 ) -> None:
     if ticks.min() < low or ticks.max() > high:
-        _reject_rows((ticks < low) | (ticks > high), valid, values, definition, _YEAR_ERROR)
+        _reject_rows((ticks < low) | (ticks > high), valid, values, definition, _YEAR_ERROR, "22008")
 
 
 def _reject_rows(
-    faulty: Mask, valid: Mask | None, values: NDArray[Any], definition: ColumnDef, fault: str
+    faulty: Mask,
+    valid: Mask | None,
+    values: NDArray[Any],
+    definition: ColumnDef,
+    fault: str,
+    sqlstate: str | None = None,
 ) -> None:
     if valid is not None:
         faulty = faulty & valid
     if faulty.any():
         row = int(faulty.argmax())
-        raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {fault}")
+        raise TypeMismatchError.of_value(definition.name, row, f"{values[row]} {fault}", sqlstate)
 
 
 def check_nullable(column: Column, definition: ColumnDef) -> Column:
     """Return `column`, or raise `TypeMismatchError` if it violates NOT NULL."""
     if not definition.nullable and column.valid is not None and not column.valid.all():
         row = int(column.valid.argmin())
-        raise TypeMismatchError(f"column {definition.name!r} is not nullable; row {row} has NULL")
+        raise TypeMismatchError(
+            f"column {definition.name!r} is not nullable; row {row} has NULL",
+            sqlstate="23502",
+            column=definition.name,
+        )
     return column
 
 

@@ -126,7 +126,9 @@ def adapt(value: Constant, kind: DataType | None) -> Constant:
 def normalise(value: object) -> Constant:
     """Convert a Python or NumPy scalar to a `Constant`, or raise `TypeMismatchError` with a hint."""
     if type(value) is int and value.bit_length() > INTEGER_BITS_MAX:
-        raise TypeMismatchError(f"an integer of {value.bit_length()} bits is too large for any column type")
+        raise TypeMismatchError(
+            f"an integer of {value.bit_length()} bits is too large for any column type", sqlstate="22003"
+        )
     if value is None or type(value) in (int, str, bool, float):
         return value  # type: ignore[return-value]
     if type(value) is dt.datetime and (value.tzinfo is dt.UTC or value.tzinfo is None):
@@ -170,7 +172,9 @@ def _finite(value: decimal.Decimal) -> decimal.Decimal:
     if not value.is_finite():
         raise TypeMismatchError(f"{value!r} is not a finite decimal; use float({str(value)!r})")
     if abs(value.adjusted()) > INPUT_DIGITS_MAX or len(value.as_tuple().digits) > INPUT_DIGITS_MAX:
-        raise TypeMismatchError("a Decimal with thousands of digits does not fit any column type")
+        raise TypeMismatchError(
+            "a Decimal with thousands of digits does not fit any column type", sqlstate="22003"
+        )
     # Converted to the base class, since a subclass may override arithmetic.
     return decimal.Decimal(value)
 
@@ -251,14 +255,16 @@ def _numpy_datetime(value: np.datetime64) -> dt.date:
             )
         if TIMESTAMP_MIN <= microseconds <= TIMESTAMP_MAX:
             return AssumedUtc.of(EPOCH + int(microseconds) * _MICROSECOND)
-    raise TypeMismatchError(f"{value!r} is out of range; years 1 to 9999 are supported")
+    raise TypeMismatchError(f"{value!r} is out of range; years 1 to 9999 are supported", sqlstate="22008")
 
 
 def _datetime(value: dt.datetime) -> dt.datetime | None:
     if value != value:  # pandas' NaT is a datetime unequal to itself.
         return None
     if not dt.MINYEAR <= value.year <= dt.MAXYEAR:
-        raise TypeMismatchError(f"the year {value.year} is out of range; years 1 to 9999 are supported")
+        raise TypeMismatchError(
+            f"the year {value.year} is out of range; years 1 to 9999 are supported", sqlstate="22008"
+        )
     if getattr(value, "nanosecond", 0):
         raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
     # Converted to the base class, since a subclass such as pandas' Timestamp may override arithmetic.
@@ -281,7 +287,7 @@ def type_of(value: Constant) -> DataType | None:
             return DataType.BOOL
         case int():
             if not INT64_MIN <= value <= INT64_MAX:
-                raise TypeMismatchError(f"the integer {value} does not fit int64")
+                raise TypeMismatchError(f"the integer {value} does not fit int64", sqlstate="22003")
             return DataType.INT64
         case float():
             return DataType.FLOAT64
@@ -289,7 +295,8 @@ def type_of(value: Constant) -> DataType | None:
             scale = scale_of(value)
             if scale > DIGITS_MAX or units_of(value, scale) is None:
                 raise TypeMismatchError(
-                    f"{value} has more than {DIGITS_MAX} digits; round it with .quantize() or float()"
+                    f"{value} has more than {DIGITS_MAX} digits; round it with .quantize() or float()",
+                    sqlstate="22003",
                 )
             return DataType.decimal(DIGITS_MAX, scale)
         case str():
@@ -327,7 +334,8 @@ def _refuse_surrogates(value: str) -> None:
         value.encode()
     except UnicodeEncodeError as error:
         raise TypeMismatchError(
-            f"the string is not valid Unicode: it has a lone surrogate at offset {error.start}"
+            f"the string is not valid Unicode: it has a lone surrogate at offset {error.start}",
+            sqlstate="22021",
         ) from error
 
 
@@ -338,7 +346,9 @@ def parse_date(text: str) -> dt.date:
             return dt.date(int(found["year"]), int(found["month"]), int(found["day"]))
         except ValueError:
             pass  # Reported below.
-    raise TypeMismatchError(f"the string {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
+    raise TypeMismatchError(
+        f"the string {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date", sqlstate="22007"
+    )
 
 
 def parse_datetime(text: str, *, keeps_zone: bool = False) -> dt.datetime:
@@ -357,7 +367,8 @@ def parse_datetime(text: str, *, keeps_zone: bool = False) -> dt.datetime:
         except (ValueError, OverflowError):
             pass  # Reported below.
     raise TypeMismatchError(
-        f"the string {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime"
+        f"the string {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime",
+        sqlstate="22007",
     )
 
 
@@ -367,8 +378,12 @@ def parse_timestamp(text: str, kind: DataType = DataType.TIMESTAMP) -> dt.dateti
     if type_of(parsed) is kind:
         return parsed
     if parsed.tzinfo is None:
-        raise TypeMismatchError(f"the timestamp {text!r} is naive; end it with Z or an offset such as +02:00")
-    raise TypeMismatchError(f"the timestamp {text!r} has a zone, but timestamp_ntz has none; remove it")
+        raise TypeMismatchError(
+            f"the timestamp {text!r} is naive; end it with Z or an offset such as +02:00", sqlstate="22007"
+        )
+    raise TypeMismatchError(
+        f"the timestamp {text!r} has a zone, but timestamp_ntz has none; remove it", sqlstate="22007"
+    )
 
 
 def to_stored(value: Constant, kind: DataType) -> Scalar:
@@ -396,7 +411,9 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
             low, high = INTEGER_RANGE[kind]
             if low <= value <= high:
                 return value
-            raise TypeMismatchError(f"{value} is out of range for {kind.value} ({low} to {high})")
+            raise TypeMismatchError(
+                f"{value} is out of range for {kind.value} ({low} to {high})", sqlstate="22003"
+            )
         if kind.is_float:
             return exact_float(value, kind)
     own_type = type_of(value)
@@ -404,7 +421,7 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
         with np.errstate(over="ignore"):
             narrow = float(np.float32(value))
         if np.isinf(narrow) and not np.isinf(value):
-            raise TypeMismatchError(f"{value} is out of range for float32")
+            raise TypeMismatchError(f"{value} is out of range for float32", sqlstate="22003")
         return narrow
     if own_type is kind:
         return physical(value)
@@ -421,7 +438,7 @@ def _fit_decimal(value: int | decimal.Decimal, kind: DataType) -> int:
             f"{value} has more digits after the point than {kind.value}; "
             f"round it with .quantize(Decimal({str(step)!r}))"
         )
-    raise TypeMismatchError(f"{value} is out of range for {kind.value}")
+    raise TypeMismatchError(f"{value} is out of range for {kind.value}", sqlstate="22003")
 
 
 def _from_decimal(value: decimal.Decimal, kind: DataType) -> int | float:

@@ -43,10 +43,8 @@ def _reject_rows(
         faulty = faulty & valid
     if faulty.any():
         row = int(faulty.argmax())
-        raise TypeMismatchError(
-            f"column {definition.name!r}, row {row}: {format_decimal(int(units[row]), scale)} "
-            f"has more digits than {definition.type.value}"
-        )
+        problem = f"{format_decimal(int(units[row]), scale)} has more digits than {definition.type.value}"
+        raise TypeMismatchError.of_value(definition.name, row, problem, "22003")
 
 
 def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> NDArray[Any] | None:

@@ -164,7 +164,7 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
             values = list(map(normalise, values))
             kinds = {_PYTHON.get(type(value)) or type_of(value) for value in values}
         except TypeMismatchError as error:
-            raise TypeMismatchError(f"column {name!r}: {error}") from error
+            raise TypeMismatchError.of_value(name, None, str(error), error.sqlstate) from error
     found = {kind for kind in kinds if kind is not None}
     if found == {DataType.INT64, DataType.FLOAT64}:
         return DataType.FLOAT64

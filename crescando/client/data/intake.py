@@ -74,7 +74,9 @@ def convert_rows(
     ]
     if missing:
         raise TypeMismatchError(
-            f"column {missing[0]!r} of table {schema.name!r} is not nullable and is missing from the rows"
+            f"column {missing[0]!r} of table {schema.name!r} is not nullable and is missing from the rows",
+            sqlstate="23502",
+            column=missing[0],
         )
     definitions = tuple(column for column in schema.columns if column.name in raw)
     if not definitions:
@@ -122,6 +124,12 @@ def _check_partition_key(
         if definition.name == schema.partition_key and definition.type.is_float:
             nans = np.isnan(column.values)
             if nans.any():
-                raise TypeMismatchError(
-                    f"column {definition.name!r} is the partition key; row {int(nans.argmax())} has NaN"
+                row = int(nans.argmax())
+                error = TypeMismatchError(
+                    f"column {definition.name!r} is the partition key; row {row} has NaN",
+                    sqlstate="22000",
+                    column=definition.name,
+                    row=row,
                 )
+                error.problem = "a key cannot be NaN; correct it"
+                raise error

@@ -185,7 +185,9 @@ def _split_rows(
                 "pass None for NULL, or upsert rows with different columns in separate calls"
             )
         if name in required:
-            raise TypeMismatchError(f"column {name!r} is not nullable; row {index} omits it")
+            raise TypeMismatchError(
+                f"column {name!r} is not nullable; row {index} omits it", sqlstate="23502", column=name
+            )
     return ragged
 
 

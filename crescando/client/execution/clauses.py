@@ -25,8 +25,9 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Column, Term
-from crescando.errors import ReadFailedError, TypeMismatchError
+from crescando.errors import TypeMismatchError
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -203,4 +204,4 @@ class RowEvaluator:
 
     def _raise_if_failed(self, error: np.ndarray | None) -> None:
         if error is not None and error.any():
-            raise ReadFailedError(f"{Cause(int(error[error > 0].min())).message}, in {self._clause}")
+            raise read_failed(Cause(int(error[error > 0].min())).message, f", in {self._clause}")

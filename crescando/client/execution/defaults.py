@@ -54,13 +54,17 @@ def check_default(column: ColumnDef) -> None:
     if column.default:
         raise SpecError(f"{subject} has both a default and an identity; remove one")
     if not column.type.is_integer:
-        raise SpecError(f"identity {subject} must have an integer type, not {column.type.value}")
+        raise SpecError(
+            f"identity {subject} must have an integer type, not {column.type.value}", sqlstate="22023"
+        )
     low, high = INTEGER_RANGE[column.type]
     if not identity.step or not all(
         type(x) is int and low <= x <= high for x in (identity.start, identity.step)
     ):
         raise SpecError(
-            f"the start and step of identity {subject} must fit {column.type.value}, and the step cannot be 0"
+            f"the start and step of identity {subject} must fit {column.type.value}, "
+            "and the step cannot be 0",
+            sqlstate="22023",
         )
 
 
@@ -111,7 +115,8 @@ def supplied_error(schema: TableSchema, column: ColumnDef) -> StatementError:
     """Return the error for a value of a GENERATED ALWAYS column."""
     return StatementError(
         f"column {column.name!r} of table {schema.name!r} is GENERATED ALWAYS and cannot take a value; "
-        "omit it, or use INSERT with OVERRIDING SYSTEM VALUE"
+        "omit it, or use INSERT with OVERRIDING SYSTEM VALUE",
+        sqlstate="428C9",
     )
 
 
@@ -199,12 +204,15 @@ def restart(
 ) -> Steps[None]:
     """Make an identity column continue with `value`, by default its start."""
     if column.identity is None:
-        raise SpecError(f"column {column.name!r} of table {schema.name!r} is not an identity column")
+        raise SpecError(
+            f"column {column.name!r} of table {schema.name!r} is not an identity column", sqlstate="55000"
+        )
     last = (column.identity.start if value is None else value) - column.identity.step
     low, high = INTEGER_RANGE[column.type]
     if not (low <= last <= high or (low <= last + column.identity.step <= high and abs(last) < 1 << 63)):
         raise SpecError(
-            f"identity column {column.name!r} is {column.type.value} and cannot restart at {value}"
+            f"identity column {column.name!r} is {column.type.value} and cannot restart at {value}",
+            sqlstate="22023",
         )
     yield (done := backend.set_last_value(schema.id, column.id, last))
     done.result()

@@ -493,7 +493,7 @@ class SentOperation(Pending, gc=False, eq=False):
                 message = (
                     f"the table changed twice or more while the operation was in flight: {refusal}; retry"
                 )
-                retry.set_exception(RefusedError(message))
+                retry.set_exception(RefusedError(message, sqlstate="40001"))
                 return
             if self.is_cancelled:
                 retry.set_exception(ReadCancelledError("the write was cancelled and had no effect"))

@@ -31,13 +31,13 @@ from crescando.client.futures.waiting import (
     wait,
     wait_async,
 )
+from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Returned
 from crescando.errors import (
     DeadlineError,
     MemoryFullError,
     OperationError,
     RefusedError,
-    RowsRejectedError,
     StatementError,
 )
 from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
@@ -524,7 +524,7 @@ def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
             errors.append(error)
         except StatementError as error:  # The schema may have changed between two operations.
             invalid = error
-            errors.append(RefusedError(str(error)))
+            errors.append(RefusedError(str(error), sqlstate=error.sqlstate))
     if not errors:
         return results
     effects = {each.applied for each in errors} | ({"yes"} if results else set())
@@ -545,7 +545,7 @@ def _checked(result: WriteResult, check: bool) -> WriteResult:
     if check and result.rejected:
         rejection = result.rejection
         key, cause = ((), "") if rejection is None else (rejection.key, rejection.cause)
-        raise RowsRejectedError(result.affected, result.rejected, key, cause)
+        raise rows_rejected(result.affected, result.rejected, key, cause)
     return result
 
 

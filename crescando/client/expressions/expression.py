@@ -317,7 +317,9 @@ def resolve(column: ColumnName, names: Sequence[str]) -> str:
         return name
     matches = [each for each in dict.fromkeys(names) if case.lower(each) == case.lower(name)]
     if len(matches) > 1:
-        raise PredicateError(f"the name {name!r} is ambiguous; write {' or '.join(map(repr, matches))}")
+        raise PredicateError(
+            f"the name {name!r} is ambiguous; write {' or '.join(map(repr, matches))}", sqlstate="42702"
+        )
     return matches[0] if matches else name
 
 
@@ -365,10 +367,13 @@ class Call(Expr):
 
     def _set_measures(self, depth: int, size: int) -> None:
         if depth > DEPTH_MAX:
-            raise PredicateError(f"an expression is nested more than {DEPTH_MAX} levels deep")
+            raise PredicateError(
+                f"an expression is nested more than {DEPTH_MAX} levels deep", sqlstate="54001"
+            )
         if size > SIZE_MAX:
             raise PredicateError(
-                f"an expression can have at most {SIZE_MAX} nodes; pass long lists to isin()"
+                f"an expression can have at most {SIZE_MAX} nodes; pass long lists to isin()",
+                sqlstate="54001",
             )
         self.depth = depth
         self.size = size
@@ -581,4 +586,4 @@ def data_type(kind: DataType | str) -> DataType:
         return DataType(kind.lower().replace(" ", ""))
     except (ValueError, AttributeError):
         known = ", ".join([*(each.value for each in DataType), "decimal(precision,scale)"])
-        raise TypeMismatchError(f"{kind!r} is not a type; the types are {known}") from None
+        raise TypeMismatchError(f"{kind!r} is not a type; the types are {known}", sqlstate="42704") from None

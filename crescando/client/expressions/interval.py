@@ -47,7 +47,9 @@ def interval(amount: object, word: str) -> Expr:
 def parse_interval(text: str) -> Expr:
     """Parse a string such as ``1 day 2 hours``; raise `PredicateError` if it is malformed."""
     if not re.fullmatch(f"(?:{_PART.pattern})++", text, re.ASCII):
-        raise PredicateError(f"{text!r} is not an interval; write '1 day 2 hours', for example")
+        raise PredicateError(
+            f"{text!r} is not an interval; write '1 day 2 hours', for example", sqlstate="22007"
+        )
     parts = [interval(Decimal(n) if "." in n else int(n), unit) for n, unit in _PART.findall(text)]
     return call(INTERVAL, *parts)
 

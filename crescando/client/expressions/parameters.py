@@ -206,11 +206,15 @@ def exact_float(value: int | float | Decimal) -> float | None:
 def fit_column(value: Constant, column: ColumnDef) -> Any:
     """Return the physical value of a constant that is stored in `column`, or raise `TypeMismatchError`."""
     if value is None and not column.nullable:
-        raise TypeMismatchError(f"column {column.name!r} is not nullable and cannot take NULL")
+        raise TypeMismatchError(
+            f"column {column.name!r} is not nullable and cannot take NULL",
+            sqlstate="23502",
+            column=column.name,
+        )
     try:
         return to_stored(value, column.type)
     except TypeMismatchError as error:
-        raise TypeMismatchError(f"column {column.name!r}: {error}") from error
+        raise TypeMismatchError.of_value(column.name, None, str(error), error.sqlstate) from error
 
 
 def list_values(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ...]:

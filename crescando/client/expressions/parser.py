@@ -70,6 +70,7 @@ class ExpressionLexer(Lexer):
                 "pass long lists as one bound parameter",
                 text,
                 LENGTH_MAX,
+                sqlstate="54001",
             )
         if found := _FIND_STATEMENT_ONLY.match(text):
             raise PredicateError(
@@ -88,7 +89,12 @@ class ExpressionLexer(Lexer):
     def _too_many_tokens(self, token: Token) -> SqlError:
         check(self.text, self.tokens, is_statement=False)  # Deep nesting is the more specific error.
         fix = "use IN for a list of constants, or build long predicates with col()"
-        return SqlError(f"the expression has more than {TOKENS_MAX} tokens; {fix}", self.text, token.start)
+        return SqlError(
+            f"the expression has more than {TOKENS_MAX} tokens; {fix}",
+            self.text,
+            token.start,
+            sqlstate="54001",
+        )
 
     def _read_constants(self, previous: Token, depth: int, start: int) -> int:
         if previous.text == "," and not depth:

@@ -155,7 +155,9 @@ class Tap:
         if (schema := catalog.get(self._table)) is None:
             raise UnknownTableError(self._table, tuple(catalog))
         if schema.view:
-            raise StatementError(f"{self._table!r} is a view, which has no feed; subscribe to its tables")
+            raise StatementError(
+                f"{self._table!r} is a view, which has no feed; subscribe to its tables", sqlstate="42809"
+            )
         yield from self._renew(schema, members, is_full)
         self._rebind([each for each in members if each.request.schema is not schema], schema)
         yield from self._snapshots([x for x in members if x.wants_snapshot and not (x.lease or x.error)])

@@ -13,7 +13,7 @@ from crescando.client.expressions.expression import Call, ColumnName, Expr, Iden
 from crescando.client.expressions.lexer import Token, unquoted
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
-from crescando.client.integrity.violations import violation
+from crescando.client.integrity.violations import unsatisfied
 from crescando.constraints import Check, quoted
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
@@ -21,7 +21,6 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.scalar.terms import compile_term
-from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.errors import ConstraintError, PredicateError, SpecError, StatementError
 from crescando.schema import DataType, TableSchema
@@ -102,7 +101,7 @@ class BoundCheck:
     def verify_columns(self, columns: dict[int, Column], n_rows: int) -> None:
         """Like `verify_row` for many rows. `columns` has at least those of the constraint, by id."""
         with np.errstate(all="ignore"):
-            frame = Frame(_Columns(columns, n_rows), Constants([[self.parameters]]), None, 0, Evaluator())
+            frame = Frame(ColumnRows(columns, n_rows), Constants([[self.parameters]]), None, 0, Evaluator())
             mask, error = matches(evaluate(self.is_violated, frame).broadcast(n_rows), n_rows)
         for at in (mask if error is None else mask | (error > 0)).nonzero()[0][:1].tolist():
             cells = {key: column.slice(at, at + 1).to_list()[0] for key, column in columns.items()}
@@ -110,16 +109,19 @@ class BoundCheck:
             raise self._error(row, self._test(row))
 
     def _error(self, row: Sequence[Any], outcome: object) -> ConstraintError:
-        failure = f": {outcome.message}" if isinstance(outcome, Cause) else ""
-        cause = f"does not satisfy {self.check.expression:.200}{failure}"
-        return violation(self._schema, self.check, [row[index] for index in self.indices], cause)
+        return unsatisfied(self._schema, self.check, [row[index] for index in self.indices], outcome)
 
 
-class _Columns:
-    """The rows of an insert, as the evaluator reads them."""
+class ColumnRows:
+    """Columns by id, as the evaluator reads them."""
 
     def __init__(self, columns: dict[int, Column], n_rows: int) -> None:
         self._columns, self.n_rows = columns, n_rows
 
     def column(self, column_id: int) -> Value:
+        """Return the values of a column."""
         return from_column(self._columns[column_id])
+
+    def row(self, at: int) -> ColumnRows:
+        """Return one of the rows."""
+        return ColumnRows({key: column.slice(at, at + 1) for key, column in self._columns.items()}, 1)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.constraints import Check, Constraint, ForeignKey, Unique
+from crescando.constraints import LENGTH_CHECK, Check, Constraint, ForeignKey, Unique
 from crescando.engine.expressions.python_values import python_value
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import sqlstate_of
 from crescando.errors import ConstraintError
 from crescando.schema import TableSchema
 
@@ -24,6 +26,27 @@ def violation(
     )
 
 
+def failed(
+    schema: TableSchema, constraint: Constraint, values: Sequence[Any], problem: str, cause: Cause
+) -> ConstraintError:
+    """Return the error for a check or a referential action that cannot be evaluated on a row."""
+    error = violation(schema, constraint, values, f"{problem}: {cause.message}")
+    error.sqlstate = sqlstate_of(cause.message)
+    return error
+
+
+def unsatisfied(schema: TableSchema, check: Check, values: Sequence[Any], outcome: object) -> ConstraintError:
+    """Return the error for a row on which a check is false, or fails with the `Cause` in `outcome`."""
+    problem = f"does not satisfy {check.expression:.200}"
+    if isinstance(outcome, Cause):
+        return failed(schema, check, values, problem, outcome)
+    error = violation(schema, check, values, problem)
+    if check.name.startswith(LENGTH_CHECK) and check.columns:
+        error.declared = schema.column(check.columns[0]).declared
+        error.sqlstate = "22001" if error.declared else error.sqlstate
+    return error
+
+
 def duplicate(schema: TableSchema, constraint: Unique, values: Sequence[Any]) -> ConstraintError:
     """Return the error for values that would occur twice."""
     return violation(schema, constraint, values, "already exists")
@@ -36,4 +59,6 @@ def dangling(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> Con
 
 def orphaned(schema: TableSchema, key: ForeignKey, values: Sequence[Any]) -> ConstraintError:
     """Return the error for a referenced row that would be deleted or changed."""
-    return violation(schema, key, values, f"still references a row of table {key.table!r}")
+    error = violation(schema, key, values, f"still references a row of table {key.table!r}")
+    error.referenced = key.table
+    return error

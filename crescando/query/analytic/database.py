@@ -28,6 +28,7 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, to_column
 from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.row_errors import read_failed
 from crescando.engine.statement.shape import Apply, Column, ColumnRef
 from crescando.errors import CrescandoError, ReadFailedError, StatementError
 from crescando.query.analytic.aggregates import QUOTIENT, quotient
@@ -56,15 +57,29 @@ _INTERRUPT_S = 0.005
 _STOP_S = 2.0
 """How long cancellation waits for DuckDB to stop."""
 
+_CALLBACK_ERROR = re.compile(r"[\w ]+ Error: Python exception [\w ]+: ReadFailedError: (.*) in (\S+)")
 _MESSAGES = (
-    (r"(?i)division by zero", "division by zero"),
-    (r"ReadFailedError: (.*)", r"\1"),
-    (r"^(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", r"overflow: \2"),
-    (r"More than one row returned", "a subquery used as a value returned more than one row"),
-    (r"^Out of Memory", "the query needs more memory than the client has; select fewer rows or columns"),
-    (r"^(.*? Error: )?(.*)", r"\2"),
+    (r"(?i)[\w ]+ Error: division by zero", "22012", "division by zero"),
+    (r"Conversion Error: (Could not convert string.*?)( when casting from source.*)?$", "22P02", r"\1"),
+    (r"(Out of Range|Conversion) Error: (.*?)( when casting from source.*)?$", "22003", r"overflow: \2"),
+    (
+        r"[\w ]+ Error: More than one row returned",
+        "21000",
+        "a subquery used as a value returned more than one row",
+    ),
+    (
+        r"Out of Memory",
+        "53200",
+        "the query needs more memory than the client has; select fewer rows or columns",
+    ),
+    (r"Binder Error: ((window function calls|[\w ]+ clause cannot contain window) .*)", "42P20", r"\1"),
+    (r"Binder Error: ([^']*(GROUP BY|aggregate function calls|contain aggregates).*)", "42803", r"\1"),
+    (r"(.*? Error: )?(.*)", None, r"\2"),
 )
-"""The first match rewrites DuckDB's message, whose hints name settings that are not available."""
+"""DuckDB's errors have no codes. The first match gives one, and drops hints at unavailable settings.
+
+Each pattern matches from the start of the message and not past a quote, so that no value can select it.
+"""
 
 _lock = fork_safe_lock()
 _instances: dict[int, Database] = {}
@@ -88,9 +103,9 @@ class Database:
         try:
             import duckdb
         except ImportError:
-            raise StatementError(f"{needed}, which is not installed; {fix}") from None
+            raise StatementError(f"{needed}, which is not installed; {fix}", sqlstate="0A000") from None
         if int(duckdb.__version__.split(".")[0]) < 2:  # Division by zero must be an error.
-            raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}")
+            raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}", sqlstate="0A000")
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
         self.root: Any = duckdb.connect(config=_CONFIG)
@@ -151,12 +166,17 @@ class Database:
 
     def _translated(self, error: Exception, program: Program) -> CrescandoError:
         duckdb, line = self._duckdb, str(error).partition("\n")[0]
-        message = next(found.expand(new) for old, new in _MESSAGES if (found := re.search(old, line)))
+        if found := _CALLBACK_ERROR.match(line):
+            return read_failed(found[1], f" in {found[2]}")
+        sqlstate, message = next(
+            (code, found.expand(new)) for old, code, new in _MESSAGES if (found := re.match(old, line))
+        )
         if isinstance(error, (duckdb.BinderException, duckdb.ParserException, duckdb.NotSupportedError)):
-            return StatementError(_COLUMN.sub(lambda found: program.names[int(found[1])], message))
+            message = _COLUMN.sub(lambda found: program.names[int(found[1])], message)
+            return StatementError(message, sqlstate=sqlstate)
         if isinstance(error, (duckdb.FatalException, duckdb.InternalException)):
             _instances.pop(os.getpid(), None)  # DuckDB may have invalidated the instance.
-        return ReadFailedError(message)
+        return ReadFailedError(message, sqlstate=sqlstate)
 
 
 def _interrupt(connection: Any, ended: threading.Event) -> None:

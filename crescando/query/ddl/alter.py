@@ -16,7 +16,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
 from crescando.client.expressions.parser import parse_where
 from crescando.constraints import Identity
-from crescando.errors import RefusedError
+from crescando.errors import Refused, RefusedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import Change
 from crescando.query.ddl.columns import read_column, read_column_type, read_default, read_identity
@@ -251,7 +251,7 @@ def _rename(cursor: DdlCursor) -> Change:
 
 def _unused(schema: TableSchema, name: ColumnName) -> str:
     if (found := resolve(name, schema.column_names)) in schema.column_names:
-        raise RefusedError(f"column {found!r} of table {schema.name!r} already exists; choose another name")
+        raise RefusedError(Refused.COLUMN_EXISTS(column=found, table=schema.name))
     return found
 
 
@@ -267,7 +267,9 @@ def _set_default(name: ColumnName, fields: dict[str, Any]) -> Change:
     def change(schema: TableSchema, _: Catalog) -> TableSchema:
         identity = changes.find_column(schema, name).identity
         if identity is not None and identity.is_always:
-            raise RefusedError(f"column {name.name!r} is GENERATED ALWAYS; use DROP IDENTITY first")
+            raise RefusedError(
+                f"column {name.name!r} is GENERATED ALWAYS; use DROP IDENTITY first", sqlstate="428C9"
+            )
         if "identity" in fields:
             schema = changes.with_column_changed(schema, name, declared=fields["declared"])
             return changes.with_identity(schema, name, identity or fields["identity"])

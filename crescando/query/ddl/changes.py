@@ -31,7 +31,10 @@ def base_table(name: ColumnName, catalog: Catalog) -> TableSchema:
     """Like `find_table`, but refuse a view."""
     schema = find_table(name, catalog)
     if schema.view:
-        raise RefusedError(f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW")
+        raise RefusedError(
+            f"{schema.name!r} is a view, not a table; use CREATE OR REPLACE VIEW or DROP VIEW",
+            sqlstate="42809",
+        )
     return schema
 
 
@@ -51,9 +54,13 @@ def with_column_changed(schema: TableSchema, name: ColumnName, **fields: Any) ->
     new = replace(old, **fields)
     if new.nullable and (new.name in schema.key_columns or new.identity):
         role = "an identity column" if new.identity else "part of a key"
-        raise RefusedError(f"column {new.name!r} of table {schema.name!r} is {role} and must be NOT NULL")
+        raise RefusedError(
+            f"column {new.name!r} of table {schema.name!r} is {role} and must be NOT NULL", sqlstate="42P16"
+        )
     if new.identity and not new.type.is_integer:
-        raise SpecError(f"identity column {new.name!r} must have an integer type, not {new.type.value}")
+        raise SpecError(
+            f"identity column {new.name!r} must have an integer type, not {new.type.value}", sqlstate="22023"
+        )
     return replace(schema, columns=tuple(new if each is old else each for each in schema.columns))
 
 
@@ -110,7 +117,9 @@ def constraint_name(schema: TableSchema, name: ColumnName) -> str:
     found = resolve(name, schema.constraint_names)
     if found not in schema.constraint_names:
         known = ", ".join(map(repr, schema.constraint_names)) or "none"
-        raise RefusedError(f"table {schema.name!r} has no constraint named {found!r}; it has {known:.500}")
+        raise RefusedError(
+            f"table {schema.name!r} has no constraint named {found!r}; it has {known:.500}", sqlstate="42704"
+        )
     return found
 
 

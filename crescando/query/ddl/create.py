@@ -16,7 +16,7 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.client.expressions.lexer import number, unquoted
 from crescando.constraints import Constraint, ForeignKey, Unique, quoted
-from crescando.errors import CrescandoError, RefusedError, RowsRejectedError
+from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
 from crescando.query.ddl import changes
 from crescando.query.ddl.alter import apply_changes
 from crescando.query.ddl.columns import Column, read_column
@@ -136,7 +136,7 @@ class CreateTable(SqlPlan):
         if name in context.catalog:
             if self._may_exist:
                 return
-            raise RefusedError(f"a table named {name!r} already exists")
+            raise RefusedError(Refused.TABLE_EXISTS(table=name))
         if context.parsed.tree is not None:
             answer = plan_query(context, context.parsed.tree).run(run, params)
         schema = self._schema(name, answer, context.catalog)
@@ -196,5 +196,7 @@ def _fill(run: StatementRun, table: str, answer: Answer) -> None:
                 run.dispatcher.backend.drop_table(table)
             )
             if isinstance(error, RowsRejectedError):
-                error = RefusedError(f"table {table!r} was not created: {error.cause} {error.key!r}")
+                error = RefusedError(
+                    f"table {table!r} was not created: {error.cause} {error.key!r}", sqlstate=error.sqlstate
+                )
         raise error from None

@@ -57,7 +57,9 @@ class CreateIndex(SqlPlan):
         if name in schema.constraint_names:
             if self._may_exist:
                 return schema
-            raise RefusedError(f"table {schema.name!r} already has an index or constraint named {name!r}")
+            raise RefusedError(
+                f"table {schema.name!r} already has an index or constraint named {name!r}", sqlstate="42P07"
+            )
         if self._key:
             key = changes.column_names(schema, self._key)
             unique = Unique(key, name or changes.index_name(schema, key), is_index=True, **self._fields)
@@ -154,8 +156,11 @@ def _find(name: ColumnName, tables: list[TableSchema], *, may_be_missing: bool) 
     if len(found) > 1:
         raise RefusedError(
             f"tables {found[0][0]!r} and {found[1][0]!r} both have an index named {exact!r}; "
-            "use DROP INDEX name ON table"
+            "use DROP INDEX name ON table",
+            sqlstate="42702",
         )
     if not found and not may_be_missing:
-        raise RefusedError(f"index {exact!r} does not exist; a constraint is changed with ALTER TABLE")
+        raise RefusedError(
+            f"index {exact!r} does not exist; a constraint is changed with ALTER TABLE", sqlstate="42704"
+        )
     return found[0] if found else None

@@ -52,7 +52,9 @@ def _delete_rows(
         statement.result(statement.backend.refresh_catalog())
         tables = _truncated(transaction.catalog(), names, cascade)
         if restart_identity and any(column.identity for table in tables for column in table.columns):
-            raise StatementError("RESTART IDENTITY cannot be rolled back; run it outside a transaction")
+            raise StatementError(
+                "RESTART IDENTITY cannot be rolled back; run it outside a transaction", sqlstate="25001"
+            )
         queued = transaction.truncate(tables)
         try:
             with suppress(TableChangedError):
@@ -72,7 +74,8 @@ def _truncated(catalog: Catalog, names: Sequence[str], cascade: bool) -> list[Ta
             if not cascade:
                 raise RefusedError(
                     f"table {table.name!r} cannot be truncated, because foreign key {each.key.name!r} of "
-                    f"table {each.table!r} references it; truncate both, or use TRUNCATE ... CASCADE"
+                    f"table {each.table!r} references it; truncate both, or use TRUNCATE ... CASCADE",
+                    sqlstate="0A000",
                 )
             seen.add(each.table)
             tables.append(catalog[each.table])

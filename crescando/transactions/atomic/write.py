@@ -61,7 +61,7 @@ WITHOUT_EFFECT = ConflictError, SchemaChanged, RefusedError, ReadCancelledError
 
 CANCELLED = "the statement was cancelled and had no effect"
 
-_ALTERED = "a table that it uses was altered"
+_ALTERED = "a table that it uses was locked or altered"
 
 _MODE = Mode("read committed")
 """Validates only the reads of the write itself, and takes no snapshot."""
@@ -128,7 +128,7 @@ class AtomicWrite:
         self.commit: Request | None = None
         for schema in map(_schema, self._writes):
             if schema.view:
-                raise StatementError(unwritable(schema))
+                raise StatementError(unwritable(schema), sqlstate="42809")
         dispatcher, writes = self._dispatcher, self._writes
         self._claims = Claims(dispatcher.backend, supplied_keys(writes) if self._generation.has_keys else ())
         self.is_plain = is_plain(dispatcher, request)

@@ -1,9 +1,8 @@
-"""`PgError`, and the SQLSTATE code of each error of the store."""
+"""`PgError`, and the wording and fields with which the errors of the store are reported."""
 
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -34,149 +33,105 @@ def within(outer: str, inner: str) -> Iterator[None]:
         raise
 
 
-_Patterns = tuple[tuple[str, str], ...]
-
-# The store's classes are coarser than SQLSTATE codes, so the first matching message pattern refines them.
-_DATA: _Patterns = (
-    (r"division by zero", "22012"),
-    (r"more than one row", "21000"),
-    (r"second time|same row twice|row twice", "21000"),
-    (r"NULL in a column|not nullable|is NOT NULL|cannot be NULL", "23502"),
-    (r"duplicate key", "23505"),
-    (r"key reserved by a load", "55P03"),
-    (r"too long|longer than", "22001"),
-    (r"is not a (date|timestamp)", "22007"),
-    (r"years 1 to 9999|(date|timestamp) field value out of range", "22008"),
-    (r"invalid conversion|[Cc]ould not convert string|invalid input syntax", "22P02"),
-    (r"overflow|out of range", "22003"),
-    (r"invalid argument", "22023"),
-    (r"needs more memory", "53200"),
-)
-_DEFINITION: _Patterns = (
-    (r"^column .* already exists|is (named|declared) twice|has two columns named", "42701"),
-    (r"already has an index or constraint", "42710"),
-    (r"already has a primary key", "42P16"),
-    (r"already exists", "42P07"),
-    (r"has no (enforced unique )?constraint|^index .* does not exist", "42704"),
-    (r"cannot be (dropped|truncated), because|depends on it", "2BP01"),
-    (r"needs a primary key or an enforced unique", "42830"),
-    (r"cannot link column", "42804"),
-    (r"is a view, not a table|is a table, not a view", "42809"),
-    (r"GENERATED ALWAYS", "428C9"),
-    (r"SET TRANSACTION must precede|by a transaction that has used it|outside a transaction", "25001"),
-    (r"does not exist|no table named", "42P01"),
-)
-_SYNTAX: _Patterns = (
-    (r"is ambiguous", "42702"),
-    (r"there is no table or alias", "42P01"),
-    (r"there is no column", "42703"),
-    (r"unknown function|wrong number of arguments", "42883"),
-    (r"GROUP BY|aggregates? (are|cannot|or window function is) ", "42803"),
-    (r"is used twice; give one of them an alias", "42712"),
-    (r"ON CONFLICT needs", "42P10"),
-    (r"nested too deeply|too complex", "54001"),
-)
-_BY_CLASS: tuple[tuple[type[Exception], _Patterns, str], ...] = (
-    (errors.UnknownTableError, (), "42P01"),
-    (errors.UnknownColumnError, (), "42703"),
-    (errors.ReadOnlyError, (), "25006"),
-    (errors.UnknownSavepointError, (), "3B001"),
-    (errors.NotSupportedError, (), "0A000"),
-    (errors.TypeMismatchError, (*_DATA, (r"cannot cast", "42846")), "42804"),
-    (errors.PredicateError, _SYNTAX + _DATA + _DEFINITION, "42601"),
-    (errors.StatementError, _DEFINITION + _DATA + _SYNTAX, "42000"),
-    (errors.SpecError, _DEFINITION, "42P16"),
-    (errors.ConflictError, (), "40001"),
-    (errors.SnapshotExpiredError, (), "40001"),
-    (errors.ReadLostError, (), "40001"),
-    (errors.LoadGoneError, (), "40001"),
-    (errors.LoadLostError, (), "40001"),
-    (errors.LoadConflictError, (), "23505"),
-    (errors.MemoryFullError, (), "53200"),
-    (errors.TransactionTooLargeError, (), "54000"),
-    (errors.RefusedError, _DEFINITION, "55000"),
-    (errors.RowsRejectedError, _DATA, "22000"),
-    (errors.ReadFailedError, _DATA, "22000"),
-    (errors.FileError, _DATA, "22P04"),
-    (errors.ReadCancelledError, (), "57014"),
-    (errors.DeadlineError, (), "57014"),
-    (errors.NoQuorumError, (), "57P03"),
-    (errors.DiskError, (), "58030"),
-    (errors.ClosedError, (), "57P01"),
-    (errors.OperationError, (), "58000"),
-    (errors.TransportError, (), "58000"),
-    (MemoryError, (), "53200"),
-    (RecursionError, (), "54001"),
-)
-_CONSTRAINTS = {"unique": "23505", "foreign key": "23503", "check": "23514", "not null": "23502"}
-_QUOTED = re.compile(r"'(?:[^'\\]|\\.)*'")
-
-
-def from_exception(error: BaseException, written: TableSchema | None = None) -> PgError:
-    """Return the error to report. An exception that is not the store's is logged and becomes XX000.
-
-    `written` is the target of the statement, which the store's errors for keys and NULLs do not name.
-    """
-    if isinstance(error, PgError):
-        return error
-    if isinstance(error, errors.ConstraintError):
-        return _violation(error)
-    if isinstance(error, errors.TableChangedError) or errors.is_contention(error):
-        return concurrent_ddl()
-    for kind, patterns, default in _BY_CLASS:
-        if isinstance(error, kind):
-            report = _store_error(error, patterns, default)
-            return report if written is None else _located(report, error, written)
-    _log.error("internal error", exc_info=error)
-    return PgError("XX000", f"internal error: {type(error).__name__}", hint="See the server's log.")
-
-
-def _store_error(error: Exception, patterns: _Patterns, default: str) -> PgError:
-    message = str(error) or type(error).__name__
-    if isinstance(error, errors.UnknownTableError):
-        return PgError(default, f'relation "{error.table}" does not exist', hint=_nearest(error.nearest))
-    if isinstance(error, errors.UnknownColumnError):
-        message = f'column "{error.column}" does not exist'
-        return PgError(default, message, hint=_nearest(error.nearest), table=error.table)
-    if isinstance(error, errors.PredicateError):
-        message = error.message[:4000]  # Its excerpt and position refer to the translated statement.
-    elif isinstance(error, errors.RowsRejectedError) and error.applied == "no":
-        message = error.cause
-        if message == "duplicate key":
-            message = "duplicate key value violates unique constraint"
-    elif isinstance(error, errors.ReadFailedError):
-        message = message.partition(" (smallest key ")[0]  # The key may be a hidden one, and of any table.
-    elif isinstance(error, errors.OperationError) and error.applied != "no":
-        # The client must not take this for an ordinary failure and repeat the statement.
-        return PgError("40003", message, detail=_OUTCOMES[error.applied])
-    shape = _QUOTED.sub("''", message)  # Names and values must not select the code.
-    sqlstate = next((code for pattern, code in patterns if re.search(pattern, shape)), default)
-    hint = _RETRY if sqlstate == "40001" else ""
-    if message == "invalid conversion":
-        message = "a value is not valid for the type that it is converted to"
-        hint = "Check the casts and assignments. A date in a stored or computed string must be YYYY-MM-DD."
-    return PgError(sqlstate, message, hint=hint)
-
-
 _OUTCOMES = {
     "yes": "The statement has taken effect.",
     "partial": "The statement has taken effect in part.",
     "unknown": "The statement may or may not have taken effect.",
 }
+_TYPE_NAMES = {
+    "bool": "boolean",
+    "int16": "smallint",
+    "int32": "integer",
+    "int64": "bigint",
+    "float32": "real",
+    "float64": "double precision",
+    "decimal": "numeric",
+    "bytes": "bytea",
+    "timestamp": "timestamp with time zone",
+    "timestamp_ntz": "timestamp",
+}
 
 
-def _located(report: PgError, error: Exception, table: TableSchema) -> PgError:
-    if report.sqlstate == "23505" and isinstance(error, errors.RowsRejectedError):
+def from_exception(error: BaseException, written: TableSchema | None = None) -> PgError:
+    """Return the error to report. An exception without a code is logged and becomes XX000.
+
+    `written` is the target of the statement, which the store's errors for keys and NULLs do not name.
+    """
+    if isinstance(error, PgError):
+        return error
+    if isinstance(error, MemoryError | RecursionError):
+        return PgError("53200" if isinstance(error, MemoryError) else "54001", str(error) or repr(error))
+    if not isinstance(error, errors.CrescandoError) or error.sqlstate == "XX000":
+        _log.error("internal error", exc_info=error)
+        return PgError("XX000", f"internal error: {type(error).__name__}", hint="See the server's log.")
+    if isinstance(error, errors.TableChangedError) or errors.is_contention(error):
+        return concurrent_ddl()
+    if isinstance(error, errors.OperationError) and error.applied != "no":
+        # The client must not take this for an ordinary failure and repeat the statement.
+        return PgError("40003", str(error), detail=_OUTCOMES[error.applied])
+    return _report(error, written)
+
+
+def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgError:
+    sqlstate = error.sqlstate
+    match error:
+        case errors.UnknownTableError():
+            return PgError(sqlstate, f'relation "{error.table}" does not exist', hint=_nearest(error.nearest))
+        case errors.UnknownColumnError():
+            message = f'column "{error.column}" does not exist'
+            return PgError(sqlstate, message, hint=_nearest(error.nearest), table=error.table)
+        case errors.PredicateError():
+            # Its excerpt and position refer to the translated statement.
+            return PgError(sqlstate, error.message[:4000])
+        case errors.TypeMismatchError() if sqlstate == "23502" and written is not None:
+            return _violation(errors.ConstraintError("not null", written.name, "", (error.column,), (), ""))
+        case errors.ConstraintError():
+            return _violation(error)
+        case errors.RowsRejectedError():
+            return _rejection(error, written)
+        case errors.ConversionError():
+            return _conversion(error)
+        case errors.ReadFailedError():  # Its key may be a hidden one, and of any table.
+            return _row_error(sqlstate, error.cause)
+    return PgError(sqlstate, str(error) or type(error).__name__, hint=_RETRY if sqlstate == "40001" else "")
+
+
+def _row_error(sqlstate: str, cause: str) -> PgError:
+    if sqlstate == "22P02":  # A storage process reports neither the value nor the type.
+        hint = "Check the casts and assignments. If the type is date, a string must have the form YYYY-MM-DD."
+        return PgError(sqlstate, "a value is not valid for the type that it is converted to", hint=hint)
+    return PgError(
+        sqlstate, "duplicate key value violates unique constraint" if sqlstate == "23505" else cause
+    )
+
+
+def _rejection(error: errors.RowsRejectedError, table: TableSchema | None) -> PgError:
+    report = _row_error(error.sqlstate, error.cause)
+    if table is None:
+        return report
+    if error.sqlstate == "23505":
         key = table.key_name, table.primary_key, error.key
         return _violation(errors.ConstraintError("unique", table.name, *key, "already exists"))
-    if table.primary_key and isinstance(error, errors.RowsRejectedError) and error.applied == "no":
+    if table.primary_key:
         report.detail = f"The failing row has the key {_values(error.key)}."
-    if report.sqlstate == "23502":
+    if error.sqlstate == "23502":
         report.table = table.name
-        for column in table.columns:
-            if report.message.startswith(f"column {column.name!r}"):
-                return _violation(errors.ConstraintError("not null", table.name, "", (column.name,), (), ""))
     return report
+
+
+def _conversion(error: errors.ConversionError) -> PgError:
+    kind = error.type.partition("(")[0]
+    name, value = _TYPE_NAMES.get(kind, kind), f"{error.value!s:.200}"
+    if error.sqlstate != "22003":
+        message = f'invalid input syntax for type {name}: "{value}"'
+    elif kind == "decimal":
+        message = "numeric field overflow"
+    elif isinstance(error.value, str):
+        message = f'value "{value}" is out of range for type {name}'
+    else:
+        message = f"{name} out of range"
+    detail = f'Column "{error.column}" of relation "{error.table}" cannot be converted from {value}.'
+    return PgError(error.sqlstate, message, detail=detail, table=error.table, column=error.column)
 
 
 def _nearest(name: str | None) -> str:
@@ -189,21 +144,34 @@ def _values(key: tuple[object, ...]) -> str:
 
 def _violation(error: errors.ConstraintError) -> PgError:
     name, table, column = error.constraint, error.table, ""
-    values = f"={_values(error.key)}" if error.key else ""
-    detail = f"Key ({', '.join(error.columns)}){values} {error.cause}."
-    sqlstate = _CONSTRAINTS[error.kind]
-    if error.kind == "unique":
-        message = f'duplicate key value violates unique constraint "{name}"'
-    elif error.kind == "not null":
-        column, detail = error.columns[0], ""
-        message = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
-    elif error.kind == "check" and name.startswith("pg_length$"):  # The limit of a varchar(n) or char(n).
-        message = "value too long for type character varying"
-        return PgError("22001", message, table=table, column=error.columns[0])
-    elif error.kind == "check":
-        message = f'new row for relation "{table}" violates check constraint "{name}"'
-    elif error.cause.startswith("still references"):
-        message = f'update or delete violates foreign key constraint "{name}" on table "{table}"'
-    else:
-        message = f'insert or update on table "{table}" violates foreign key constraint "{name}"'
-    return PgError(sqlstate, message, detail=detail, table=table, column=column, constraint=name)
+    key = f"Key ({', '.join(error.columns)})" + (f"={_values(error.key)}" if error.key else "")
+    detail = f"{key} {error.cause}."
+    match error.sqlstate, error.is_existing:
+        case "22001", _:
+            kind, _, length = error.declared.lower().partition("(")
+            message = f"value too long for type character{' varying' * ('var' in kind)}({length or '1)'}"
+            return PgError(error.sqlstate, message, table=table, column=error.columns[0])
+        case "23505", True:
+            message, detail = f'could not create unique index "{name}"', f"{key} is duplicated."
+        case "23505", False:
+            message = f'duplicate key value violates unique constraint "{name}"'
+        case "23502", True:
+            column, detail = error.columns[0], ""
+            message = f'column "{column}" of relation "{table}" contains null values'
+        case "23502", False:
+            column, detail = error.columns[0], ""
+            message = f'null value in column "{column}" of relation "{table}" violates not-null constraint'
+        case "23514", True:
+            message = f'check constraint "{name}" of relation "{table}" is violated by some row'
+        case "23514", False:
+            message = f'new row for relation "{table}" violates check constraint "{name}"'
+        case "23503", _ if error.referenced:
+            message = (
+                f'update or delete on table "{error.referenced}" violates foreign key constraint "{name}" '
+                f'on table "{table}"'
+            )
+        case "23503", _:
+            message = f'insert or update on table "{table}" violates foreign key constraint "{name}"'
+        case _:
+            message = f'constraint "{name}" of relation "{table}" cannot be evaluated for a row'
+    return PgError(error.sqlstate, message, detail=detail, table=table, column=column, constraint=name)

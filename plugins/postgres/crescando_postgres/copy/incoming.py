@@ -251,10 +251,7 @@ class CopyIn:
     def _translated(self, error: errors.CrescandoError) -> PgError:
         table = self._table
         keys = error.keys if isinstance(error, errors.LoadConflictError) else ()
-        if type(error) is errors.RowsRejectedError and (error.applied, error.cause) == (
-            "no",
-            "duplicate key",
-        ):
+        if type(error) is errors.RowsRejectedError and (error.applied, error.sqlstate) == ("no", "23505"):
             keys = (error.key,)
         translated = from_exception(error)
         if keys:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 import crescando
-from crescando.errors import CrescandoError, StatementError, TableChangedError
+from crescando.errors import CrescandoError, TableChangedError, TableInUseError
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
 from crescando_postgres.dialect.lexer import scan
@@ -174,9 +174,9 @@ class Executor:
         self.interrupts.is_changing = True
         try:
             await self.interrupts.wait(self._submit(plan, ()))
-        except StatementError as error:
+        except TableInUseError:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
-            if not (transaction.is_open and "has uncommitted writes" in from_exception(error).message):
+            if not transaction.is_open:
                 raise
             await transaction.commit_early(translated.tag)
             await self.interrupts.wait(self._store.sql_nowait(translated.sql))
