@@ -55,7 +55,8 @@ def with_column_changed(schema: TableSchema, name: ColumnName, **fields: Any) ->
     if new.nullable and (new.name in schema.key_columns or new.identity):
         role = "an identity column" if new.identity else "part of a key"
         raise RefusedError(
-            f"column {new.name!r} of table {schema.name!r} is {role} and must be NOT NULL", sqlstate="42P16"
+            f"column {new.name!r} of table {schema.name!r} is {role} and must be NOT NULL",
+            sqlstate="42601" if new.identity else "42P16",
         )
     if new.identity and not new.type.is_integer:
         raise SpecError(

@@ -12,6 +12,7 @@ TABLES = """
     CREATE TABLE child (k int PRIMARY KEY, parent int REFERENCES t);
     CREATE TABLE strict (parent int NOT NULL REFERENCES t ON DELETE SET NULL);
     CREATE TABLE "division by zero" ("not supported" int PRIMARY KEY, "too long" int);
+    CREATE TABLE numbered (k int GENERATED ALWAYS AS IDENTITY);
     CREATE VIEW seen AS SELECT * FROM "division by zero";
     INSERT INTO t VALUES (1, 0, 1, '1', '1', 'abc', 'a');
     INSERT INTO t VALUES (2, 0, 3000000000, 'abcd', '3000000000', NULL, NULL);
@@ -57,6 +58,8 @@ SAME_CODE = [
     "ALTER TABLE t ADD CONSTRAINT t_pkey CHECK (n = 0)",
     "CREATE INDEX t_pkey ON t (n)",
     "ALTER TABLE t ALTER k DROP NOT NULL",
+    "ALTER TABLE numbered ALTER k DROP NOT NULL",
+    "INSERT INTO numbered VALUES (1)",
     "ALTER TABLE child ADD FOREIGN KEY (k) REFERENCES t (n)",
     "ALTER TABLE child RENAME TO t",
     "SELECT s::int FROM t",
