@@ -43,8 +43,8 @@ MOVED: dict[str, tuple[str, ...]] = {
         "ddl.constraints ddl.create ddl.cursor ddl.drop ddl.expressions ddl.ignored ddl.indexes "
         "ddl.rendering ddl.statements ddl.views describe executor expansion inference information_schema "
         "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
-        "joins.rounds joins.scheduler joins.states literals one_position parsing plans quantified running "
-        "select tokens translate views writes",
+        "joins.rounds joins.scheduler joins.states literals one_position plans quantified running "
+        "select translate views writes",
     ),
     "client.description": ("query.description",),
     "client.interactive": ("session.interactive",),
@@ -63,7 +63,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.block": ("protocol.result_block",),
     "client.chunks": ("client.bulk.chunks",),
     "client.columns": ("client.data.columns", "engine.expressions.python_values"),
-    "client.constant": ("client.data.constant", "engine.expressions.python_values"),
+    "client.constant": ("sql.constant", "engine.expressions.python_values"),
     "client.decimals": ("client.data.decimals",),
     "client.eventloop": ("client.futures.eventloop",),
     "client.expression": ("client.expressions.expression",),
@@ -90,8 +90,13 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.serializable.desk": ("transactions.dispatcher",),
     "client.sizes": ("client.binder.sizes",),
     "client.slot": ("client.expressions.parameters",),
-    "client.sql.grammar": ("client.expressions.grammar",),
-    "client.sql.type_names": ("client.expressions.type_names",),
+    "client.data.constant": ("sql.constant",),
+    "client.expressions.lexer": ("sql.lexer", "sql.tokens"),
+    "client.expressions.tree": ("sql.tree",),
+    "client.expressions.type_names": ("sql.type_names",),
+    "client.sql.parsing": ("sql.parser", "sql.scripts"),
+    "client.sql.tokens": ("sql.lexer", "sql.scripts", "sql.tokens"),
+    "client.sql.type_names": ("sql.type_names",),
     "client.stretches": ("client.futures.slices",),
     "client.template": ("client.binder.template",),
     "client.textual": ("client.binder.arguments",),
@@ -300,8 +305,6 @@ MOVED: dict[str, tuple[str, ...]] = {
     "routing.rubberband.messages": ("routing.control",),
     "scanning": ("runtime.scan_threads",),
     "seating": ("runtime.affinity",),
-    "sql": ("client.expressions",),
-    "sql.lexer": ("client.expressions.lexer",),
     "sql.translate": ("client.expressions.translate",),
     "sql.where": ("client.expressions.parser",),
     "standbys": ("cluster.standbys",),
@@ -391,7 +394,7 @@ RENAMED: dict[str, str] = {
     "client.data.columns": (
         "Deal=RowSplit checked=check_nullable deal=split_column text_column=string_column unite=concatenate"
     ),
-    "client.data.constant": "DIGITS_READ_MAX=INPUT_DIGITS_MAX fit=to_stored whole_as_float=exact_float",
+    "sql.constant": "DIGITS_READ_MAX=INPUT_DIGITS_MAX fit=to_stored whole_as_float=exact_float",
     "client.data.intake": "Intake=TypedRows take_in=convert_rows",
     "client.execution.backend": "Flight=OperationFuture",
     "client.execution.clauses": "ordered=sort_and_slice Rows=RowEvaluator",
@@ -428,7 +431,7 @@ RENAMED: dict[str, str] = {
     "query.insert": "Insert=InsertPlan",
     "query.plans": "Context=PlanContext Operation=RequestPlan Plan=SqlPlan Values=ParamValues",
     "query.running": "Run=StatementRun",
-    "query.tokens": "Cursor=TokenCursor",
+    "sql.tokens": "Cursor=TokenCursor",
     "query.translate": "Scope=TableScope only=check_args",
     "query.writes": "Change=UpdateOrDelete Write=WritePlan",
     "client.write_batch": (

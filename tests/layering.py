@@ -25,7 +25,7 @@ CODE_CARRYING_MODULES = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "
 CODE_CARRYING_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CLOCK_CALLS = frozenset({"now", "today", "utcnow"})
 
-LAZY = frozenset({"sqlglot", "pandas", "pyarrow", "polars", "pyspark", "rich", "prometheus_client"})
+LAZY = frozenset({"pandas", "pyarrow", "polars", "pyspark", "rich", "prometheus_client"})
 """Extras: imported when needed, inside a function, so that the core installs without them."""
 
 VAGUE_NAMES = frozenset({"utils", "util", "helpers", "helper", "common", "manager", "misc"})

@@ -62,7 +62,6 @@ import crescando.sql.lexer
 from crescando import wire, remote
 from crescando.client import functions
 from crescando.cluster import *
-assert crescando.sql.lexer is crescando.client.expressions.lexer
 assert (remote.connect, functions, open) == (crescando.connect, crescando.functions, crescando.open)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

@@ -21,7 +21,6 @@ from functools import partial
 from typing import Any, cast
 
 from crescando.backend.catalog import CatalogRequests
-from crescando.client.data.constant import INTEGER_RANGE
 from crescando.client.execution.claims import Claim
 from crescando.client.futures.promise import Promise, then
 from crescando.constraints import Identity
@@ -33,6 +32,7 @@ from crescando.routing.sequences import find
 from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.constant import INTEGER_RANGE
 from crescando.transport.base import Transport
 
 RESERVE_S = 1.0

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
-from crescando.client.expressions.lexer import QUOTED, unescaped
 from crescando.constraints import quoted
 from crescando.errors import StatementError
 from crescando.query.ddl.changes import base_table, find_column
 from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.tokens import Scanner
 from crescando.schema import ColumnDef
+from crescando.sql.lexer import QUOTED, Scanner
+from crescando.sql.tokens import unescaped
 
 HEADER = re.compile(
     rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"

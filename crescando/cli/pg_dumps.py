@@ -6,13 +6,13 @@ import re
 from collections.abc import Callable, Iterator
 
 from crescando import Session, TableSchema
-from crescando.client.expressions.lexer import STRING, unquoted
 from crescando.constraints import Identity
 from crescando.errors import NotSupportedError
 from crescando.query.ddl.columns import read_sequence_options
 from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.parsing import quote_name
-from crescando.query.tokens import Scanner
+from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.parser import quote_name
+from crescando.sql.tokens import unquoted
 
 _SKIPPED = re.compile(
     r"(?is)select\s+(?:pg_catalog\.)?set_config\('search_path',\s*'(?:public)?',\s*false\)"

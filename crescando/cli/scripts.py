@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from crescando.cli import copying
 from crescando.errors import SpecError
-from crescando.query.tokens import OPAQUE, is_complete, split_statements
+from crescando.sql.scripts import OPAQUE, is_complete, split_statements
 
 _DOT_LINE = re.compile(r"^[ \t]*([.\\][A-Za-z].*)", re.MULTILINE)
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)

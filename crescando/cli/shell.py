@@ -20,7 +20,7 @@ from crescando import TableSchema, __version__
 from crescando.cli.interpreter import COMMANDS, Interpreter, report
 from crescando.cli.scripts import is_ready, split_commands
 from crescando.errors import CrescandoError
-from crescando.query.parsing import quote_name
+from crescando.sql.parser import quote_name
 
 KEYWORDS = re.findall(
     r"\w+",

@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 from crescando import Session, TableSchema
 from crescando.cli.scripts import keyword
-from crescando.client.expressions.lexer import STRING
 from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
 from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.parsing import quote_name
-from crescando.query.tokens import OPAQUE, Scanner
+from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.parser import quote_name
+from crescando.sql.scripts import OPAQUE
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
 _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')

@@ -11,7 +11,7 @@ from sqlalchemy.sql import compiler
 
 from crescando.dbapi.ddl import is_generated_key
 from crescando.dbapi.intervals import IntervalCompiler
-from crescando.query.parsing import quote_name
+from crescando.sql.parser import quote_name
 
 OMITTED = object()
 """A key that ``executemany`` omits. For None, SQLAlchemy would add a RETURNING clause, which costs time."""

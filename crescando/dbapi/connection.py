@@ -15,9 +15,9 @@ from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
 from crescando.query.control import parse_control
 from crescando.query.executor import UnbatchableError
-from crescando.query.tokens import Scanner
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
+from crescando.sql.lexer import Scanner
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 

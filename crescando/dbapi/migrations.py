@@ -14,7 +14,7 @@ from sqlalchemy.sql.type_api import to_instance
 
 from crescando.dbapi import column_types
 from crescando.dbapi.errors import translated
-from crescando.query.tokens import Scanner
+from crescando.sql.lexer import Scanner
 
 
 class CrescandoImpl(DefaultImpl):

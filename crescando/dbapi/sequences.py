@@ -16,8 +16,8 @@ from crescando.dbapi.connection import Connection
 from crescando.dbapi.reflection import COUNTER_TABLE, current_catalog, stored_name
 from crescando.errors import ConflictError, UnknownTableError
 from crescando.protocol.requests import SchemaChanged
-from crescando.query.parsing import quote_name
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.parser import quote_name
 from crescando.transactions.overlay import KeylessOverlay, Overlay
 
 TABLE = COUNTER_TABLE

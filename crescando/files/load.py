@@ -30,7 +30,6 @@ from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import convert_rows
 from crescando.client.execution.handles import ControlHandle
-from crescando.client.expressions.type_names import read_type
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.table import Table
 from crescando.errors import (
@@ -51,9 +50,11 @@ from crescando.files.dataset import Dataset
 from crescando.files.documents import ORIENTS
 from crescando.files.inputs import open_input
 from crescando.files.source import FORMATS, local_path
-from crescando.query.tokens import Scanner, TokenCursor
 from crescando.schema import ColumnDef, DataType, TableSchema, check_table_name
 from crescando.session.store import Session
+from crescando.sql.lexer import Scanner
+from crescando.sql.tokens import TokenCursor
+from crescando.sql.type_names import read_type
 from crescando.types import NAMELESS
 
 LEASE_S = 600.0

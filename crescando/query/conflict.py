@@ -16,7 +16,7 @@ from crescando.client.data.intake import TypedRows
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Placeholder, resolve
 from crescando.client.expressions.functions import all_of, any_of
-from crescando.client.expressions.translate import Node, name_of
+from crescando.client.expressions.translate import name_of
 from crescando.constraints import Unique
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import STEPS_MAX
@@ -25,6 +25,7 @@ from crescando.protocol.requests import Request
 from crescando.query.plans import Binding, ParamValues
 from crescando.query.writes import WriteScope
 from crescando.schema import TableSchema
+from crescando.sql.tree import Node
 
 _WIDTHS: tuple[int, ...] = (1, 4, 16, 32, 72)
 """The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
@@ -59,8 +60,7 @@ class ConflictScope(WriteScope):
                     constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}", "42704"
                 )
             return (keys[name],)
-        listed = (clause.args.get("conflict_keys") if clause else None) or ()
-        targets = [each.this if each.key == "ordered" else each for each in listed]
+        targets = (clause.args.get("keys") if clause else None) or ()
         names = {self.column_name(each.this if each.key == "column" else each) for each in targets}
         found = tuple(dict.fromkeys(key for key in keys.values() if not names or set(key) == names))
         if names and not found:

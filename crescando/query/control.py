@@ -6,9 +6,9 @@ import re
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.client.expressions.lexer import Token, unquoted
 from crescando.errors import NotSupportedError, SqlError
-from crescando.query.tokens import Scanner
+from crescando.sql.lexer import Scanner
+from crescando.sql.tokens import Token, unquoted
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 Verb = Literal["begin", "commit", "rollback", "set transaction", "savepoint", "release", "rollback to"]

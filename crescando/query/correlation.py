@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.translate import Node
+from crescando.sql.tree import Node
 
 _SET_OPERATIONS = ("union", "intersect", "except")
 
@@ -37,7 +37,7 @@ def _is_inner(column: Node, query: Node, catalog: Catalog) -> bool:
         if node.key != "select":
             continue
         for item in () if is_hidden else _from_items(node):
-            if table == item.alias_or_name.lower() if table else name in _item_names(item, catalog):
+            if table == (item.alias or item.name).lower() if table else name in _item_names(item, catalog):
                 return True
         is_hidden = False
     return False
@@ -69,7 +69,7 @@ def _item_names(item: Node, catalog: Catalog) -> set[str]:
         child, node = node, node.parent
         ctes = node.args["with_"].expressions if node.args.get("with_") and child.key != "with" else []
         if node.key == "with":
-            ctes = node.expressions[: (child.index or 0) + bool(node.args.get("recursive"))]
+            ctes = node.expressions[: node.expressions.index(child) + bool(node.args.get("recursive"))]
         for cte in ctes:
             if cte.alias.lower() == name:
                 is_itself = cte is child and not cte.args["alias"].columns
@@ -84,9 +84,11 @@ def _output_names(query: Node, catalog: Catalog | None) -> set[str]:
         query = query.this
     if query.key != "select":
         return set()
-    names = {each.alias_or_name.lower() for each in query.expressions if each.key in ("alias", "column")}
+    names = {
+        (each.alias or each.name).lower() for each in query.expressions if each.key in ("alias", "column")
+    }
     for star in (each for each in query.expressions if each.is_star):
         for item in _from_items(query):
-            if catalog and (star.key == "star" or star.table.lower() == item.alias_or_name.lower()):
+            if catalog and (star.key == "star" or star.table.lower() == (item.alias or item.name).lower()):
                 names |= _item_names(item, catalog)
     return names

@@ -11,8 +11,8 @@ from crescando.errors import StatementError
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.inference import list_keys, sample
-from crescando.query.parsing import Parsed
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.tree import Parsed
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
@@ -50,7 +50,7 @@ def _output_keys(parsed: Parsed) -> set[int | str]:
     """Return the parameters that are a whole item of a SELECT or RETURNING list."""
     lists = (each.expressions for each in parsed.tree.walk() if each.key in ("select", "returning"))
     items = (item.unalias() for each in lists for item in each)
-    return {parsed.keys[int(item.this)] for item in items if item.key == "placeholder"}
+    return {item.value for item in items if item.key == "placeholder"}
 
 
 def samples(parsed: Parsed, types: Mapping[int | str, DataType]) -> dict[int | str, Any]:

@@ -51,12 +51,13 @@ from crescando.query.joined_writes import plan_update_or_delete
 from crescando.query.joins import JoinScheduler, SharedJoin, plan_join
 from crescando.query.literals import lift
 from crescando.query.one_position import run_at_one_position
-from crescando.query.parsing import Parsed, parse
 from crescando.query.plans import PlanContext, RequestPlan, SqlPlan
 from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
 from crescando.query.select import plan_query
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
+from crescando.sql.parser import parse
+from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import finish, retrying
 from crescando.types import Position

@@ -12,8 +12,9 @@ from functools import lru_cache
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.errors import StatementError
-from crescando.query.parsing import Parsed, parse
 from crescando.schema import TableSchema
+from crescando.sql.parser import parse
+from crescando.sql.tree import Parsed
 
 NESTING_MAX = 16
 """Levels of views on views."""

@@ -16,15 +16,15 @@ from crescando.client.binder.bind import Binder
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.interval import parts_of
-from crescando.client.expressions.translate import COMPARISONS, Node
 from crescando.engine.functions import FUNCTIONS
 from crescando.errors import StatementError
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.scalars import ScalarCompiler, argument_types
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
-from crescando.query.parsing import Parsed
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.lexer import Parameter
+from crescando.sql.tree import COMPARISONS, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
 
@@ -54,7 +54,7 @@ def sample(kind: DataType | None) -> Any:
 def list_keys(parsed: Parsed) -> set[int | str]:
     """Return the parameters that take a list, as in ``x IN $1``."""
     fields = (each.args.get("field") for each in parsed.tree.walk() if each.key == "in")
-    return {parsed.keys[int(each.this)] for each in fields if each and each.key == "placeholder"}
+    return {each.value for each in fields if each and each.key == "placeholder"}
 
 
 def infer(parsed: Parsed, catalog: Catalog, given: Mapping[int | str, DataType]) -> dict[int | str, DataType]:
@@ -188,9 +188,9 @@ class _Compiler(QueryCompiler):
     def statement(self, node: Node) -> None:
         """Visit every expression of a statement."""
         for each in node.walk():
-            if each.key in ("limit", "offset", "fetch"):
-                self._expect([each.expression or each.args.get("count")], [DataType.INT64])
-            elif each.key == "anonymous":
+            if each.key in ("limit", "offset"):
+                self._expect([each.expression], [DataType.INT64])
+            elif each.key == "function":
                 self._expect(each.expressions, argument_types(each))
         if node.key in ("insert", "update", "delete"):
             self._write(node)
@@ -202,7 +202,7 @@ class _Compiler(QueryCompiler):
             while node is not None and node.key in ("paren", "alias"):
                 node = node.this
             if node is not None and node.key == "placeholder":
-                self._inference.assign(self._parsed.keys[int(node.this)], kind)
+                self._inference.assign(node.value, kind)
 
     def _values(self, node: Node, scope: NameScope) -> Query:
         query = super()._values(node, scope)
@@ -221,24 +221,22 @@ class _Compiler(QueryCompiler):
             node = pending.pop()
             if node.key != "select":
                 pending += filter(None, (node.this, node.expression))
-            elif not node.is_star:
+            elif not any(each.is_star for each in node.expressions):
                 self._expect(node.expressions, kinds)
 
     def _write(self, node: Node) -> None:
         outer = self._with(node.args.get("with_"), NameScope(self._parsed))[1]
-        is_listed = node.this.key == "schema"
-        source = target = self._item(node.this.this if is_listed else node.this, NameScope(self._parsed))
+        source = target = self._item(node.this, NameScope(self._parsed))
         if node.key == "insert":
-            names = node.this.expressions if is_listed else ()
-            self._inserted(node.expression, self._column_types(names, target), outer)
+            self._inserted(node.expression, self._column_types(node.columns, target), outer)
             if not (node := node.args.get("conflict")):
                 return
             outer = outer.over(FromItem(tables=(("excluded", target.fields),)))
-        for other in [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or ():
+        if other := node.args.get("sources"):
             source = source.joined(",", self._item(other, outer))
         scalars = ScalarCompiler(self._context, outer.over(source))
         for each in node.expressions:
-            columns = each.this.expressions if each.this.key == "tuple" else [each.this.unnest()]
+            columns = each.columns
             kinds, value = self._column_types([x.this for x in columns], target), each.expression
             if len(columns) == 1 and value.key != "tuple":
                 self._stored_values(scalars, [value], kinds)
@@ -257,13 +255,12 @@ class _Compiler(QueryCompiler):
         if source and source.key == "values":
             scalars = ScalarCompiler(self._context, scope.over(FromItem()))
             for row in source.expressions:
-                rows = row.expressions[0].meta.get("value") if row.expressions else None
-                if not isinstance(rows, list):
+                if row.key != "rows":
                     self._stored_values(scalars, row.expressions, kinds)
                     continue
-                for cells in rows:
+                for cells in row.value:
                     for cell, kind in zip(cells, kinds, strict=False):
-                        if isinstance(cell, Placeholder):
+                        if isinstance(cell, Parameter):
                             self._inference.assign(cell.key, kind)
         elif source:
             self._expect_outputs(source, kinds)
@@ -273,7 +270,8 @@ class _Compiler(QueryCompiler):
         self, scalars: ScalarCompiler, nodes: Sequence[Node], kinds: Sequence[DataType | None]
     ) -> None:
         for node, kind in zip(nodes, kinds, strict=False):
-            scalars.expect(node, kind)
+            if node.key != "default":
+                scalars.expect(node, kind)
 
 
 def _types_of(query: Query) -> list[DataType | None]:

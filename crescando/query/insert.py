@@ -22,7 +22,6 @@ from crescando.client.data.columns import (
     null_column,
     take,
 )
-from crescando.client.data.constant import AssumedUtc
 from crescando.client.data.intake import TypedRows, fillable
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
@@ -31,7 +30,6 @@ from crescando.client.execution.inserts import insert_shape, load_requests, row_
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Placeholder
 from crescando.client.expressions.parameters import NOW, current_time
-from crescando.client.expressions.translate import Node
 from crescando.client.write_batch import BATCH_ROWS_MAX
 from crescando.engine.statement.shape import Kind
 from crescando.engine.validate import with_name_check
@@ -47,9 +45,11 @@ from crescando.protocol.requests import Arbiters, Request
 from crescando.query.conflict import ConflictScope, ConflictUpdate, Excluded
 from crescando.query.plans import ParamValues, PlanContext, constant
 from crescando.query.running import StatementRun
-from crescando.query.translate import check_args
 from crescando.query.writes import WritePlan, WriteScope
 from crescando.schema import DataType
+from crescando.sql.constant import AssumedUtc
+from crescando.sql.lexer import Parameter
+from crescando.sql.tree import Node
 from crescando.types import NAMELESS
 
 LEASE_S = 300.0
@@ -66,20 +66,9 @@ class InsertPlan(WritePlan):
 
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
-        understood = (
-            "this",
-            "expression",
-            "default",
-            "alternative",
-            "ignore",
-            "conflict",
-            "returning",
-            "with_",
-        )
-        check_args(context.parsed, node, *understood)
         self.target(context, node, table)
         scope = ConflictScope(context, table, self.subqueries)
-        listed = node.this.expressions if node.this is not table else []
+        listed = node.columns
         self._targets = tuple(map(scope.column_name, listed)) or scope.names
         name, n_uses = Counter(self._targets).most_common(1)[0]
         if n_uses > 1:
@@ -99,7 +88,7 @@ class InsertPlan(WritePlan):
         self._indexes = [indexes.get(column.name) for column in self._columns]
         self._has_default = False
         self._source(WriteScope(context, None, self.subqueries), node)
-        self._identities(node.meta.get("overriding"))
+        self._identities(node.text("overriding"))
         self.is_immediate = len(self._rows) <= BATCH_ROWS_MAX
         self._bytes_max = context.dispatcher.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
@@ -121,7 +110,7 @@ class InsertPlan(WritePlan):
             self._key_set = set(self.keys)
             self._n_positional = len(self.keys) if self._key_set == set(range(len(self.keys))) else -1
 
-    def _identities(self, overriding: str | None) -> None:
+    def _identities(self, overriding: str) -> None:
         """Refuse or, with OVERRIDING USER VALUE, ignore the values that identity columns must not take."""
         for at, (column, index) in enumerate(zip(self._columns, self._indexes, strict=True)):
             if column.identity is None or index is None or overriding == "system":
@@ -135,16 +124,13 @@ class InsertPlan(WritePlan):
 
     def _conflict(self, scope: ConflictScope, node: Node) -> None:
         error, primary, clause = scope.parsed.error, self.schema.primary_key, node.args.get("conflict")
-        action = "IGNORE" if node.args.get("ignore") else (node.args.get("alternative") or "").upper()
+        action = node.text("alternative").upper()
         if action not in ("", "IGNORE", "REPLACE") or (action and clause):
             raise scope.parsed.unsupported(
                 None, f"INSERT OR {action}{' with ON CONFLICT' if clause else ''} is not supported"
             )
         if clause:
-            check_args(scope.parsed, clause, "action", "conflict_keys", "constraint", "expressions", "where")
-            action = clause.text("action").upper()
-            if action != "DO UPDATE" and (action != "DO NOTHING" or clause.args.get("where")):
-                raise error(clause, "ON CONFLICT must end in DO NOTHING or DO UPDATE SET")
+            action = "DO UPDATE" if clause.expressions else "DO NOTHING"
         if not action:
             return
         keys, self.checks_skipped_rows = scope.arbiters(clause), action != "IGNORE"  # As in SQLite.
@@ -185,25 +171,27 @@ class InsertPlan(WritePlan):
         source = node.expression
         self._rows: list[list[Any]] = []
         self._query: Placeholder | None = None
-        if bool(source) == bool(node.args.get("default")):
-            raise scope.parsed.error(node, "INSERT takes VALUES, a query or DEFAULT VALUES")
         if not source:
             self._rows, self._has_default = [[_DEFAULT] * len(self._targets)], True
-        elif source.key != "values":
+        elif source.key != "values" or source.args.get("with_"):
             self._query = scope.subquery(source)
         else:
-            check_args(scope.parsed, source, "expressions")
             for item in source.expressions:
-                plain = item.expressions[0].meta.get("value") if item.expressions else None
-                for row in (
-                    plain if isinstance(plain, list) else [[self._value(scope, x) for x in item.expressions]]
-                ):
+                for row in self._rows_of(scope, item):
                     self._rows.append(row)
                     if len(row) != len(self._targets):
                         raise scope.parsed.error(item, self._mismatch(f"row {len(self._rows)}", len(row)))
 
+    def _rows_of(self, scope: WriteScope, item: Node) -> Sequence[list[Any]]:
+        if item.key != "rows":
+            return [[self._value(scope, each) for each in item.expressions]]
+        rows: list[list[Any]] = item.value
+        if not self.keys:
+            return rows
+        return [[Placeholder(x.key) if type(x) is Parameter else x for x in row] for row in rows]
+
     def _value(self, scope: WriteScope, node: Node) -> object:
-        if node.key == "literal" and node.meta.get("value", "") is None:
+        if node.key == "default":
             self._has_default = True
             return _DEFAULT
         return scope.expression(node)

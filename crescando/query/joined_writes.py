@@ -27,7 +27,6 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions.expression import ColumnName, Expr, resolve
-from crescando.client.expressions.translate import Node
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import from_column
@@ -49,7 +48,7 @@ from crescando.query.correlation import outer_column
 from crescando.query.plans import Binding, ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
-from crescando.query.translate import AGGREGATES, TableScope, check_args, name_of
+from crescando.query.translate import AGGREGATES, TableScope, name_of
 from crescando.query.writes import (
     ReturningScope,
     Subqueries,
@@ -59,13 +58,13 @@ from crescando.query.writes import (
     failed_after_write,
 )
 from crescando.schema import DataType
+from crescando.sql import tree
+from crescando.sql.tree import QUERIES, Node, identifier, literal, table_alias
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.layout import TableLayout, condition, hashable, shifted
 from crescando.transactions.overlay import CHANGED_MAX
 from crescando.transactions.retry import retrying
 from crescando.types import FULL_RING
-
-_QUERIES = ("subquery", "values", "select", "union", "intersect", "except")
 
 _END = "\0end"
 """The name of the output that follows each group of the query's outputs, whose width ``*`` leaves open."""
@@ -73,9 +72,9 @@ _END = "\0end"
 
 def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
     """Plan an UPDATE or DELETE."""
-    is_joined = bool(node.args.get("from_") or node.args.get("using"))
+    is_joined = bool(node.args.get("sources"))
     is_joined |= any(_is_row_subquery(each) for each in node.expressions)
-    queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in _QUERIES]
+    queries = [each for root in _inputs(node) for each in _own_nodes(root) if each.key in QUERIES]
     if queries and node.this and not is_joined:
         scope = TableScope(context.parsed, context.catalog, node.this)
         is_joined = any(outer_column(each, context.catalog, [scope.label], scope.names) for each in queries)
@@ -83,32 +82,44 @@ def plan_update_or_delete(context: PlanContext, node: Node) -> SqlPlan:
 
 
 def _is_row_subquery(item: Node) -> bool:
-    return bool(item.key == "eq" and item.this.key == "tuple" and item.expression.key == "subquery")
+    return bool(len(item.columns) > 1 and item.expression.key == "subquery")
 
 
 def _inputs(node: Node) -> list[Node]:
     """Return a write's assigned values and its WHERE clause."""
-    values = [each.expression for each in node.expressions if each.key == "eq"]
+    values = [each.expression for each in node.expressions]
     return [*values, node.args["where"]] if node.args.get("where") else values
 
 
 def _own_nodes(root: Node) -> Iterator[Node]:
     """Walk an expression without entering its subqueries."""
-    yield from root.walk(prune=lambda each: each.key in _QUERIES)
+    yield from root.walk(prune=lambda each: each.key in QUERIES)
 
 
 def _sources(node: Node) -> list[Node]:
     """Return copies of the comma-separated items of FROM or USING, each with its own joins."""
-    listed = [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or []
-    items: list[Node] = []
-    for first in listed:
-        items.append(first := first.copy())
-        for join in first.args.pop("joins", None) or ():
-            if any(value for name, value in join.args.items() if name != "this"):
-                items[-1].append("joins", join)
-            else:
-                items.append(join.this)
-    return items
+    if not (first := node.args.get("sources")):
+        return []
+    items = [first.copy(joins=[])]
+    for join in first.args.get("joins") or ():
+        if any(value for name, value in join.args.items() if name != "this"):
+            items[-1].args.setdefault("joins", []).append(join.copy())
+        else:
+            items.append(join.this.copy())
+    return [each.linked() for each in items]
+
+
+def _filtered(select: Node, conditions: Sequence[Node]) -> Node:
+    """Return a copy of a query with further conditions."""
+    where = select.args.get("where")
+    conditions = [where.this, *conditions] if where else conditions
+    whole = Node("and", expressions=list(conditions)) if len(conditions) > 1 else next(iter(conditions), None)
+    return select.copy(where=whole and Node("where", this=whole))
+
+
+def _conjuncts(node: Node) -> list[Node]:
+    node = node.unnest()
+    return [x for each in node.expressions for x in _conjuncts(each)] if node.key == "and" else [node]
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,42 +136,41 @@ class _JoinKeys:
 
     @staticmethod
     def of(context: PlanContext, node: Node, scope: TableScope) -> _JoinKeys | None:
-        from sqlglot import exp
-
         def uses_target(each: Node) -> bool:
             return outer_column(each, context.catalog, [scope.label], scope.names) is not None
 
         sources, where = _sources(node), node.args.get("where")
         if len(sources) != 1 or not where or uses_target(sources[0]):
             return None
-        whole = where.this.unnest()
-        conjuncts = list(whole.flatten()) if whole.key == "and" else [whole]
+        conjuncts = _conjuncts(where.this)
         pairs = [(each.this, each.expression) for each in conjuncts if each.key == "eq"]
         for own, other in (*pairs, *(pair[::-1] for pair in pairs)):
             if not (own.key == other.key == "column" and uses_target(own)) or uses_target(other):
                 continue
             if (name := resolve(name_of(context.parsed, own.this), scope.names)) in scope.names:
-                select = exp.Select(expressions=[other.copy()], distinct=exp.Distinct())
-                select.set("joins", sources[0].args.pop("joins", None))
-                select.set("from_", exp.From(this=sources[0]))
-                select.set("with_", node.args["with_"].copy() if node.args.get("with_") else None)
-                select = select.where(*(x.copy() for x in conjuncts if not uses_target(x))).limit(
-                    KEYS_MAX + 1
+                select = Node(
+                    "select",
+                    expressions=[other],
+                    distinct=Node("distinct"),
+                    joins=sources[0].args.pop("joins", None),
+                    from_=Node("from", this=sources[0]),
+                    with_=node.args.get("with_"),
+                    limit=Node("limit", expression=literal(KEYS_MAX + 1)),
                 )
+                select = _filtered(select, [each for each in conjuncts if not uses_target(each)])
                 return _JoinKeys(context, own, scope.schema.column(name).type, plan_query(context, select))
         return None
 
     def restricted(self, select: Node, run: StatementRun, params: Params) -> SqlPlan | None:
         """Return `select` restricted to the current values, unless they are many or of another type."""
-        from sqlglot import exp
-
         keys: Answer = self.query.run(run, params)
         kind = keys.types[0]
         if len(keys) > KEYS_MAX or not (kind is self.type or (kind.is_integer and self.type.is_integer)):
             return None
-        listed = exp.Literal.number(0)
-        listed.meta["value"] = tuple(key for (key,) in keys.rows()) or (None,)
-        return plan_query(self.context, select.where(exp.In(this=self.column.copy(), expressions=[listed])))
+        listed = Node("constants", -1, tuple(key for (key,) in keys.rows()) or (None,))
+        return plan_query(
+            self.context, _filtered(select, [Node("in", this=self.column, expressions=[listed])])
+        )
 
 
 class _JoinedReturning(ReturningScope):
@@ -168,7 +178,7 @@ class _JoinedReturning(ReturningScope):
 
     def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context, node.this, node.key == "delete")
-        self._has_sources = bool(node.args.get("from_") or node.args.get("using"))
+        self._has_sources = bool(node.args.get("sources"))
         self.foreign: list[Node] = []
 
     def _is_foreign(self, column: Node) -> bool:
@@ -198,17 +208,13 @@ class JoinedWrite(WritePlan):
 
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
-        parsed = context.parsed
-        check_args(parsed, node, "this", "expressions", "where", "returning", "with_", "from_", "using")
-        if not table:
-            raise parsed.error(node, "expected a table name")
         scope = WriteScope(context, table, Subqueries(None))
         self.schema, self._kind = scope.schema, Kind(node.key)
         self._check(scope, node)
         constants: dict[str, Expr] = {}
         self._selected: list[tuple[tuple[str, ...], Node]] = []
         for names, value in scope.set_list(node) if self._kind is Kind.UPDATE else ():
-            if len(names) > 1 or any(each.key in ("column", *_QUERIES) for each in value.walk()):
+            if len(names) > 1 or any(each.key in ("column", *QUERIES) for each in value.walk()):
                 self._selected.append((names, value))
             else:
                 constants[names[0]] = scope.assigned(names[0], value)
@@ -228,7 +234,7 @@ class JoinedWrite(WritePlan):
     def _check(self, scope: WriteScope, node: Node) -> None:
         error = scope.parsed.error
         for each in (each for root in _inputs(node) for each in _own_nodes(root)):
-            if each.key == "window" or (each.key == "anonymous" and each.this in AGGREGATES | FUNCTIONS):
+            if each.key == "window" or (each.key == "function" and each.this in AGGREGATES | FUNCTIONS):
                 raise error(
                     each, "an aggregate or window function is not allowed here; use a subquery", "42803"
                 )
@@ -238,7 +244,7 @@ class JoinedWrite(WritePlan):
                     cte, "a WITH query with the name of the written table is not supported; rename it"
                 )
         for each in (each for root in _sources(node) for each in _own_nodes(root)):
-            if each.key in ("table", "subquery", "values") and each.alias_or_name == scope.label:
+            if each.key in ("table", "subquery", "values") and (each.alias or each.name) == scope.label:
                 raise error(
                     each, f"the table name {scope.label!r} is used twice; give one of them an alias", "42712"
                 )
@@ -256,7 +262,6 @@ class JoinedWrite(WritePlan):
         self._outputs: list[tuple[str, Expr] | int] = []
         if not (clause := node.args.get("returning")):
             return []
-        check_args(context.parsed, clause, "expressions")
         scope = _JoinedReturning(context, node)
         self._outputs += scope.items(clause.expressions)
         identity = (ReturnedColumn(f"id.{name}", name, True) for name in self._identity)
@@ -265,45 +270,34 @@ class JoinedWrite(WritePlan):
 
     def _select(self, node: Node, label: str, foreign: Sequence[Node]) -> Node:
         """Build the query. Its groups of outputs are the identity, each of `_selected`, and `foreign`."""
-        from sqlglot import exp
-
-        def column(table: str, name: str) -> Node:
-            return exp.column(name, table, quoted=True)
-
-        def alias(name: str) -> Node:
-            return exp.TableAlias(this=exp.to_identifier(name, quoted=True))
-
-        def star(table: str) -> Node:
-            return exp.Column(this=exp.Star(), table=exp.to_identifier(table, quoted=True))
-
-        joins = [exp.Join(this=each, kind="CROSS") for each in _sources(node)]
-        groups = [[column(label, name) for name in self._identity]]
+        joins = [Node("join", this=each, kind="CROSS") for each in _sources(node)]
+        groups = [[tree.column(label, name) for name in self._identity]]
         for number, (names, value) in enumerate(self._selected):
             if len(names) == 1:
-                groups.append([value.copy()])
+                groups.append([value])
                 continue
             # One join, so that all values come from the same row; the count reveals a second one.
-            relation, rows = f"\0row {number}", exp.Subquery(this=value.copy(), alias=alias("\0rows"))
-            count = exp.Window(this=exp.Anonymous(this="count", expressions=[exp.Star()]), over="OVER")
+            relation, rows = f"\0row {number}", Node("subquery", this=value, alias=table_alias("\0rows"))
+            count = Node("function", this="count", expressions=[Node("star")], over=Node("window"))
             padding = [_hidden("\0padding") for _ in names]  # Lets `_new_values` report too few columns.
-            counted_rows = exp.Select(expressions=[count, exp.Star(), *padding], from_=exp.From(this=rows))
-            lateral = exp.Lateral(this=exp.Subquery(this=counted_rows), alias=alias(relation))
-            hidden = [exp.to_identifier(f"\0{number}.{n}", quoted=True) for n in range(len(names) + 1)]
-            lateral.args["alias"].set("columns", hidden)
-            joins.append(exp.Join(this=lateral, side="LEFT", on=exp.true()))
-            groups.append([star(relation)])
+            outputs = [count, Node("star"), *padding]
+            counted_rows = Node("select", expressions=outputs, from_=Node("from", this=rows))
+            alias = table_alias(relation, [f"\0{number}.{n}" for n in range(len(names) + 1)])
+            lateral = Node("lateral", this=Node("subquery", this=counted_rows), alias=alias)
+            joins.append(Node("join", this=lateral, side="LEFT", on=literal(True)))
+            groups.append([Node("column", this=Node("star"), table=identifier(relation))])
         groups += ([each] for each in foreign)
-        select = exp.Select(
+        # A row with several partners is written once.
+        distinct = Node("distinct", on=Node("tuple", expressions=groups[0])) if joins else None
+        return Node(
+            "select",
             expressions=[each for group in groups for each in (*group, _hidden(_END))],
-            from_=exp.From(this=node.this.copy()),
+            from_=Node("from", this=node.this),
             joins=joins,
-        )
-        if joins:  # A row with several partners is written once.
-            select.set("distinct", exp.Distinct(on=exp.Tuple(expressions=[x.copy() for x in groups[0]])))
-        for name in ("where", "with_"):
-            if node.args.get(name):
-                select.set(name, node.args[name].copy())
-        return select
+            distinct=distinct,
+            where=node.args.get("where"),
+            with_=node.args.get("with_"),
+        ).copy()
 
     def run(self, run: StatementRun, params: Any) -> Any:
         """Run the query and the write in the caller's transaction, or else in their own."""
@@ -463,9 +457,7 @@ class JoinedWrite(WritePlan):
 
 def _hidden(name: str) -> Node:
     """Return a constant output."""
-    from sqlglot import exp
-
-    return exp.Alias(this=exp.true(), alias=exp.to_identifier(name, quoted=True))
+    return Node("alias", this=literal(True), alias=identifier(name))
 
 
 def _hashes(seed: int, columns: Sequence[Column]) -> np.ndarray:

@@ -11,8 +11,8 @@ from __future__ import annotations
 import re
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
-from crescando.client.expressions.lexer import NUMBER, STRING, number, typed_literal
 from crescando.errors import StatementError
+from crescando.sql.lexer import NUMBER, STRING, number, typed_literal
 
 _VERB = re.compile(r"\s*+(?:select|update|delete|insert)\b", re.IGNORECASE | re.ASCII)
 _LITERAL = re.compile(rf"-?{NUMBER}|(?:(?:date|timestamp)\s*+)?{STRING}", re.IGNORECASE)

@@ -16,15 +16,15 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.merge import Finish
 from crescando.client.expressions.expression import Expr, Literal, Placeholder
 from crescando.client.expressions.parameters import bindings
-from crescando.client.expressions.translate import Node
 from crescando.client.prepared import shared_plan
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Shape
 from crescando.errors import StatementError, TableChangedError
 from crescando.protocol.requests import Explanations, Request
-from crescando.query.parsing import Parsed, parse
 from crescando.query.running import StatementRun
 from crescando.schema import DataType, TableSchema
+from crescando.sql.parser import parse
+from crescando.sql.tree import Node, Parsed
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 """The input of expressions that have no table."""

@@ -11,12 +11,12 @@ from decimal import Decimal
 from typing import Any, NamedTuple, cast
 
 from crescando.client.data.answer import Answer
-from crescando.client.data.constant import physical, units_of
 from crescando.client.expressions.expression import Expr, InList, Literal, call
 from crescando.client.expressions.functions import all_of, any_of, concat, when
 from crescando.engine.expressions.decimals import format_decimal
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
+from crescando.sql.constant import physical, units_of
 
 _BRANCHES_MAX = 32
 """With more distinct values than this, rows are looked up by one string key instead of an OR of branches."""

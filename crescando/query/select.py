@@ -21,7 +21,6 @@ from crescando.client.binder.arguments import with_sort_keys
 from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
-from crescando.client.data.constant import INT64_MAX, Numeral
 from crescando.client.execution.clauses import BoundTerms, RowEvaluator, sort_and_slice
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ReadHandle
@@ -40,7 +39,6 @@ from crescando.client.expressions.expression import (
     resolve,
 )
 from crescando.client.expressions.parameters import placeholders
-from crescando.client.expressions.translate import Node
 from crescando.engine.expressions.values import from_column, sort_keys
 from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import PredicateError, TableChangedError
@@ -60,6 +58,8 @@ from crescando.query.plans import (
 from crescando.query.running import StatementHandle, StatementRun
 from crescando.query.translate import AGGREGATES, COMPARISONS, TableScope, name_of
 from crescando.schema import DataType, TableSchema
+from crescando.sql.constant import INT64_MAX, Numeral
+from crescando.sql.tree import QUERIES, Node
 from crescando.types import Position
 
 _AGGREGATE = "aggregate_"
@@ -72,12 +72,9 @@ _MERGED_NODES_MAX, _MERGED_DEPTH_MAX = 512, 16
 
 S = TypeVar("S", bound="Select")
 
-# fmt: off
-_ANALYTIC = frozenset({
-    "cube", "groupingsets", "join", "lateral", "qualify", "rollup", "select", "subquery", "values", "window",
-    "with", "withingroup",
-})
-# fmt: on
+_ANALYTIC = frozenset(
+    {"cube", "groupingsets", "join", "lateral", "qualify", "rollup", "window", "with", *QUERIES}
+)
 
 
 class UnmergeableError(Exception):  # A signal, not an error.
@@ -98,10 +95,14 @@ def plan_query(context: PlanContext, node: Node) -> SqlPlan:
 
 def is_analytic(node: Node) -> bool:
     """Return whether a node is syntax that one read cannot evaluate."""
-    if node.key == "anonymous":
-        return node.this in analytic.FUNCTIONS and node.this not in AGGREGATES
+    if node.key == "function":
+        if node.this in AGGREGATES:
+            return bool(
+                node.args.get("within") or (node.args.get("distinct") and node.this in ("sum", "avg"))
+            )
+        return node.this in analytic.FUNCTIONS
     if node.key == "distinct":
-        return bool(node.args.get("on")) or node.parent.name in ("sum", "avg")
+        return bool(node.args.get("on"))
     return node.key in _ANALYTIC
 
 
@@ -226,23 +227,20 @@ class Select(TableScope):
 
     def expression(self, node: Node) -> Expr:
         """See `TableScope.expression`."""
-        function = node.this if node.key == "filter" else node
-        if function.key != "anonymous" or function.this not in AGGREGATES:
+        if node.key != "function" or node.this not in AGGREGATES:
             return super().expression(node)
-        self._check_args(function, "this", "expressions")
-        name, args = function.this, function.expressions
-        if len(args) == 1 and args[0].key == "distinct":
-            name, args = "count_distinct" if name == "count" else name, args[0].expressions
+        self._check_args(node, "this", "expressions", "distinct", "filter")
+        name, args = node.this, node.expressions
+        if name == "count" and node.args.get("distinct"):
+            name = "count_distinct"
         if len(args) != 1:
             hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
-            raise self._error(node, f"{function.this}() takes one argument{hint}", "42883")
+            raise self._error(node, f"{node.this}() takes one argument{hint}", "42883")
         if args[0].key == "star" and name != "count":
             raise self._error(node, "only count(*) takes *; pass a column")
-        if args[0].key == "star":
-            self._check_args(args[0])
         term = Literal(1) if args[0].key == "star" else self.expression(args[0])
-        if function is not node:
-            term = call("case", self.clause(node, "expression"), term, None)
+        if (condition := self.clause(node, "filter")) is not None:
+            term = call("case", condition, term, None)
         if has_aggregate(term):
             raise self._error(node, "aggregates cannot be nested", "42803")
         return call(_AGGREGATE + name, term)
@@ -265,7 +263,8 @@ class Select(TableScope):
     def _key(self, node: Node, clause: str) -> Expr:
         """Translate a grouping or sort key, in which an integer is an output position."""
         term = self.expression(node)
-        if not node.is_number or not isinstance(term, Literal) or type(term.value) is not int:
+        is_number = (node.this if node.key == "neg" else node).key == "literal"
+        if not is_number or not isinstance(term, Literal) or type(term.value) is not int:
             return term
         if not 1 <= term.value <= len(self.items):
             problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
@@ -296,11 +295,7 @@ class Select(TableScope):
     def _row_count(self, node: Node | None) -> Expr:
         if not node:
             return Literal(None)
-        self._check_args(node, "expression", "direction", "count", "limit_options")
-        if node.args.get("limit_options"):
-            self._check_args(node.args["limit_options"], "rows")
-        count = node.args.get("count") or node.expression
-        return TableScope(self.parsed, {}, None).expression(count) if count else Literal(1)
+        return TableScope(self.parsed, {}, None).expression(node.expression)
 
 
 def _single_table(context: PlanContext, node: Node) -> Select:
@@ -311,7 +306,7 @@ def _single_table(context: PlanContext, node: Node) -> Select:
 
 def _keeps_rows(node: Node) -> bool:
     """Return whether a SELECT neither groups its rows nor removes duplicates."""
-    has_calls = any(each.key == "anonymous" and each.this in AGGREGATES for each in node.walk())
+    has_calls = any(each.key == "function" and each.this in AGGREGATES for each in node.walk())
     return not has_calls and not any(map(node.args.get, ("distinct", "group", "having")))
 
 
@@ -351,7 +346,7 @@ def _is_small(term: Expr) -> bool:
 
 
 def _sees_rows(node: Node) -> bool:
-    return node.key in ("where", "group") or (node.key == "anonymous" and node.this in AGGREGATES)
+    return node.key in ("where", "group") or (node.key == "function" and node.this in AGGREGATES)
 
 
 def has_aggregate(term: Expr) -> bool:
@@ -414,7 +409,7 @@ class GroupClauses:
             if not key or any(identity_of(ColumnName(each)) not in self.keys for each in key):
                 uses = (
                     x
-                    for x in select.node.dfs(prune=_sees_rows)
+                    for x in select.node.walk(prune=_sees_rows)
                     if x.key == "column" and x.name.lower() == term.name.lower()
                 )
                 shown = repr(term.name) + (f" below view {select.table_name!r}" if select.view else "")

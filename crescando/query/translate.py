@@ -15,8 +15,6 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.translate import (
     AGGREGATES,
-    COMPARISONS,
-    Node,
     Translator,
     check_args,
     name_of,
@@ -24,8 +22,8 @@ from crescando.client.expressions.translate import (
 from crescando.errors import UnknownColumnError, UnknownTableError
 from crescando.query import information_schema
 from crescando.query.expansion import visible_names
-from crescando.query.parsing import Parsed
 from crescando.schema import TableSchema
+from crescando.sql.tree import COMPARISONS, WRITES, Node, Parsed
 
 __all__ = ["AGGREGATES", "COMPARISONS", "StatementTranslator", "TableScope", "check_args", "name_of"]
 
@@ -38,8 +36,8 @@ _NAMESPACE = {"current_schema": information_schema.SCHEMA, "current_database": i
 def output_name(item: Node) -> str:
     """Return the name of a select item: its alias, its column's name, or else its source."""
     if item.key in ("alias", "column"):
-        return str(item.alias_or_name)
-    return re.sub(r"\s*\n\s*|\0", " ", item.meta.get("source", "?column?")[:NAME_MAX])
+        return item.alias or item.name
+    return re.sub(r"\s*\n\s*|\0", " ", (item.source or "?column?")[:NAME_MAX])
 
 
 def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
@@ -80,13 +78,13 @@ def is_constant_query(node: Node) -> bool:
     if node.key != "subquery" or node.this.key != "select":
         return False
     clauses = [name for each in (node, node.this) for name, value in each.args.items() if value]
-    items = [each.unalias().key for each in node.this.expressions]
-    return clauses == ["this", "expressions"] and items in (["literal"], ["null"])
+    items = [each.unalias() for each in node.this.expressions]
+    is_constant = len(items) == 1 and items[0].key in ("literal", "null") and type(items[0].value) is not bool
+    return clauses == ["this", "expressions"] and is_constant
 
 
 def _is_written(table: Node) -> bool:
-    target = table.parent if table.parent is not None and table.parent.key == "schema" else table
-    return target.arg_key == "this" and target.parent.key in ("insert", "update", "delete")
+    return table.arg_key == "this" and table.parent.key in WRITES
 
 
 class StatementTranslator(Translator):
@@ -98,7 +96,7 @@ class StatementTranslator(Translator):
         """Return a node as an expression, or raise `SqlError`."""
         if is_constant_query(node):
             return self.expression(node.this.expressions[0].unalias())
-        if node.key == "anonymous" and node.this in _NAMESPACE and not node.expressions:
+        if node.key == "function" and node.this in _NAMESPACE and not node.expressions:
             return Literal(_NAMESPACE[node.this])
         return super().expression(node)
 

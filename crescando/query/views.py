@@ -21,12 +21,13 @@ from crescando.query.analytic.database import database
 from crescando.query.describe import describe
 from crescando.query.expansion import opened
 from crescando.query.joins import plan_join
-from crescando.query.parsing import Parsed, parse, quote_name
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
-from crescando.query.tokens import Scanner
 from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
+from crescando.sql.lexer import Scanner
+from crescando.sql.parser import parse, quote_name
+from crescando.sql.tree import Parsed
 
 
 def create_view(

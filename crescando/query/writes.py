@@ -30,7 +30,6 @@ from crescando.client.expressions.expression import (
     Placeholder,
     connect,
 )
-from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
@@ -54,8 +53,9 @@ from crescando.query.plans import (
 from crescando.query.quantified import LeftOperand, quantified
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
-from crescando.query.translate import COMPARISONS, TableScope, check_args, is_constant_query
+from crescando.query.translate import COMPARISONS, TableScope, is_constant_query
 from crescando.schema import DataType, TableSchema
+from crescando.sql.tree import Node, literal
 from crescando.transactions.infallible import is_total
 from crescando.transactions.retry import retrying
 
@@ -84,9 +84,8 @@ class WriteScope(TableScope):
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression in which constants stand for subqueries."""
-        if node.key == "in" and (node.args.get("query") or [x.key for x in node.expressions] == ["values"]):
-            self._check_args(node, "this", "query", "expressions")
-            return self._quantified(node.this, "=", False, node.args.get("query") or node.expressions[0])
+        if node.key == "in" and node.args.get("query"):
+            return self._quantified(node.this, "=", False, node.args["query"])
         if node.key in COMPARISONS and node.expression.key in ("any", "all"):
             query = node.expression
             return self._quantified(node.this, COMPARISONS[node.key], query.key == "all", query.this)
@@ -121,7 +120,7 @@ class WriteScope(TableScope):
         # An exact number that is only compared needs no cast, which would prevent a lookup by key.
         if kind.is_number and (kind.is_float or node.parent.key not in _PREDICATES):
             ancestor = node.parent
-            while ancestor and (ancestor.key not in _PREDICATES or _is_assignment(ancestor)):
+            while ancestor and ancestor.key not in _PREDICATES:
                 ancestor = ancestor.parent
             if ancestor and value.value is not None:
                 return value.cast(kind)
@@ -153,32 +152,25 @@ class WriteScope(TableScope):
             node = node.this
         if column := outer_column(node, self._context.catalog, self.qualifiers(), self.names):
             raise self.parsed.unsupported(column, "a correlated subquery is not supported in ON CONFLICT")
-        node = node.copy()
+        added = {}
         if common := self.parsed.tree.args.get("with_"):
             if node.args.get("with_"):
                 raise self.parsed.unsupported(
                     node, "WITH both before and inside a write is not supported; merge them"
                 )
-            node.set("with_", common.copy())
+            added["with_"] = common
         if is_exists and node.key == "select" and not node.args.get("limit"):
-            node = node.limit(1, copy=False)
-        self._subqueries.plans[key] = plan_query(self._context, node)
+            added["limit"] = Node("limit", expression=literal(1))
+        self._subqueries.plans[key] = plan_query(self._context, node.copy(**added))
         return Placeholder(key)
 
     def set_list(self, owner: Node) -> list[tuple[tuple[str, ...], Node]]:
         """Return the targets and the value of each assignment. Only a subquery has several targets."""
-        if not owner.expressions:
-            raise self._error(owner, "expected SET column = expression")
         found: list[tuple[tuple[str, ...], Node]] = []
         seen: set[str] = set()
         for item in owner.expressions:
-            left, right = (item.this, item.expression) if item.key == "eq" else (item, None)
-            targets = (
-                left.expressions if left.key == "tuple" else [left.this if left.key == "paren" else left]
-            )
-            if not (right and targets) or any(
-                x.key != "column" or self.qualifier(x) not in ("", self.label) for x in targets
-            ):
+            targets, right = item.columns, item.expression
+            if any(self.qualifier(each) not in ("", self.label) for each in targets):
                 raise self._error(item, "SET takes a list of column = expression")
             names = tuple(self.column_name(each.this) for each in targets)
             for name, target in zip(names, targets, strict=True):
@@ -189,8 +181,7 @@ class WriteScope(TableScope):
                         target, f"column {name!r} is GENERATED ALWAYS and cannot be assigned", "428C9"
                     )
                 seen.add(name)
-            is_row = right.key == "tuple" or (right.key == "anonymous" and right.this == "row")
-            values = right.expressions if is_row and left.key != "column" else [right]
+            values = right.expressions if item.args["is_row"] and right.key == "tuple" else [right]
             if len(values) == len(names):
                 found += (((name,), value) for name, value in zip(names, values, strict=True))
             elif right.key == "subquery" and owner.key == "update":
@@ -202,7 +193,7 @@ class WriteScope(TableScope):
     def assigned(self, name: str, value: Node) -> Expr:
         """Translate the value that SET assigns to a column."""
         column = self.schema.column(name)
-        if value.key == "literal" and value.meta.get("value", "") is None:
+        if value.key == "default":
             return default_expression(column)
         term = self.expression(value)
         return Literal(coerced(term.value, column.type)) if isinstance(term, Literal) else term
@@ -210,10 +201,6 @@ class WriteScope(TableScope):
     def assignments(self, owner: Node) -> dict[str, Expr]:
         """Translate the SET list of `owner`."""
         return {name: self.assigned(name, value) for (name,), value in self.set_list(owner)}
-
-
-def _is_assignment(node: Node) -> bool:
-    return node.key == "eq" and node.parent.key in ("update", "onconflict")
 
 
 class ReturningScope(TableScope):
@@ -248,8 +235,7 @@ class WritePlan(RequestPlan):
         self.returning: tuple[ReturnedColumn, ...] = ()
         self._computed: list[tuple[str, Expr]] = []
         self._stored: dict[str, tuple[int | str, DataType]] = {}
-        table = node.this.this if node.this and node.this.key == "schema" else node.this
-        self.prepare(context, node, table)
+        self.prepare(context, node, node.this)
         if self.subqueries.count:
             self.is_immediate = False
             self._planned = context, node
@@ -272,13 +258,10 @@ class WritePlan(RequestPlan):
 
     def target(self, context: PlanContext, node: Node, table: Node) -> None:
         """Resolve the table and the RETURNING clause."""
-        if not table:
-            raise context.parsed.error(node, "expected a table name")
         scope = ReturningScope(context, table, node.key == "delete")
         self.schema = scope.schema
         if not node.args.get("returning"):
             return
-        check_args(context.parsed, node.args["returning"], "expressions")
         outputs = scope.outputs(node.args["returning"].expressions)
         plain = [(name, scope.columns[term.name]) for name, term in outputs if isinstance(term, ColumnName)]
         if len(plain) == len(outputs):
@@ -510,7 +493,6 @@ class UpdateOrDelete(WritePlan):
 
     def prepare(self, context: PlanContext, node: Node, table: Node) -> None:
         """Translate the statement."""
-        check_args(context.parsed, node, "this", "expressions", "where", "returning", "with_")
         self.target(context, node, table)
         scope, self._kind = WriteScope(context, table, self.subqueries), Kind(node.key)
         assignments = scope.assignments(node) if self._kind is Kind.UPDATE else {}

@@ -34,7 +34,7 @@ def test_extras_are_loaded_only_when_needed() -> None:
         "import sys, crescando\n"
         "from crescando import col, agg, functions, schema_from\n"
         "schema_from('t', {'k': [1]}, primary_key='k')\n"
-        "print(sorted({'pandas', 'pyarrow', 'sqlglot', 'polars'} & set(sys.modules)))"
+        "print(sorted({'pandas', 'pyarrow', 'polars'} & set(sys.modules)))"
     )
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True

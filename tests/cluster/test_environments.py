@@ -43,7 +43,7 @@ for name in "resource fcntl pwd grp termios uvloop pandas polars numba".split():
 for name in "fork register_at_fork geteuid".split():
     vars(os).pop(name, None)
 import crescando
-assert not {"sqlglot", "pyarrow", "cryptography"} & set(sys.modules)
+assert not {"pyarrow", "cryptography"} & set(sys.modules)
 with crescando.open() as store:
     table = store.create_table("t", like={"id": [1]}, primary_key="id")
     table.insert({"id": [1, 2, 3]}).result()

@@ -6,7 +6,7 @@ import crescando
 from crescando import errors
 from crescando.constraints import Check, ForeignKey, Identity, Index, Unique
 from crescando.query.ddl import create_table_statement
-from crescando.query.parsing import split_statements
+from crescando.sql.scripts import split_statements
 
 
 @pytest.fixture(scope="module")

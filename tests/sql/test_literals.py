@@ -67,8 +67,8 @@ def test_literals_of_joins_and_subqueries_are_lifted():
 def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
     lookup, shared = executor.Executor._lifted, []
 
-    def at_first_sight(self, text, catalog):
-        shared.append(lookup(self, text, catalog) or lookup(self, text, catalog))
+    def at_first_sight(*arguments):
+        shared.append(lookup(*arguments) or lookup(*arguments))
         return shared[-1]
 
     monkeypatch.setattr(executor.Executor, "_lifted", at_first_sight)

@@ -5,12 +5,11 @@ from datetime import UTC, datetime
 import pytest
 
 import crescando
-from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import KEYWORDS
 from crescando.client.expressions.parser import parse_where
 from crescando.errors import PredicateError, SqlError, TypeMismatchError
-from crescando.query.parsing import parse
 from crescando.query.translate import StatementTranslator
+from crescando.sql.dialects import CRESCANDO, EXPRESSION
+from crescando.sql.parser import parse
 
 PREFIX = "SELECT 1 FROM t WHERE "
 
@@ -87,7 +86,7 @@ def test_same_rows(store, predicate, keys):
     assert store.sql(f"SELECT a FROM t WHERE {predicate} ORDER BY a").column("a") == keys
 
 
-@pytest.mark.parametrize("word", sorted(RESERVED - KEYWORDS))
+@pytest.mark.parametrize("word", sorted(CRESCANDO.reserved - EXPRESSION.reserved))
 def test_only_statements_reserve_the_keywords_of_clauses(word):
     assert repr(parse_where(f"{word} = 1")) == f"col({word!r}) == 1"
 

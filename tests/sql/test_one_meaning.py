@@ -181,7 +181,7 @@ def test_first_parses_of_a_process_can_be_concurrent():
     program = """
 import threading, time
 from crescando.client.expressions.parser import parse_where
-from crescando.query.parsing import parse
+from crescando.sql.parser import parse
 
 calls = [(parse, "SELECT 1"), (parse_where, "a = 1")] * 4
 threads = [threading.Thread(target=f, args=(x,)) for f, x in calls]

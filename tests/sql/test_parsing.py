@@ -5,8 +5,9 @@ import pickle
 import pytest
 
 from crescando.errors import SqlError
-from crescando.query.parsing import is_complete, parse, split_statements
-from crescando.query.tokens import LENGTH_MAX, TOKENS_MAX
+from crescando.sql.lexer import LENGTH_MAX, TOKENS_MAX
+from crescando.sql.parser import parse
+from crescando.sql.scripts import is_complete, split_statements
 
 
 @pytest.mark.parametrize(
@@ -16,7 +17,7 @@ from crescando.query.tokens import LENGTH_MAX, TOKENS_MAX
         "SELECT ^FROM t",
         "SELECT a, ^FROM t",
         "SELECT a FORM ^t",
-        "SELECT * FORM ^t",
+        "SELECT * ^FORM t",
         "SELECT a AS ^FROM t",
         "SELECT a ^DESC FROM t",
         "SELECT a ^? FROM t",
@@ -31,15 +32,15 @@ from crescando.query.tokens import LENGTH_MAX, TOKENS_MAX
         "SELECT ^DEFAULT",
         "SELECT ^DATE '2024-02-30'",
         "SELECT CAST(1 AS ^money)",
-        "SELECT CASE WHEN a b ^END",
-        "SELECT a BETWEEN b c ^FROM t",
+        "SELECT CASE WHEN a ^b END",
+        "SELECT a BETWEEN b ^c FROM t",
         "SELECT a FROM t GROUP BY^",
         "SELECT a FROM t ORDER BY a ASC ^DESC",
         "SELECT a FROM t LIMIT 1 ^WHERE a",
         "SELECT 1^; SELECT 2",
         "DELETE FROM t WHERE^",
         "DELETE FROM t ^'a = 1'",
-        "INSERT INTO t * ^FROM u",
+        "INSERT INTO t ^* FROM u",
         "DELETE FROM t WHERE a IN^",
         "UPDATE t SET a = 1 WHERE b ^WHERE c",
         "INSERT INTO t VALUES (1),^",

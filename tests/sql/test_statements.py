@@ -16,7 +16,7 @@ from crescando import errors
 from crescando.client.execution.handles import ReadHandle
 from crescando.query import executor, insert
 from crescando.query.ddl import create_table_statement
-from crescando.query.tokens import TOKENS_MAX
+from crescando.sql.lexer import TOKENS_MAX
 
 ROWS = [(1, 10, "x"), (2, 0, None)]
 

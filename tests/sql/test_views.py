@@ -12,9 +12,9 @@ from crescando.errors import NotSupportedError, RefusedError, SqlError, Statemen
 from crescando.query.analytic import database
 from crescando.query.describe import describe
 from crescando.query.expansion import NESTING_MAX
-from crescando.query.parsing import parse
 from crescando.query.views import create_view_statement
 from crescando.schema import DataType
+from crescando.sql.parser import parse
 from tests.scale import scaled
 from tests.sql import joins
 

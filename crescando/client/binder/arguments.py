@@ -15,7 +15,6 @@ from typing import Any
 import numpy as np
 
 from crescando.client.binder.template import AggregateCall, Params, ReturnedColumn, Template
-from crescando.client.data.constant import INT64_MAX
 from crescando.client.expressions.expression import (
     Aliased,
     ColumnName,
@@ -30,6 +29,7 @@ from crescando.client.expressions.parameters import placeholders
 from crescando.engine.statement.shape import Kind
 from crescando.errors import PredicateError
 from crescando.schema import TableSchema
+from crescando.sql.constant import INT64_MAX
 
 ExpressionLike = Expr | str
 """An expression, a column name or an SQL string."""

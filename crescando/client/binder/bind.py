@@ -23,17 +23,6 @@ from functools import partial
 from typing import Any
 
 from crescando.client.data.coercion import coerced
-from crescando.client.data.constant import (
-    INT64_MAX,
-    INT64_MIN,
-    Constant,
-    Numeral,
-    adapt,
-    conversion_hint,
-    describe,
-    scale_of,
-    units_of,
-)
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.client.expressions.expression import (
     INTERVAL,
@@ -75,6 +64,17 @@ from crescando.engine.statement.functions import (
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+from crescando.sql.constant import (
+    INT64_MAX,
+    INT64_MIN,
+    Constant,
+    Numeral,
+    adapt,
+    conversion_hint,
+    describe,
+    scale_of,
+    units_of,
+)
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})

@@ -17,9 +17,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.constant import INTEGER_RANGE, physical
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
 from crescando.schema import DataType
+from crescando.sql.constant import INTEGER_RANGE, physical
 
 Signature = tuple[type, ...]
 """The exact types of an operation's values, in order."""

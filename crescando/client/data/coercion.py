@@ -14,11 +14,11 @@ from decimal import Decimal
 from typing import Any
 
 from crescando.client.data.columns import check_nullable, column_from_array, column_from_list
-from crescando.client.data.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando.sql.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of
 
 _BOOLEANS = {
     **dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True),

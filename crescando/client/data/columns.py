@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.constant import INTEGER_RANGE, normalise, to_stored
 from crescando.client.data.decimals import rescaled
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
@@ -31,6 +30,7 @@ from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_M
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored
 
 I64 = NDArray[np.int64]
 Mask = NDArray[np.bool_]

@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.columns import is_nan
-from crescando.client.data.constant import normalise, scale_of, type_of
 from crescando.client.data.sources import normalise_column, sample_columns
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.registry import Choice
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
+from crescando.sql.constant import normalise, scale_of, type_of
 
 _NUMPY: dict[str, DataType] = {
     "bool": DataType.BOOL,

@@ -10,7 +10,6 @@ import numpy as np
 
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
-from crescando.client.data.constant import INTEGER_RANGE
 from crescando.client.data.intake import TypedRows
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
@@ -33,6 +32,7 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.errors import CrescandoError, NotSupportedError, SpecError, StatementError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.constant import INTEGER_RANGE
 
 _ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
 

@@ -22,7 +22,6 @@ from crescando.client.binder.fast_bind import PHYSICAL_TYPES
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Mask, RowSplit, split_column, take
-from crescando.client.data.constant import INTEGER_RANGE, normalise
 from crescando.client.data.intake import TypedRows, convert_rows
 from crescando.client.execution.defaults import check_not_supplied, with_defaults
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
@@ -41,6 +40,7 @@ from crescando.engine.validate import with_name_check
 from crescando.errors import StatementError, TableChangedError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, CustomPartition, DataType, TableSchema
+from crescando.sql.constant import INTEGER_RANGE, normalise
 from crescando.types import KeyRange
 
 ROWS_MAX = 8_192

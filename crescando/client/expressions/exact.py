@@ -10,8 +10,8 @@ import decimal
 import math
 from decimal import Decimal
 
-from crescando.client.data.constant import Constant, Numeral, as_written, scale_of, units_of
 from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.constant import Constant, Numeral, as_written, scale_of, units_of
 
 SCALE_MAX = 6
 """A float operand does not widen a decimal result beyond this scale."""

@@ -11,12 +11,12 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
-from crescando.client.data.constant import Constant, Numeral, UuidString, normalise
 from crescando.engine.expressions import case
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DataType
+from crescando.sql.constant import Constant, Numeral, UuidString, normalise
 
 DEPTH_MAX = 150
 """A deeper tree raises `PredicateError`. Engines accept 200 levels, because the binder adds some."""

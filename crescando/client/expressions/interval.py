@@ -7,9 +7,9 @@ import re
 from decimal import Decimal
 from fractions import Fraction
 
-from crescando.client.data.constant import Constant, as_written
 from crescando.client.expressions.expression import INTERVAL, Call, Expr, call
 from crescando.errors import PredicateError, TypeMismatchError
+from crescando.sql.constant import Constant, as_written
 
 DAY_US = 86_400_000_000
 

@@ -19,7 +19,11 @@ from decimal import Decimal
 from fractions import Fraction
 from typing import Any
 
-from crescando.client.data.constant import (
+from crescando.client.expressions.exact import compared
+from crescando.client.expressions.expression import Expr, InList, Placeholder
+from crescando.errors import PredicateError, TypeMismatchError, counted
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando.sql.constant import (
     INT64_MAX,
     INT64_MIN,
     AssumedUtc,
@@ -35,10 +39,6 @@ from crescando.client.data.constant import (
     type_of,
     units_of,
 )
-from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import Expr, InList, Placeholder
-from crescando.errors import PredicateError, TypeMismatchError, counted
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 
 
 class Unbound:

@@ -1,11 +1,10 @@
 """Parses the expression strings of the table API: predicates, SET lists and output columns.
 
-They use the tokenizer, tree builder and translator of SQL statements, with these differences:
+They use the tokenizer, parser and translator of SQL statements, with these differences:
 
 - The limits are lower, and errors are plain `PredicateError`.
 - Comments, qualified names, numbered parameters and chained comparisons are rejected.
-- Only `lexer.KEYWORDS` are reserved, so a column named ``order`` needs no quotes. There are no subqueries.
-- `grammar.check` is more lenient.
+- Few words are reserved, so a column named ``order`` needs no quotes. There are no subqueries.
 """
 
 from __future__ import annotations
@@ -25,18 +24,20 @@ from crescando.client.expressions.expression import (
     Placeholder,
     resolve,
 )
-from crescando.client.expressions.grammar import check
-from crescando.client.expressions.lexer import NUMBER, QUOTED, STRING, Lexer, Token, unquoted
 from crescando.client.expressions.parameters import bindings, placeholders
 from crescando.client.expressions.translate import Translator
-from crescando.client.expressions.tree import Parsed, TreeBuilder
 from crescando.errors import PredicateError, SqlError
+from crescando.sql.dialects import EXPRESSION
+from crescando.sql.lexer import NUMBER, QUOTED, STRING, Lexer
+from crescando.sql.parser import Parser
+from crescando.sql.tokens import Token, unquoted
+from crescando.sql.tree import Parsed
 
 LENGTH_MAX = 64 * 1024
 """Maximum characters in an expression string. A longer list belongs in a parameter."""
 
 TOKENS_MAX = 1_000
-"""Maximum tokens in an expression string. Each costs about 10 µs to parse and 20 µs in a scan."""
+"""Maximum tokens in an expression string. Each costs about 20 µs in a scan."""
 
 _CONSTANT = re.compile(rf"[-+]?{NUMBER}|{STRING}|(?i:null|true|false)".replace("[0-9]", r"\d"))
 _LIST = re.compile(rf"\s*+\(\s*+(?:{_CONSTANT.pattern})(?:\s*+,\s*+(?:{_CONSTANT.pattern}))*+\s*+\)")
@@ -87,7 +88,7 @@ class ExpressionLexer(Lexer):
             raise PredicateError("the expression is empty", text, 0)
 
     def _too_many_tokens(self, token: Token) -> SqlError:
-        check(self.text, self.tokens, is_statement=False)  # Deep nesting is the more specific error.
+        Parser(self.text, self.tokens, EXPRESSION, self.values)  # Deep nesting is the more specific error.
         fix = "use IN for a list of constants, or build long predicates with col()"
         return SqlError(
             f"the expression has more than {TOKENS_MAX} tokens; {fix}",
@@ -108,7 +109,10 @@ class ExpressionLexer(Lexer):
     def parse(self, tokens: list[Token]) -> Expr:
         """Return the expression that some of `tokens` form."""
         try:
-            tree = TreeBuilder(self, [*tokens, Token("end", "", len(self.text))], is_statement=False).tree()
+            parser = Parser(self.text, [*tokens, Token("end", "", len(self.text))], EXPRESSION, self.values)
+            tree = parser.expression().linked()
+            if parser.peek().kind != "end":
+                raise parser.error()
             return Translator(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
         except SqlError as error:
             message = error.message.replace("end of the statement", "end of the expression")

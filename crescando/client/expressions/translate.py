@@ -1,8 +1,7 @@
-"""Translates a sqlglot tree into an `Expr`, for both statements and expression strings.
+"""Translates a syntax tree into an `Expr`, for both statements and expression strings.
 
-A node is translated only if its class is listed and all its arguments are understood. Anything else is
-rejected with its position, so a newer sqlglot cannot change the meaning of a string. SQL's ``/`` truncates
-for two integers, unlike Python's.
+A node is translated only if its kind is listed and all its arguments are understood. Anything else is
+rejected with its position. SQL's ``/`` truncates for two integers, unlike Python's.
 """
 
 from __future__ import annotations
@@ -25,48 +24,28 @@ from crescando.client.expressions.expression import (
     connect,
 )
 from crescando.client.expressions.interval import interval, parse_interval
-from crescando.client.expressions.lexer import number
-from crescando.client.expressions.tree import Node as Node
-from crescando.client.expressions.tree import Parsed
 from crescando.engine.functions import by_name
 from crescando.engine.statement.functions import OPERATORS
 from crescando.errors import NotSupportedError, PredicateError
 from crescando.schema import DataType
+from crescando.sql.tree import BINARY, COMPARISONS, Node, Parsed
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
 
-COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
-
 _CLAUSE_NAMES = {
-    "alternative": "OR with a conflict action",
     "catalog": "a schema name",
     "columns": "a list of column aliases",
-    "connect": "CONNECT BY",
-    "constraint": "ON CONSTRAINT",
     "db": "a schema name",
-    "duplicate": "ON DUPLICATE KEY",
-    "except_": "EXCLUDE or EXCEPT",
     "group": "GROUP BY",
-    "index_predicate": "WHERE before DO",
     "joins": "JOIN",
-    "laterals": "LATERAL",
+    "nulls": "IGNORE NULLS or RESPECT NULLS",
     "order": "ORDER BY",
-    "pivots": "PIVOT or UNPIVOT",
-    "sample": "TABLESAMPLE",
-    "tables": "a table name before FROM",
     "windows": "WINDOW",
+    "within": "WITHIN GROUP",
 }
-"""SQL names of sqlglot's arguments, where they differ."""
+"""SQL names of the arguments of nodes, where they differ."""
 
-_BINARY = {
-    **COMPARISONS,
-    "add": "+",
-    "sub": "-",
-    "mul": "*",
-    "mod": "%",
-    "div": "div",
-    "dpipe": "concat",
-}
+_BINARY = {**BINARY, "div": "div", "dpipe": "concat"}
 
 _OPERATOR_OF = {
     **{name: name for name in ("coalesce", "div", "floordiv", "greatest", "least", "nullif", "truediv")},
@@ -123,7 +102,7 @@ def check_args(parsed: Parsed, node: Node, *understood: str) -> None:
             owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
             first = value[0] if isinstance(value, list) else value
             raise parsed.unsupported(
-                first if hasattr(first, "walk") else node, f"{clause} is not supported {owner}"
+                first if isinstance(first, Node) else node, f"{clause} is not supported {owner}"
             )
 
 
@@ -146,8 +125,6 @@ class Translator:
         """Return a node as an expression, or raise `SqlError`."""
         name = node.key
         if name in _BINARY:
-            # sqlglot sets "typed" and "safe" from its own dialect, not from the input.
-            self._check_args(node, "this", "expression", "typed", "safe")
             if name in COMPARISONS and node.this.key == "tuple":
                 return self._row_comparison(COMPARISONS[name], node.this, node.expression)
             op, left, right = _BINARY[name], self.expression(node.this), self.expression(node.expression)
@@ -163,22 +140,12 @@ class Translator:
 
     # Logic.
     def _logic(self, node: Node) -> Expr:
-        """Walk down the left spine of a chain, which may be thousands long."""
-        key = node.key
-        terms: list[Expr] = []
-        while node.key == key:
-            self._check_args(node, "this", "expression")
-            terms.append(self.expression(node.expression))
-            node = node.this
-        terms.append(self.expression(node))
-        return connect(key, *reversed(terms))
+        return connect(node.key, *map(self.expression, node.expressions))
 
     def _not(self, node: Node) -> Expr:
-        self._check_args(node, "this")
         return ~self.expression(node.this)
 
     def _paren(self, node: Node) -> Expr:
-        self._check_args(node, "this")
         return self.expression(node.this)
 
     # Predicates.
@@ -194,34 +161,20 @@ class Translator:
         return result
 
     def _is(self, node: Node) -> Expr:
-        self._check_args(node, "this", "expression")
-        tested, what = self.expression(node.this), node.expression
-        if what.key == "null":
-            return tested.is_null()
-        if what.key == "boolean":
-            return tested.is_true() if what.this else tested.is_false()
-        raise self._error(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
+        tested, what = self.expression(node.this), node.expression.value
+        return tested.is_null() if what is None else tested.is_true() if what else tested.is_false()
 
     def _between(self, node: Node) -> Expr:
-        self._check_args(node, "this", "low", "high")
         tested = self.expression(node.this)
         return tested.between(self.expression(node.args["low"]), self.expression(node.args["high"]))
 
     def _distinct(self, node: Node) -> Expr:
-        self._check_args(node, "this", "expression")
         same = self.expression(node.this).is_not_distinct_from(self.expression(node.expression))
         return same if node.key == "nullsafeeq" else ~same
 
-    def _escape(self, node: Node) -> Expr:
-        self._check_args(node, "this", "expression")
-        if node.this.key not in ("like", "ilike") or node.expression is None:
-            raise self._error(node, "write LIKE pattern ESCAPE 'character'")
-        return self._like(node.this, self.expression(node.expression))
-
-    def _like(self, node: Node, *escape: Expr) -> Expr:
-        self._check_args(node, "this", "expression", "negate")
-        matched = call(node.key, self.expression(node.this), self.expression(node.expression), *escape)
-        return ~matched if node.args.get("negate") else matched
+    def _like(self, node: Node) -> Expr:
+        operands = filter(None, (node.this, node.expression, node.args.get("escape")))
+        return call(node.key, *map(self.expression, operands))
 
     def _in(self, node: Node) -> Expr:
         if node.this.key == "tuple" and node.expressions:
@@ -236,8 +189,8 @@ class Translator:
                 raise self._error(field, "IN takes a list in parentheses, or one parameter bound to a list")
             return InList(tested, listed)
         items: list[Node] = list(node.args.get("expressions") or ())
-        if len(items) == 1 and isinstance(items[0].meta.get("value"), tuple):
-            return InList(tested, items[0].meta["value"])
+        if len(items) == 1 and items[0].key == "constants":
+            return InList(tested, items[0].value)
         constants: list[Any] = []
         others: list[Expr] = []
         for item in map(self.expression, items):
@@ -255,29 +208,18 @@ class Translator:
         return name_of(self.parsed, node.this)
 
     def _literal(self, node: Node) -> Expr:
-        if node.is_string or "value" in node.meta:
-            return Literal(node.meta.get("value", node.this))
-        return self._located(node, lambda: Literal(number(node.this)))
-
-    def _boolean(self, node: Node) -> Expr:
-        return Literal(bool(node.this))
-
-    def _null(self, node: Node) -> Expr:
-        return Literal(None)
+        return Literal(node.value)
 
     def _placeholder(self, node: Node) -> Expr:
-        return Placeholder(self.parsed.keys[int(node.this)])
+        return Placeholder(node.value)
 
     def _neg(self, node: Node) -> Expr:
-        self._check_args(node, "this")
         return -self.expression(node.this)
 
     def _case(self, node: Node) -> Expr:
-        self._check_args(node, "this", "ifs", "default")
         subject = None if node.this is None else self.expression(node.this)
         branches: list[Expr] = []
         for branch in node.args["ifs"]:
-            self._check_args(branch, "this", "true")
             condition = self.expression(branch.this)
             branches.append(condition if subject is None else call("=", subject, condition))
             branches.append(self.expression(branch.args["true"]))
@@ -285,23 +227,14 @@ class Translator:
         return Call("case", (*branches, Literal(None) if default is None else self.expression(default)))
 
     def _cast(self, node: Node) -> Expr:
-        self._check_args(node, "this", "to", "_type")
-        kind = node.args["to"].args.get("kind")
-        if not isinstance(kind, DataType):
-            raise self._error(node, "write CAST(value AS type)")
-        return self.expression(node.this).cast(kind)
-
-    def _extract(self, node: Node) -> Expr:
-        self._check_args(node, "this", "expression")
-        operand = self.expression(node.expression)
-        return self._located(node, operand.extract, node.this.name)
+        return self.expression(node.this).cast(node.args["to"].value)
 
     def _function(self, node: Node) -> Expr:
-        self._check_args(node, "this", "expressions")
-        name = node.this
+        name = "date_part" if node.this == "extract" else node.this
         if name in AGGREGATES:
             raise self._error(node, self._misplaced_aggregate.format(name), "42803")
-        args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
+        self._check_args(node, "this", "expressions")
+        args = list(map(self.expression, node.expressions))
         registered = by_name("crescando")
         if name not in _FUNCTIONS and name not in registered:
             known = ", ".join(
@@ -340,18 +273,15 @@ _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {
     "between": Translator._between,
     "like": Translator._like,
     "ilike": Translator._like,
-    "escape": Translator._escape,
     "nullsafeeq": Translator._distinct,
     "nullsafeneq": Translator._distinct,
     "in": Translator._in,
     "column": Translator._column,
     "literal": Translator._literal,
-    "boolean": Translator._boolean,
-    "null": Translator._null,
+    "null": Translator._literal,
     "placeholder": Translator._placeholder,
     "neg": Translator._neg,
     "case": Translator._case,
     "cast": Translator._cast,
-    "extract": Translator._extract,
-    "anonymous": Translator._function,
+    "function": Translator._function,
 }

@@ -10,7 +10,6 @@ import numpy as np
 
 from crescando.client.binder.bind import Binder
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Identifier, InList, resolve
-from crescando.client.expressions.lexer import Token, unquoted
 from crescando.client.expressions.parameters import NOW, placeholders
 from crescando.client.expressions.parser import ExpressionLexer, parse_where
 from crescando.client.integrity.violations import unsatisfied
@@ -24,6 +23,7 @@ from crescando.engine.scalar.terms import compile_term
 from crescando.engine.statement.shape import Apply, Column, Term
 from crescando.errors import ConstraintError, PredicateError, SpecError, StatementError
 from crescando.schema import DataType, TableSchema
+from crescando.sql.tokens import Token, unquoted
 
 
 def canonical_check(sql: str, schema: TableSchema) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, cast
 
-from crescando.client.data.constant import Constant, Numeral, scale_of
 from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.parameters import UNBOUND, Value, type_constant
 from crescando.engine.statement.functions import TEMPORAL, common_type
@@ -17,6 +16,7 @@ from crescando.errors import TypeMismatchError
 from crescando.query.analytic.scope import CompiledField
 from crescando.query.analytic.terms import FLOAT_DIGITS
 from crescando.schema import DataType
+from crescando.sql.constant import Constant, Numeral, scale_of
 
 
 def shared_type(values: Sequence[CompiledField], what: str) -> DataType:

@@ -1,4 +1,4 @@
-"""Compiles a query's sqlglot tree into DuckDB's SQL for `query`; any clause not listed here is an error.
+"""Compiles a query's tree into DuckDB's SQL for `query`; any clause not listed here is an error.
 
 All names are generated: ``t0`` is an extract (the rows fetched from one table), ``r1`` a relation and ``c2``
 a column. `scalars` compiles the expressions.
@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.parameters import Value
-from crescando.client.expressions.translate import Node
 from crescando.constraints import ViewSource
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.query.analytic.cancellation import Cancellation
@@ -26,9 +25,9 @@ from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Q
 from crescando.query.analytic.terms import Callback, bounded
 from crescando.query.expansion import opened, visible_names
 from crescando.query.information_schema import is_system_table
-from crescando.query.parsing import Parsed
 from crescando.query.translate import check_args, label_of, name_of, named_table, output_name
 from crescando.schema import COLUMNS_MAX, DataType, TableSchema
+from crescando.sql.tree import Node, Parsed
 
 _SET_OPERATIONS = ("union", "intersect", "except")
 _TAIL = ("order", "limit", "offset")
@@ -97,11 +96,9 @@ class QueryCompiler:
         if not node.args.get("returning"):
             return ()
         outer = self._with(node.args.get("with_"), NameScope(self._parsed))[1]
-        source = self._item(
-            node.this.this if node.this.key == "schema" else node.this, NameScope(self._parsed)
-        )
+        source = self._item(node.this, NameScope(self._parsed))
         versions = FromItem(tables=(("old", source.fields), ("new", source.fields)))
-        for other in [node.args["from_"].this] if node.args.get("from_") else node.args.get("using") or ():
+        if other := node.args.get("sources"):
             source = source.joined(",", self._item(other, outer))
         scalars = ScalarCompiler(self._context, outer.over(versions).over(source))
         return [each for item in node.args["returning"].expressions for each in self._outputs(item, scalars)]
@@ -141,10 +138,6 @@ class QueryCompiler:
         elif node.key in ("subquery", "paren"):
             self._only(node, *allowed, "this")
             query = self._query(node.this, scope)
-        elif node.key in ("insert", "update", "delete"):
-            raise self._parsed.unsupported(
-                node, f"{node.key.upper()} is not supported inside another statement"
-            )
         else:
             raise self._parsed.error(node, "expected a query")
         if node.key != "select" and (ctes or any(map(node.args.get, _TAIL))):
@@ -293,17 +286,11 @@ class QueryCompiler:
 
     def _group(self, node: Node, scalars: ScalarCompiler) -> str:
         def key(item: Node) -> str:
-            if item.key in ("rollup", "cube") and not item.expressions:
-                raise self._parsed.error(node, f"write GROUP BY {_GROUPINGS[item.key]} (column, ...)")
             if item.key in _GROUPINGS:
                 return f"{_GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
             return self._key(scalars, item, prefers_output=False)
 
-        lists = ("expressions", "rollup", "cube", "grouping_sets")
-        self._only(node, *lists, "all")
-        if node.args.get("all") is False:
-            raise self._parsed.unsupported(node, "GROUP BY DISTINCT is not supported")
-        keys = [key(item) for name in lists for item in node.args.get(name) or ()]
+        keys = list(map(key, node.expressions))
         if not keys:
             return "ALL" if node.args.get("all") else ""
         if any(each.startswith(("ROLLUP", "CUBE", "GROUPING")) for each in keys):
@@ -334,12 +321,7 @@ class QueryCompiler:
         return sql
 
     def _count(self, word: str, clause: Node, scalars: ScalarCompiler) -> str:
-        self._only(clause, "expression", "count", "direction", "limit_options")
-        if options := clause.args.get("limit_options"):
-            self._only(options, "rows")
-        node = clause.expression or clause.args.get("count")
-        if node is None:
-            return "1"  # FETCH FIRST ROW ONLY
+        node = clause.expression
         value = scalars.value(node)
         if not value.type.is_integer or (isinstance(value.constant, int) and value.constant < 0):
             raise self._parsed.error(node, f"{word} must be a non-negative integer")
@@ -350,18 +332,12 @@ class QueryCompiler:
         """Compile one FROM item. `lateral` also sees the items to its left."""
         alias = node.args.get("alias")
         if node.key == "lateral":
-            self._only(node, "this", "alias")
-            if node.args.get("cross_apply") is not None:
-                raise self._parsed.unsupported(node, "APPLY is not supported; use LATERAL")
             query = self._query(node.this, lateral or outer)
             source = self._aliased(f"LATERAL ({query.sql})", query.fields, alias)
         elif node.key == "table":
             self._only(node, "this", "alias", "joins", "db" if node.this.key == "identifier" else "")
             if node.this.key == "identifier":
                 source = self._table(node, alias, outer)
-            elif node.this.key == "values":
-                query = self._query(node.this, outer)
-                source = self._aliased(f"({query.sql})", query.fields, alias)
             else:
                 source = self._series(node.this, alias, lateral or outer)
         elif _is_parenthesized_item(node):
@@ -422,9 +398,8 @@ class QueryCompiler:
             self._parsed, self._catalog = outer
 
     def _series(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
-        if node.key != "anonymous" or node.this != "generate_series":
-            what = f"the table function {node.name}()" if node.key == "anonymous" else "this item"
-            raise self._parsed.unsupported(node, f"{what} is not supported in FROM")
+        if node.this != "generate_series":
+            raise self._parsed.unsupported(node, f"the table function {node.name}() is not supported in FROM")
         bounds = list(map(ScalarCompiler(self._context, scope.over(FromItem())).value, node.expressions))
         if len(bounds) not in (2, 3) or not all(each.type.is_integer for each in bounds):
             raise TypeMismatchError("generate_series() takes integers: start, stop and optionally step")
@@ -459,12 +434,9 @@ class QueryCompiler:
         return before.joined(",", left)
 
     def _join(self, node: Node, left: FromItem, right: FromItem, outer: NameScope) -> FromItem:
-        for word in (node.method, node.kind):
-            if word not in ("", "NATURAL", "INNER", "CROSS", node.side and "OUTER"):
-                raise self._parsed.unsupported(node, f"{word} JOIN is not supported")
-        side, on, using = node.side or "INNER", node.args.get("on"), node.args.get("using")
-        n_conditions = sum(map(bool, (on, using, node.method)))
-        if n_conditions > 1 or (node.side and not n_conditions):
+        side, on, using = node.text("side") or "INNER", node.args.get("on"), node.args.get("using")
+        n_conditions = sum(map(bool, (on, using, node.text("method"))))
+        if n_conditions > 1 or (side != "INNER" and not n_conditions):
             raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
         both = left.joined(f" {side} JOIN", right)
         scalars = ScalarCompiler(self._context, outer.over(both))
@@ -490,7 +462,6 @@ class QueryCompiler:
         self, node: Node, left: FromItem, right: FromItem
     ) -> list[tuple[CompiledField, CompiledField]]:
         """Return the columns that USING or NATURAL equates."""
-        from sqlglot import exp
 
         def column(name: Node, source: FromItem) -> CompiledField:
             if found := find_field(self._parsed, name, source.fields):
@@ -498,8 +469,8 @@ class QueryCompiler:
             raise UnknownColumnError(name.name, source.tables[-1][0], tuple(f.name for f in source.fields))
 
         names = node.args.get("using") or []
-        if node.method:
-            names = [exp.Identifier(this=each.name) for each in left.fields]
+        if node.args.get("method"):
+            names = [Node("identifier", this=each.name) for each in left.fields]
             names = [name for name in names if find_field(self._parsed, name, right.fields)]
         pairs = [(column(name, left), column(name, right)) for name in names]
         if len(set(pairs)) < len(pairs):

@@ -18,7 +18,6 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.parameters import bindings
-from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import checked_timeout
 from crescando.client.futures.workers import WorkerPool
 from crescando.client.prepared import SCHEMA_ERRORS
@@ -35,8 +34,8 @@ from crescando.query.analytic.compiler import Program, QueryCompiler
 from crescando.query.analytic.database import database
 from crescando.query.analytic.extracts import ExtractFetch
 from crescando.query.information_schema import is_system_table, system_columns
-from crescando.query.parsing import Parsed
 from crescando.query.running import PlannedFor, verified
+from crescando.sql.tree import Node, Parsed
 from crescando.types import Position
 
 T = TypeVar("T")

@@ -13,12 +13,10 @@ from itertools import compress
 from typing import cast
 
 from crescando.client.binder.bind import Binder
-from crescando.client.data.constant import Constant
 from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, Literal, Placeholder
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time
-from crescando.client.expressions.translate import Node
 from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
@@ -34,6 +32,8 @@ from crescando.query.analytic.scope import CompiledField, NameScope, Query, find
 from crescando.query.analytic.terms import Bindings, TermWriter, bounded, can_fail, sql_type
 from crescando.query.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+from crescando.sql.constant import Constant
+from crescando.sql.tree import QUERIES, Node
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
@@ -74,8 +74,7 @@ _RENAMED = {"every": "bool_and"}
 FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
 """The functions that need DuckDB."""
 
-_QUERIES = ("select", "subquery", "union", "intersect", "except", "values")
-_MODIFIERS = ("window", "filter", "withingroup", "ignorenulls", "respectnulls")
+_CLAUSES = ("over", "filter", "within")
 _CLOCK = ("current_date", "current_timestamp")
 _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
 
@@ -110,7 +109,7 @@ class CompileContext:
 
 def is_aggregate(node: Node) -> bool:
     """Return whether a node calls an aggregate or window function."""
-    return bool(node.key == "anonymous" and node.this in _SIGNATURES)
+    return bool(node.key == "function" and node.this in _SIGNATURES)
 
 
 def argument_types(call: Node) -> Sequence[DataType | None]:
@@ -191,11 +190,11 @@ class ScalarCompiler(StatementTranslator):
                 if node.name.lower() not in _CLOCK or node.table or node.this.quoted:
                     raise
                 return self._clock(node.name.lower())
-        if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
+        if key == "function" and (node.this in _SIGNATURES or any(map(node.args.get, _CLAUSES))):
             return self._leaf(self._call(node))
-        if key == "anonymous" and node.this == "generate_series":
+        if key == "function" and node.this == "generate_series":
             raise self.parsed.unsupported(node, "generate_series() is not supported outside FROM")
-        if key in _QUERIES and not is_constant_query(node):
+        if key in QUERIES and not is_constant_query(node):
             query = self._subquery(node, 1)
             value = query.fields[0].seen_as(f"({query.sql})")
             return self._leaf(value._replace(name="subquery", literal_scale=None))
@@ -203,8 +202,8 @@ class ScalarCompiler(StatementTranslator):
             self._check_args(node, "this")
             sql = self._context.query(node.this, self.scope).sql
             return self._leaf(CompiledField("EXISTS", f"(EXISTS ({sql}))", _BOOL))
-        if key == "in" and (node.args.get("query") or [each.key for each in node.expressions] == ["values"]):
-            return self._quantified(node.this, "IN", node.args.get("query") or node.expressions[0])
+        if key == "in" and node.args.get("query"):
+            return self._quantified(node.this, "IN", node.args["query"])
         if key in COMPARISONS and node.expression.key in ("any", "all"):
             operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
             return self._quantified(node.this, operator, node.expression.this)
@@ -316,29 +315,33 @@ class ScalarCompiler(StatementTranslator):
 
     def _call(self, node: Node) -> CompiledField:
         """Compile an aggregate or window function with its clauses."""
-        node, nodes, clauses = self._unwrapped(node)
-        name = node.this
-        if name in _WINDOW_FUNCTIONS and "window" not in clauses:
+        name, nodes, clauses = node.this, node.expressions, {k: v for k, v in node.args.items() if v}
+        if name not in _SIGNATURES:
+            known = ", ".join(sorted(_SIGNATURES))
+            raise self._error(node, f"expected an aggregate or window function: {known}")
+        if name == "count" and [each.key for each in nodes] == ["star"] and "distinct" not in clauses:
+            nodes = ()
+        if name in _WINDOW_FUNCTIONS and "over" not in clauses:
             raise self._error(node, f"the window function {name}() needs an OVER clause", "42809")
-        within = clauses["withingroup"].expression if "withingroup" in clauses else None
+        within = clauses.get("within")
         if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
             raise self.parsed.unsupported(within, f"this WITHIN GROUP is not supported for {name}()")
         if not within and name.startswith("percentile"):
             raise self._error(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
         guard = ""
         if "filter" in clauses:
-            guard = self.value(clauses["filter"].expression.this, is_predicate=True).sql
+            guard = self.value(clauses["filter"].this, is_predicate=True).sql
         nodes = [within.expressions[0].this, *nodes] if within else nodes
         args, kinds, result = self._arguments(node, nodes, guard)
         tail = ""
         if "order" in clauses:
             tail += self.order(clauses["order"], lambda key: self._guarded(self.expression(key), guard).sql)
-        tail += " IGNORE NULLS)" if "ignorenulls" in clauses else ")"
+        tail += " IGNORE NULLS)" if clauses.get("nulls") == "ignore nulls" else ")"
         if within:
             tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
         tail += guard and f" FILTER (WHERE {guard})"
-        if "window" in clauses:
-            tail += f" OVER ({self._window(clauses['window'])})"
+        if "over" in clauses:
+            tail += f" OVER ({self._window(clauses['over'])})"
         is_distinct = "distinct" in clauses
 
         def call(function: str, *arguments: str) -> str:
@@ -355,26 +358,6 @@ class ScalarCompiler(StatementTranslator):
         if not guard or not isinstance(term, Apply):
             return value
         return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
-
-    def _unwrapped(self, node: Node) -> tuple[Node, list[Node], dict[str, Node]]:
-        """Return a call, its arguments, and the clauses around it or inside its parentheses."""
-        clauses: dict[str, Node] = {}
-        while node.key in _MODIFIERS and node.key not in clauses:
-            clauses[node.key], node = node, node.this
-        if node.key != "anonymous" or node.this not in _SIGNATURES:
-            known = ", ".join(sorted(_SIGNATURES))
-            raise self._error(node, f"expected an aggregate or window function: {known}")
-        args = list(node.expressions)
-        while args and args[-1].key in ("order", "ignorenulls", "respectnulls"):
-            last = args.pop()
-            clauses[last.key] = last
-            args += [last.this] if last.this else []
-        if [each.key for each in args] == ["distinct"]:
-            self._check_args(args[0], "expressions")
-            clauses["distinct"], args = args[0], args[0].expressions
-        elif node.this == "count" and [each.key for each in args] == ["star"]:
-            self._check_args(args.pop())
-        return node, args, clauses
 
     def _arguments(
         self, call: Node, nodes: Sequence[Node], guard: str
@@ -406,10 +389,7 @@ class ScalarCompiler(StatementTranslator):
         parts: dict[str, Node] = {}
         windows = self.scope.windows
         while True:
-            self._check_args(node, "this", "partition_by", "order", "spec", "alias", "over")
-            if node.args.get("over") not in (None, "OVER"):
-                raise self.parsed.unsupported(node, f"{node.args['over']} is not supported")
-            for name in ("partition_by", "order", "spec"):
+            for name in ("partition_by", "order", "frame"):
                 if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
                     raise self._error(
                         node, "a window cannot override a clause of the one that it extends", "42P20"
@@ -421,7 +401,7 @@ class ScalarCompiler(StatementTranslator):
                 raise self._error(base, f"there is no window {base.name!r}", "42704")
             node, windows = windows[n], windows[:n]
         keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
-        order, spec = parts.get("order"), parts.get("spec")
+        order, spec = parts.get("order"), parts.get("frame")
         key = self._decimal_range_key(order, spec) if order and spec else None
         sql = keys and f"PARTITION BY {keys}"
         if order:
@@ -430,29 +410,18 @@ class ScalarCompiler(StatementTranslator):
 
     def _decimal_range_key(self, order: Node, spec: Node) -> CompiledField | None:
         """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
-        offsets = [x for x in map(spec.args.get, ("start", "end")) if x and not isinstance(x, str)]
-        if spec.text("kind").upper() != "RANGE" or len(order.expressions) != 1 or not offsets:
+        has_offset = spec.args["low"].this or spec.args["high"].this
+        if spec.value != "range" or len(order.expressions) != 1 or not has_offset:
             return None
         key = self.value(order.expressions[0].this).exact()
         return key if key.type.is_exact else None
 
     def _frame(self, spec: Node, is_decimal: bool) -> str:
-        def word(name: str, *allowed: str) -> str:
-            if (found := str(spec.text(name)).upper()) not in allowed:
-                raise self._error(spec, f"invalid window frame; expected {' or '.join(allowed)}", "42P20")
-            return found
+        def bound(node: Node) -> str:
+            return f"{self._offset(node.this, is_decimal) if node.this else ''} {node.value.upper()}".lstrip()
 
-        def bound(name: str) -> str:
-            node = spec.args.get(name) or "CURRENT ROW"
-            if node == "CURRENT ROW" and not spec.args.get(f"{name}_side"):
-                return "CURRENT ROW"
-            offset = word(name, "UNBOUNDED") if isinstance(node, str) else self._offset(node, is_decimal)
-            return f"{offset} {word(f'{name}_side', 'PRECEDING', 'FOLLOWING')}"
-
-        sql = f" {word('kind', 'ROWS', 'RANGE', 'GROUPS')} BETWEEN {bound('start')} AND {bound('end')}"
-        if spec.args.get("exclude"):
-            sql += f" EXCLUDE {word('exclude', 'CURRENT ROW', 'GROUP', 'TIES', 'NO OTHERS')}"
-        return sql
+        sql = f" {spec.value.upper()} BETWEEN {bound(spec.args['low'])} AND {bound(spec.args['high'])}"
+        return f"{sql} EXCLUDE {spec.text('exclude').upper()}" if spec.text("exclude") else sql
 
     def _offset(self, node: Node, is_decimal: bool) -> str:
         expression = self.expression(node)

@@ -7,14 +7,13 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from crescando.client.expressions.parameters import UNBOUND, Value
-from crescando.client.expressions.translate import Node
 from crescando.engine.expressions import case
 from crescando.errors import UnknownColumnError
 from crescando.query.analytic.pushdown import Origin, TableScan
 from crescando.query.analytic.terms import sql_type
-from crescando.query.parsing import Parsed
 from crescando.query.translate import check_column, name_of
 from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.tree import Node, Parsed
 
 T = TypeVar("T")
 

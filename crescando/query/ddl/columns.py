@@ -8,8 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.client.expressions.expression import ColumnName, resolve
-from crescando.client.expressions.lexer import unquoted
-from crescando.client.expressions.type_names import read_declared_type, type_name
 from crescando.constraints import Identity
 from crescando.query.ddl import changes
 from crescando.query.ddl.changes import Change
@@ -17,6 +15,8 @@ from crescando.query.ddl.constraints import read_constraint
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.expressions import default_of
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.tokens import unquoted
+from crescando.sql.type_names import read_declared_type, type_name
 
 _SERIALS = {
     **dict.fromkeys(("smallserial", "serial2"), DataType.INT16),
@@ -53,7 +53,7 @@ def read_column(cursor: DdlCursor) -> Column:
     """Consume a column definition."""
     name, constraints = cursor.name(), list[Change]()
     fields: dict[str, Any]
-    if serial := cursor.accept_any(*_SERIALS):
+    if serial := cursor.accept(*_SERIALS):
         fields = {"type": _SERIALS[serial], "identity": Identity(), "declared": serial}
     else:
         fields = read_column_type(cursor)
@@ -68,7 +68,7 @@ def read_column(cursor: DdlCursor) -> Column:
             if "default" in fields or "identity" in fields:
                 raise cursor.error(f"column {name.name!r} can have only one default or identity")
             fields |= _read_source(cursor)
-        elif cursor.accept_any("comment", "character set"):
+        elif cursor.accept("comment", "character set"):
             cursor.take()
         elif not (cursor.accept("null") or cursor.accept_collation()):
             break
@@ -81,7 +81,7 @@ def read_column_type(cursor: DdlCursor) -> dict[str, Any]:
     """Consume a type, and return the fields of `ColumnDef` that it sets."""
     if cursor.peek(1).text == ".":
         raise cursor.unsupported(f"the type {cursor.peek().text}.{unquoted(cursor.peek(2))}"[:200])
-    if word := cursor.accept_any("json", "jsonb"):
+    if word := cursor.accept("json", "jsonb"):
         kind, declared = DataType.STRING, word
     else:
         kind, declared = read_declared_type(cursor)
@@ -99,7 +99,7 @@ def read_default(cursor: DdlCursor) -> dict[str, Any]:
 
 def read_identity(cursor: DdlCursor) -> Identity:
     """Consume what follows GENERATED."""
-    is_always = cursor.accept("always")
+    is_always = bool(cursor.accept("always"))
     if not is_always:
         cursor.expect("by default")
     if cursor.accept("as ("):
@@ -116,8 +116,8 @@ def read_sequence_options(cursor: DdlCursor) -> Identity:
     """Consume the options of an identity column or a sequence."""
     numbers: dict[str, int] = {}
     while True:
-        if option := cursor.accept_any("start", "increment", "minvalue", "maxvalue", "cache"):
-            cursor.accept_any("with", "by")
+        if option := cursor.accept("start", "increment", "minvalue", "maxvalue", "cache"):
+            cursor.accept("with", "by")
             numbers[option] = cursor.integer()
         elif cursor.accept("sequence name"):
             cursor.object_name()
@@ -125,7 +125,7 @@ def read_sequence_options(cursor: DdlCursor) -> Identity:
             read_declared_type(cursor)
         elif cursor.peek().is_word("cycle"):
             raise cursor.unsupported("CYCLE", "generated values never repeat")
-        elif not cursor.accept_any("no minvalue", "no maxvalue", "no cycle"):
+        elif not cursor.accept("no minvalue", "no maxvalue", "no cycle"):
             break
     step = numbers.get("increment", 1)
     first = numbers.get("minvalue", 1) if step > 0 else numbers.get("maxvalue", -1)

@@ -48,7 +48,7 @@ def read_constraint(cursor: DdlCursor, name: str, column: ColumnName | None = No
     if cursor.accept("primary key"):
         return _primary_key(cursor, name, column)
     if cursor.accept("unique"):
-        cursor.accept_any("key", "index", "nulls distinct")
+        cursor.accept("key", "index", "nulls distinct")
         if cursor.accept("nulls not distinct"):
             raise cursor.unsupported("NULLS NOT DISTINCT", "declare the columns NOT NULL")
         if column is None and cursor.peek().text != "(" and not cursor.peek().is_word("using"):
@@ -68,7 +68,7 @@ def read_constraint(cursor: DdlCursor, name: str, column: ColumnName | None = No
         columns = cursor.enclosed(cursor.name)
         cursor.expect("references")
         return _foreign_key(cursor, name, columns)
-    if cursor.accept_any("key", "index"):
+    if cursor.accept("key", "index"):
         return _inline_index(cursor)
     return None
 
@@ -87,7 +87,7 @@ def read_attributes(cursor: DdlCursor, subject: str, *allowed: str) -> dict[str,
     """Consume the clauses that can end a constraint, and return the fields that they set."""
     fields: dict[str, Any] = {}
     while True:
-        at, phrase = cursor.at, cursor.accept_any(*_ATTRIBUTES)
+        at, phrase = cursor.at, cursor.accept(*_ATTRIBUTES)
         if not phrase and not cursor.accept_storage_option():
             return fields
         for field, value in _ATTRIBUTES.get(phrase, {}).items():
@@ -102,8 +102,8 @@ def key_column(cursor: DdlCursor) -> ColumnName:
     """Consume a column of a key, whose order has no effect."""
     name = cursor.name()
     cursor.accept_collation()
-    cursor.accept_any("asc", "desc")
-    cursor.accept_any("nulls first", "nulls last")
+    cursor.accept("asc", "desc")
+    cursor.accept("nulls first", "nulls last")
     return name
 
 
@@ -128,7 +128,7 @@ def _primary_key(cursor: DdlCursor, name: str, column: ColumnName | None) -> Cha
     is_generated = False
     if column is not None:
         columns = [column]
-        cursor.accept_any("asc", "desc")
+        cursor.accept("asc", "desc")
     elif cursor.peek(2).is_word("autoincrement") and cursor.accept("("):
         columns, is_generated = [cursor.name()], True
         cursor.expect("autoincrement )")
@@ -147,12 +147,12 @@ def _foreign_key(cursor: DdlCursor, name: str, columns: Sequence[ColumnName]) ->
     table = cursor.object_name()
     references = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []
     fields: dict[str, Any] = {}
-    while clause := cursor.accept_any("on delete", "on update", "match"):
+    while clause := cursor.accept("on delete", "on update", "match"):
         if clause == "match":
             # With one column, FULL and SIMPLE are the same.
             if not cursor.accept("simple") and not (len(columns) == 1 and cursor.accept("full")):
                 raise cursor.unsupported(f"MATCH {cursor.peek().text.upper()}", "use MATCH SIMPLE")
-        elif action := cursor.accept_any(*ACTIONS):
+        elif action := cursor.accept(*ACTIONS):
             fields[clause.replace(" ", "_")] = action
         elif cursor.accept("set default"):
             raise cursor.unsupported(f"{clause.upper()} SET DEFAULT", "use SET NULL, CASCADE or RESTRICT")

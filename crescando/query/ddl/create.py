@@ -11,10 +11,8 @@ from msgspec import structs
 from crescando.client.alteration import prepared_schema
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
-from crescando.client.data.constant import to_stored
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.client.expressions.lexer import number, unquoted
 from crescando.constraints import Constraint, ForeignKey, Unique, quoted
 from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
 from crescando.query.ddl import changes
@@ -24,11 +22,14 @@ from crescando.query.ddl.constraints import is_table_constraint, read_table_cons
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.sequences import require_own_sequences
 from crescando.query.insert import InsertPlan
-from crescando.query.parsing import parse
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
 from crescando.schema import COLUMNS_MAX, ColumnDef, HashPartition, RangePartition, TableSchema
+from crescando.sql.constant import to_stored
+from crescando.sql.lexer import number
+from crescando.sql.parser import parse
+from crescando.sql.tokens import unquoted
 
 _MYSQL_OPTIONS = ("engine", "charset", "character set", "row_format", "comment")
 
@@ -69,7 +70,7 @@ class CreateTable(SqlPlan):
         cursor.accept("default")
         if self._partition_key is None and cursor.accept("partition by"):
             self._partition(cursor)
-        elif cursor.accept_any(*_MYSQL_OPTIONS):
+        elif cursor.accept(*_MYSQL_OPTIONS):
             cursor.accept("=")
             if cursor.peek().kind not in ("word", "string"):
                 raise cursor.error("expected the option's value")
@@ -79,7 +80,7 @@ class CreateTable(SqlPlan):
             start = cursor.integer()
             self._changes.append(lambda schema, _: _starting_at(schema, start))
         else:
-            is_ignored = cursor.accept_any("without rowid", "without oids", "strict", "using heap")
+            is_ignored = cursor.accept("without rowid", "without oids", "strict", "using heap")
             return bool(is_ignored) or cursor.accept_storage_option() or cursor.accept_collation()
         return True
 
@@ -92,7 +93,7 @@ class CreateTable(SqlPlan):
         cursor.expect(")")
         for word in ("from", "to") if is_range else ():
             cursor.expect(word)
-            sign = "-" * cursor.accept("-")
+            sign = cursor.accept("-")
             if cursor.peek().kind != "number" and (sign or cursor.peek().kind != "string"):
                 raise cursor.error("expected a number or a string")
             token = cursor.take()

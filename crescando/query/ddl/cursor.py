@@ -7,11 +7,11 @@ from itertools import pairwise
 from typing import TypeVar
 
 from crescando.client.expressions.expression import ColumnName, Identifier
-from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Token, TokenCursor, unquoted
 from crescando.constraints import quoted
 from crescando.errors import SqlError
-from crescando.query.parsing import SCHEMAS
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.parser import SCHEMAS
+from crescando.sql.tokens import Token, TokenCursor, unquoted
 
 Item = TypeVar("Item")
 
@@ -21,16 +21,12 @@ _BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
 class DdlCursor(TokenCursor):
     """A cursor over the tokens of a DDL statement."""
 
-    def accept_any(self, *phrases: str) -> str:
-        """Consume and return the first of the phrases that comes next, or else an empty string."""
-        return next(filter(self.accept, phrases), "")
-
     def name(self) -> ColumnName:
         """Consume the name of a column or constraint."""
         token = self.peek()
         if token.kind not in ("word", "quoted"):
             raise self.error("expected a name")
-        if token.text.lower() in RESERVED:
+        if token.text.lower() in CRESCANDO.reserved:
             raise self.error("expected a name; a reserved word needs double quotes")
         return (Identifier if token.kind == "word" else ColumnName)(unquoted(self.take()))
 
@@ -68,7 +64,7 @@ class DdlCursor(TokenCursor):
 
     def integer(self) -> int:
         """Consume a 64-bit integer."""
-        sign, digits = self.accept_any("-", "+"), self.peek().text
+        sign, digits = self.accept("-", "+"), self.peek().text
         if not digits.isdecimal() or len(digits) > 19 or not -(1 << 63) <= int(sign + digits) < 1 << 63:
             raise self.error("expected a 64-bit integer")
         return int(sign + self.take().text)
@@ -106,7 +102,7 @@ class DdlCursor(TokenCursor):
         if self.accept("with ("):
             self.listed(self.expression)
             self.expect(")")
-        elif self.accept_any("tablespace", "using index tablespace"):
+        elif self.accept("tablespace", "using index tablespace"):
             self.name()
         else:
             return False
@@ -116,7 +112,7 @@ class DdlCursor(TokenCursor):
         """Consume COLLATE, which must name the order of code points."""
         if not self.accept("collate"):
             return False
-        self.accept_any("=", "pg_catalog .")
+        self.accept("=", "pg_catalog .")
         name = unquoted(self.peek())
         if name.lower() not in _BINARY_COLLATIONS and not name.lower().endswith("_bin"):
             raise self.unsupported(f"COLLATE {name[:80]}", "strings compare by code point")
@@ -125,7 +121,7 @@ class DdlCursor(TokenCursor):
 
     def cascades(self) -> bool:
         """Consume CASCADE or RESTRICT, and return whether it was CASCADE."""
-        return self.accept_any("cascade", "restrict") == "cascade"
+        return self.accept("cascade", "restrict") == "cascade"
 
     def unexpected(self) -> SqlError:
         """Return the error for the next token: a refusal if it begins a known clause."""

@@ -47,7 +47,7 @@ class Truncate(SqlPlan):
         super().__init__(context)
         cursor.accept("table")
         self._tables = cursor.listed(cursor.table_name)
-        self._restarts = cursor.accept_any("restart identity", "continue identity") == "restart identity"
+        self._restarts = cursor.accept("restart identity", "continue identity") == "restart identity"
         self._cascades = cursor.cascades()
 
     def run(self, run: StatementRun, params: Params) -> None:

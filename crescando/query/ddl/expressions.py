@@ -12,15 +12,16 @@ from decimal import Decimal
 from typing import Any
 
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.client.expressions.lexer import NESTING_MAX, STRING, Token, unquoted
-from crescando.client.expressions.type_names import type_name
 from crescando.constraints import Identity, quoted
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.query.ddl.cursor import DdlCursor, string_literal
 from crescando.query.ddl.sequences import NEXTVAL
-from crescando.query.tokens import Scanner
 from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.tokens import Token, unquoted
+from crescando.sql.type_names import type_name
 
 _CAST = r"(?:::[a-z_ ]++(?:\([0-9, ]*+\))?)"
 _NOW = r"(?:now\(\)|current_timestamp)"
@@ -148,7 +149,7 @@ def _closing(tokens: Sequence[Token], opening: int) -> int:
 
 
 def _without_parentheses(tokens: list[Token]) -> list[Token]:
-    for _ in range(NESTING_MAX):
+    for _ in range(CRESCANDO.nesting_max):
         if len(tokens) > 2 and tokens[0].text == "(" and _closing(tokens, 0) == len(tokens) - 1:
             tokens = tokens[1:-1]
     return tokens

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from crescando.client.binder.template import Params
-from crescando.client.expressions.lexer import unquoted
 from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.parsing import SCHEMAS
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
+from crescando.sql.parser import SCHEMAS
+from crescando.sql.tokens import unquoted
 
 _ON = ("on", "true", "yes", "1")
 _UTF8 = ("utf8", "utf-8", "utf8mb4", "unicode")
@@ -65,10 +65,10 @@ def plan_setting(context: PlanContext, cursor: DdlCursor) -> SqlPlan:
     """Plan SET or PRAGMA, or refuse one that would change the meaning of later statements."""
     verb = cursor.tokens[0].text.upper()
     known = _SETTINGS if verb == "SET" else _PRAGMAS
-    cursor.accept_any("session", "local", "main .")
+    cursor.accept("session", "local", "main .")
     at = cursor.at
     name = "timezone" if cursor.accept("time zone") else unquoted(cursor.take()).lower()
-    cursor.accept_any("=", "to")
+    cursor.accept("=", "to")
     values = [unquoted(x).lower() for x in cursor.tokens[cursor.at : -1] if x.kind != "operator"]
     if name in known and values and (not known[name] or set(values) <= {*known[name], "default"}):
         return Ignored(context, cursor)

@@ -88,7 +88,7 @@ def _element(cursor: DdlCursor) -> tuple[ColumnName | None, str]:
     column = cursor.name()
     if cursor.accept("collate"):
         cursor.take()  # The order of an index that is never built has no effect.
-    options = cursor.accept_any("asc", "desc"), cursor.accept_any("nulls first", "nulls last")
+    options = cursor.accept("asc", "desc"), cursor.accept("nulls first", "nulls last")
     return column, " ".join(options).upper().strip()
 
 

@@ -7,14 +7,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from crescando.client.expressions.lexer import STRING
-from crescando.client.expressions.type_names import type_name
 from crescando.constraints import Check, Constraint, ForeignKey, Identity, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.query.ddl.cursor import string_literal
 from crescando.query.ddl.sequences import NEXTVAL
-from crescando.query.parsing import quote_name
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
+from crescando.sql.lexer import STRING
+from crescando.sql.parser import quote_name
+from crescando.sql.type_names import type_name
 
 
 def create_table_statement(schema: TableSchema) -> str:

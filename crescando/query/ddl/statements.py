@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando.client.expressions.lexer import unquoted
 from crescando.errors import SqlError
 from crescando.query.ddl.alter import AlterTable
 from crescando.query.ddl.create import CreateTable
@@ -14,6 +13,7 @@ from crescando.query.ddl.ignored import Ignored, plan_maintenance, plan_setting
 from crescando.query.ddl.indexes import CreateIndex, DropIndex, RenameIndex
 from crescando.query.ddl.views import CreateView, DropView
 from crescando.query.plans import PlanContext, SqlPlan
+from crescando.sql.tokens import unquoted
 
 _PLANNERS: dict[str, Callable[[PlanContext, DdlCursor], SqlPlan]] = {
     **dict.fromkeys(("create table", "create unlogged table"), CreateTable),
@@ -47,7 +47,7 @@ def plan_ddl(context: PlanContext) -> SqlPlan:
     cursor = DdlCursor(context.parsed.text, context.parsed.ddl)
     if _is_owner_change(cursor):
         plan: SqlPlan = Ignored(context, cursor)
-    elif phrase := cursor.accept_any(*_PLANNERS):
+    elif phrase := cursor.accept(*_PLANNERS):
         plan = _PLANNERS[phrase](context, cursor)
     else:
         raise _refusal(cursor)
@@ -74,7 +74,7 @@ def _refusal(cursor: DdlCursor) -> SqlError:
     start = cursor.at
     words = [cursor.take().text.upper() for _ in range(n_modifiers + 1)]
     kind = words[-1].lower()
-    cursor.accept_any("if not exists", "if exists")
+    cursor.accept("if not exists", "if exists")
     name = unquoted(cursor.peek(2 * (cursor.peek(1).text == ".")))
     cursor.at = start
     # For a table, view or index, it is the modifier that is not supported.

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from crescando.client.binder.template import Params
-from crescando.client.expressions.lexer import syntax_error
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.expressions import standard_sql
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.views import create_view, drop_views
+from crescando.sql.tokens import syntax_error
 
 
 class CreateView(SqlPlan):
@@ -18,7 +18,7 @@ class CreateView(SqlPlan):
         super().__init__(context)
         self._options = {
             "may_replace": cursor.peek(-2).is_word("replace"),
-            "may_exist": cursor.accept("if not exists"),
+            "may_exist": bool(cursor.accept("if not exists")),
         }
         self._name = cursor.object_name()
         self._columns = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []

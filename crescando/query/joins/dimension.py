@@ -13,7 +13,6 @@ from typing import Any
 import numpy as np
 
 from crescando.client.data.columns import concatenate, take
-from crescando.client.data.constant import INT64_MAX, INT64_MIN
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import StringArray
@@ -22,6 +21,7 @@ from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import ReadOutcome
 from crescando.query.joins.query import UnshareableError
 from crescando.schema import DataType
+from crescando.sql.constant import INT64_MAX, INT64_MIN
 
 PAIRS_MAX = 1 << 20
 """Rows to which duplicate keys may expand a join. The sums of that many partial states cannot overflow."""

@@ -16,18 +16,18 @@ from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Dispatcher
 from crescando.client.execution.merge import count_answer
 from crescando.client.expressions.expression import Expr
-from crescando.client.expressions.translate import Node
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, wait
 from crescando.errors import ReadFailedError, ReadLostError, RefusedError, StatementError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.query.joins.layout import DIMENSION_ROWS_MAX, JoinLayout, binding, count_template
 from crescando.query.joins.query import JoinQuery, JoinTable, UnshareableError, tables_of
-from crescando.query.parsing import parse
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import UnmergeableError, plan_query
 from crescando.query.translate import TableScope
+from crescando.sql.parser import parse
+from crescando.sql.tree import Node
 
 CHOICE_S = 5.0
 """How long the choice of the fact, or of DuckDB, holds before the tables are counted again."""

@@ -13,13 +13,13 @@ from functools import partial
 from typing import Literal
 
 from crescando.client.expressions.expression import Call, ColumnName, Expr, InList, call
-from crescando.client.expressions.translate import Node
 from crescando.query.analytic.scope import find
 from crescando.query.information_schema import is_system_table
 from crescando.query.plans import PlanContext
 from crescando.query.select import Select, conjuncts, has_aggregate, is_analytic
 from crescando.query.translate import TableScope, output_name
 from crescando.schema import TableSchema
+from crescando.sql.tree import Node
 
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
 
@@ -120,13 +120,14 @@ class JoinQuery(Select):
         for join in node.args.get("joins") or ():
             self._check_args(join, "this", "on", "using", "side", "kind")
             on, using = join.args.get("on"), join.args.get("using") or ()
-            kinds = {"": ("", "INNER", "CROSS"), "LEFT": ("", "OUTER")}.get(join.side, ())
-            if join.kind not in kinds or (on and using):
+            side, kind = join.text("side"), join.text("kind")
+            kinds = {"": ("", "INNER", "CROSS"), "LEFT": ("", "OUTER")}.get(side, ())
+            if kind not in kinds or (on and using):
                 raise UnshareableError
-            table = self._table(join.this, "left" if join.side else "inner")
-            if not (on or using or join.kind or join.side):
+            table = self._table(join.this, "left" if side else "inner")
+            if not (on or using or kind or side):
                 items.append(_Names([], []))
-            names, conditions = items[-1], table.table.conditions if join.side else self.conditions
+            names, conditions = items[-1], table.table.conditions if side else self.conditions
             pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
             merged = [each for pair in pairs for each in pair]
             if len(set(merged)) < len(merged):
@@ -157,11 +158,11 @@ class JoinQuery(Select):
     def _where(self, node: Node) -> None:
         pending = [node.args["where"].this] if node.args.get("where") else []
         while pending:
-            each = _bare(pending.pop())
+            each = pending.pop().unnest()
             is_negated = each.key == "not"
-            test = _bare(each.this) if is_negated else each
+            test = each.this.unnest() if is_negated else each
             if each.key == "and":
-                pending += each.expression, each.this
+                pending += reversed(each.expressions)
             elif test.key == "exists":
                 self._check_args(test, "this")
                 self._semi_join(test.this, "anti" if is_negated else "semi", ())
@@ -247,12 +248,6 @@ class JoinQuery(Select):
         """See `Select.primary_key`."""
         table = self.tables[split_name(column)[0]]
         return [f"{table.number}.{name}" for name in table.schema.primary_key]
-
-
-def _bare(node: Node) -> Node:
-    while node.key == "paren":
-        node = node.this
-    return node
 
 
 def split_name(column: str) -> tuple[int, str]:

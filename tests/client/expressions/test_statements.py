@@ -11,8 +11,8 @@ import pytest
 import crescando
 from crescando import agg, col, lit
 from crescando.client.binder import bind, template
-from crescando.client.data.constant import AssumedUtc
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
+from crescando.sql.constant import AssumedUtc
 
 LOCAL = [dt.datetime.fromisoformat(each) for each in ("2024-01-31 10:00", "2024-06-02")]
 INSTANTS = [each.replace(tzinfo=dt.UTC) for each in LOCAL]

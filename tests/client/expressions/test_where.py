@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.expression import Expr, col, lit, param
-from crescando.client.expressions.lexer import NESTING_MAX
 from crescando.client.expressions.parser import (
     LENGTH_MAX,
     parse_assignments,
@@ -20,6 +19,7 @@ from crescando.client.expressions.parser import (
     parse_where,
 )
 from crescando.errors import CrescandoError, PredicateError
+from crescando.sql.dialects import EXPRESSION
 
 a, b, c = col("a"), col("b"), col("c")
 
@@ -94,10 +94,10 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
     [
         ("", 0, "empty"),
         ("  ", 0, "empty"),
-        ("a = 1 AND", 6, "missing"),
-        ("a = = 1", 4, "parentheses"),
-        ("(a = 1", 5, "expecting"),
-        ("a = 1)", 5, "unmatched"),
+        ("a = 1 AND", 9, "missing"),
+        ("a = = 1", 4, "near '='"),
+        ("(a = 1", 6, "expected"),
+        ("a = 1)", 5, "syntax error"),
         ("a = 'x", 4, "no closing quote"),
         ('"a = 1', 0, "no closing quote"),
         ("a = 1 & b = 2", 6, "AND"),
@@ -128,7 +128,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("CAST(a AS money) = 1", 10, "the types are"),
         ("CAST(a AS varchar(3, 1)) = 'x'", 10, "too many arguments"),
         ("ELSE", 0, "syntax error"),
-        ("CAST(EXTRACT(year FROM a AS int)", None, "write CAST"),
+        ("CAST(EXTRACT(year FROM a) int)", None, "write CAST"),
         ("d = DATE '7/4/2013'", 9, "YYYY-MM-DD"),
         ("d = TIMESTAMP '2013-07-04 25:00:00'", 14, "not a timestamp"),
         ("a = 'x' ESCAPE '!'", None, "."),
@@ -136,7 +136,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a + INTERVAL '1 eon'", 4, "unit 'eon'"),
         ("a + INTERVAL 'soon'", 4, "not an interval"),
         ("sum(a) > 1", 0, "aggregate"),
-        ("a IS 3", 0, "IS tests"),
+        ("a IS 3", 5, "IS tests"),
         ("EXTRACT(eon FROM a) = 1", None, "year, quarter"),
         ("a = 'x' COLLATE nocase", 8, "."),
         ("a = ANY(?)", 4, "no function"),
@@ -165,7 +165,7 @@ def test_length_is_bounded() -> None:
 @pytest.mark.parametrize("opening", ["(", "NOT ", "- ", "CASE WHEN a THEN ", "abs("])
 def test_nesting_is_bounded(opening: str) -> None:
     closing = {"(": ")", "abs(": ")", "CASE WHEN a THEN ": " END"}.get(opening, "")
-    for depth in (NESTING_MAX + 1, 2_000):
+    for depth in (EXPRESSION.nesting_max + 1, 2_000):
         with pytest.raises(PredicateError, match="nested"):
             parse_where(opening * depth + "a" + closing * depth)
     parse_where(opening * 20 + "a" + closing * 20)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.client.expressions.lexer import TokenCursor
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.tokens import TokenCursor
 
 _SPELLINGS = {
     "bool": "boolean",

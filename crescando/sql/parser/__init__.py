@@ -1,16 +1,19 @@
-"""Parses one statement: recognises its kind, and builds a tree for everything but DDL."""
+"""The parser of both dialects. `parse` recognises the kind of a statement in the store's dialect.
+
+It descends recursively, in layers: `cursor`, `expressions`, `calls`, `queries` and `writes`. DDL keeps its
+tokens, since its grammar belongs to the code that executes it.
+"""
 
 from __future__ import annotations
 
-from itertools import pairwise
-
-from crescando.client.expressions.grammar import RESERVED
-from crescando.client.expressions.lexer import Token, TokenCursor, syntax_error, unquoted
-from crescando.client.expressions.tree import UNRESERVED, Parsed, TreeBuilder
 from crescando.errors import SqlError
-from crescando.query.tokens import Scanner, is_complete, split_statements
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexer import Scanner
+from crescando.sql.parser.writes import Parser
+from crescando.sql.tokens import Token, TokenCursor, syntax_error
+from crescando.sql.tree import Node, Parsed
 
-__all__ = ["SCHEMAS", "Parsed", "is_complete", "parse", "quote_name", "split_statements"]
+__all__ = ["SCHEMAS", "Parser", "parse", "quote_name"]
 
 # fmt: off
 _OTHER_STATEMENTS = {
@@ -28,6 +31,13 @@ _OTHER_STATEMENTS = {
     "merge": "use INSERT ... ON CONFLICT",
 }
 _DDL = ("create", "drop", "alter", "truncate", "comment", "analyze", "vacuum", "reindex", "set", "pragma")
+_UNRESERVED = (
+    "anti", "asof", "column", "constraint", "cube", "delete", "escape", "exists", "filter", "first", "full",
+    "glob", "if", "insert", "isnull", "left", "natural", "next", "notnull", "only", "over", "percent",
+    "pivot", "range", "recursive", "regexp", "right", "rollup", "row", "rows", "semi", "some", "unpivot",
+    "update", "window",
+)
+"""Keywords that are names in most places."""
 # fmt: on
 
 SCHEMAS = ("public", "main")
@@ -45,10 +55,10 @@ def parse(text: str) -> Parsed:
     if not isinstance(text, str):
         raise SqlError(f"a statement must be a str, not {type(text).__name__}")
     scanner = Scanner(text)
-    cursor, keys, ddl = TokenCursor(text, scanner.tokens), tuple(scanner.keys), None
+    cursor, keys, ddl = Parser(text, scanner.tokens, CRESCANDO, scanner.values), tuple(scanner.keys), None
     if cursor.peek().kind == "end":
         raise SqlError("the statement is empty")
-    is_explain = cursor.accept("explain query plan") or cursor.accept("explain")
+    is_explain = bool(cursor.accept("explain query plan", "explain"))
     option = cursor.peek(cursor.peek().text == "(")
     if is_explain and option.is_word("verbose", "format", *_DDL):
         raise cursor.unsupported(f"EXPLAIN {option.text.upper()}")
@@ -56,7 +66,7 @@ def parse(text: str) -> Parsed:
     if first in _OTHER_STATEMENTS:
         raise cursor.unsupported(first.upper(), _OTHER_STATEMENTS[first])
     if first in _DDL:
-        is_table = cursor.accept("create table") or cursor.accept("create unlogged table")
+        is_table = cursor.accept("create table", "create unlogged table")
         if not is_table or not _skip_to_query(cursor):
             return Parsed(text, None, keys, ddl=scanner.tokens)
         if stray := next((each for each in scanner.tokens if each.kind == "other"), None):
@@ -67,36 +77,26 @@ def parse(text: str) -> Parsed:
     if first not in ("select", "with", "values", "(", *writes):
         others = "" if ddl else ", INSERT, UPDATE, DELETE, CREATE, ALTER, DROP or EXPLAIN"
         raise cursor.error(f"expected SELECT{others}")
-    tokens = scanner.tokens[cursor.at :]
-    if first == "replace":
-        tokens[:0] = [Token("word", word, tokens[0].start) for word in ("insert", "or")]
-    overriding = _take_overriding(tokens) if first in ("insert", "with") else ""
-    tree, locks = TreeBuilder(scanner, tokens, is_statement=True).tree(), False
-    if overriding:
-        tree.meta["overriding"] = overriding
-    for node in list(tree.walk()) if any(token.is_word("for") for token in tokens) else ():
-        locks |= bool(node.args.pop("locks", None))
-    if any(unquoted(a).lower() in SCHEMAS for a, b in pairwise(tokens) if b.text == "."):
-        for node in list(tree.walk()):
-            if node.key == "column" and node.db.lower() in SCHEMAS and not node.catalog:
-                node.set("db", None)
-    return Parsed(text, tree, keys, is_explain, ddl, locks)
+    try:
+        tree = cursor.query() if ddl else cursor.data_statement()
+    except RecursionError:
+        raise cursor.failure("the statement is nested too deeply; simplify it", 0, "54001") from None
+    if cursor.peek().kind != "end":
+        raise cursor.error()
+    if "." in cursor.keys:
+        _drop_schemas(tree)
+    return Parsed(text, tree.linked(), keys, is_explain, ddl, cursor.locks)
 
 
-def _take_overriding(tokens: list[Token]) -> str:
-    """Remove ``OVERRIDING SYSTEM VALUE`` or ``OVERRIDING USER VALUE``, and return the middle word."""
-    for at, token in enumerate(tokens[:-2]):
-        if token.is_word("overriding") and tokens[at + 1].is_word("system", "user"):
-            kind = tokens[at + 1].text.lower()
-            if tokens[at + 2].is_word("value"):
-                del tokens[at : at + 3]
-                return kind
-    return ""
+def _drop_schemas(tree: Node) -> None:
+    for node in tree.walk():
+        if node.key == "column" and node.db.lower() in SCHEMAS and not node.args.get("catalog"):
+            del node.args["db"]
 
 
 def quote_name(name: str) -> str:
     """Return a table or column name as SQL, in double quotes unless it is a plain word."""
-    is_keyword = name.lower() in (*RESERVED, *UNRESERVED, "constraint", "if", "column", "only")
+    is_keyword = name.lower() in CRESCANDO.reserved or name.lower() in _UNRESERVED
     is_plain = name.isascii() and name.isidentifier() and not is_keyword
     return name if is_plain else '"' + name.replace('"', '""') + '"'
 

@@ -1,0 +1,124 @@
+"""What the grammars of the store's SQL, its expression strings and PostgreSQL's SQL disagree on."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import IntEnum
+
+
+class Level(IntEnum):
+    """How tightly an operator binds."""
+
+    ANY = 0
+    OR = 1
+    AND = 2
+    NOT = 3
+    IS = 4
+    EQUALITY = 5
+    ORDERING = 6
+    LIKE = 7
+    OTHER = 8
+    SUM = 9
+    PRODUCT = 10
+    POWER = 11
+    ZONE = 12
+    SIGN = 13
+    ATOM = 14
+
+
+@dataclass(frozen=True, slots=True)
+class Dialect:
+    """A grammar.
+
+    Attributes
+    ----------
+    name : str
+        As the argument ``dialect`` spells it.
+    reserved : frozenset
+        The words that are names only in double quotes or after a dot.
+    levels : mapping
+        The level of each infix or postfix operator.
+    unchained : frozenset
+        The levels whose operators cannot follow each other without parentheses.
+    nesting_max : int
+        The deepest nesting of parentheses, CASE and prefix operators.
+    has_queries : bool
+        False for an expression string.
+    """
+
+    name: str
+    reserved: frozenset[str]
+    levels: Mapping[str, Level]
+    unchained: frozenset[Level]
+    nesting_max: int
+    has_queries: bool = True
+
+    @property
+    def is_postgres(self) -> bool:
+        """Whether this is PostgreSQL's dialect."""
+        return self.name == "postgres"
+
+
+def _words(words: str) -> frozenset[str]:
+    return frozenset(words.split())
+
+
+_LEVELS = {
+    "or": Level.OR,
+    "and": Level.AND,
+    **dict.fromkeys(("is", "isnull", "notnull"), Level.IS),
+    **dict.fromkeys(("=", "<>", "!="), Level.EQUALITY),
+    **dict.fromkeys(("<", "<=", ">", ">="), Level.ORDERING),
+    **dict.fromkeys(("between", "in", "like", "ilike", "similar"), Level.LIKE),
+    "||": Level.OTHER,
+    **dict.fromkeys("+-", Level.SUM),
+    **dict.fromkeys("*/%", Level.PRODUCT),
+    "collate": Level.ZONE,
+}
+
+CRESCANDO = Dialect(
+    "crescando",
+    _words(
+        "all and any as asc between case cast collate cross default desc distinct else end except false "
+        "fetch for from group having ilike in inner intersect into is join lateral like limit not null "
+        "offset on or order outer qualify returning select set tablesample then true union using values "
+        "when where with"
+    ),
+    {**_LEVELS, "==": Level.EQUALITY, **dict.fromkeys(("glob", "regexp"), Level.LIKE)},
+    frozenset(),
+    32,
+)
+
+EXPRESSION = replace(
+    CRESCANDO,
+    reserved=_words("and as between case cast else end false from in is like not null or then true when"),
+    levels={
+        word: level
+        for word, level in CRESCANDO.levels.items()
+        if word not in ("isnull", "notnull", "similar", "collate", "glob", "regexp")
+    },
+    # Python would read 0 < a < 1 differently.
+    unchained=frozenset({Level.EQUALITY, Level.ORDERING, Level.LIKE}),
+    has_queries=False,
+)
+"""The strings of the table API, in which a column named ``order`` needs no quotes."""
+
+POSTGRES = Dialect(
+    "postgres",
+    _words(
+        "all analyse analyze and any array as asc asymmetric authorization binary both case cast check "
+        "collate column concurrently constraint create cross current_catalog current_date current_role "
+        "current_time current_timestamp current_user default deferrable desc distinct do else end except "
+        "false fetch for foreign from full grant group having ilike in initially inner intersect into is "
+        "isnull join lateral leading left like limit localtime localtimestamp natural not notnull null "
+        "offset on only or order outer overlaps placing primary references returning right select "
+        "session_user similar some symmetric table tablesample then to trailing true union unique user "
+        "using variadic when where window with"
+    ),
+    {**_LEVELS, **dict.fromkeys(("<", "<=", ">", ">="), Level.EQUALITY), "^": Level.POWER},
+    frozenset({Level.EQUALITY}),
+    100,
+)
+
+INTERVAL_UNITS = _words("year quarter month week day hour minute second millisecond microsecond")

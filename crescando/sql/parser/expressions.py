@@ -1,0 +1,365 @@
+"""Parses operators and the expressions between them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any
+
+from crescando.errors import PredicateError
+from crescando.sql.dialects import INTERVAL_UNITS, Level
+from crescando.sql.lexer import Parameter, number
+from crescando.sql.parser.cursor import Cursor
+from crescando.sql.tree import BINARY, Node
+from crescando.sql.type_names import read_type
+
+_KEYS = {**{symbol: key for key, symbol in BINARY.items()}, "==": "eq", "!=": "neq"}
+_QUERY_STARTS = ("select", "with", "values")
+_AFTER_QUERY = (")", "union", "intersect", "except", "order", "limit", "offset", "fetch")
+_OPERATOR_CHARACTERS = "+-*/<>=~!@#%^&|?"
+_VALUES = ("string", "number", "typed", "parameter")
+_INTERVAL_FIELDS = ("year", "month", "day", "hour", "minute", "second")
+_CLOCKS = ("current_timestamp", "current_date", "localtimestamp")
+_SESSION_WORDS = ("current_user", "current_role", "session_user", "user", "current_catalog")
+
+
+class Expressions(Cursor, ABC):
+    """The part of the parser that reads expressions."""
+
+    @abstractmethod
+    def query(self) -> Node:
+        """Read a query."""
+
+    @abstractmethod
+    def call(self) -> Node:
+        """Read a function call with its clauses."""
+
+    def is_query(self) -> bool:
+        """Return whether a query in parentheses follows."""
+        if self.key() != "(" or not self.dialect.has_queries:
+            return False
+        if self.key(1) != "(":
+            if self.is_postgres and self.key(1) in ("table", "values"):
+                return self.key(1) == "table" or self.key(2) == "("
+            return self.key(1) in _QUERY_STARTS
+        start = self.at
+        self.at += 1
+        is_nested = self.is_query()
+        self.at += 1
+        after = self.key(self.find() + 1) if is_nested else ""
+        self.at = start
+        return after in _AFTER_QUERY
+
+    def subquery(self) -> Node:
+        """Read a query in parentheses."""
+        return Node("subquery", this=self.enclosed(self.query))
+
+    def expression(self, above: Level = Level.ANY) -> Node:
+        """Read an expression whose operators bind more tightly than `above`."""
+        node, previous, unchained = self._prefix(), Level.ANY, self.dialect.unchained
+        while (level := self._level()) > above:
+            if level in unchained:
+                if previous in unchained:
+                    problem = "comparisons cannot be chained; join them with AND, or put one in parentheses"
+                    raise self.error() if self.is_postgres else self.failure(problem, self.peek().start)
+                # In an expression string, the right operand must not hide a comparison either.
+                node = self._infix(node, level, max(unchained))
+            else:
+                node = self._infix(node, level, level)
+            previous = level
+        return node
+
+    def _level(self) -> Level:
+        key, levels = self.keys[self.at], self.dialect.levels
+        if level := levels.get(key):
+            # In the store's dialect these can also be aliases.
+            is_alias = (
+                key in ("similar", "glob", "regexp") and not self.is_postgres and not self._has_operand()
+            )
+            return Level.ANY if is_alias else level
+        if key == "not":
+            if self.key(1) == "null" and not self.is_postgres:
+                return Level.IS
+            return Level.LIKE if levels.get(self.key(1)) == Level.LIKE else Level.ANY
+        if self.is_postgres and key:
+            if key == "at" and self.key(1) == "time":
+                return Level.ZONE
+            if key[0] in _OPERATOR_CHARACTERS:
+                return Level.OTHER
+        elif self.tokens[self.at].kind in _VALUES and self.tokens[self.at - 1].kind in _VALUES:
+            raise self.error("an operator or comma is missing")
+        return Level.ANY
+
+    def _has_operand(self) -> bool:
+        return self.peek(1).kind in _VALUES or self.is_name(1)
+
+    def _prefix(self) -> Node:
+        key = self.keys[self.at]
+        if key == "not":
+            start = self.take().start
+            return Node("not", start, this=self.expression(Level.NOT))
+        if key in ("-", "+"):
+            start = self.take().start
+            operand = self.expression(Level.SIGN)
+            if key == "+" and not self.is_postgres:
+                return operand
+            return Node("neg" if key == "-" else "plus", start, this=operand)
+        if self.is_postgres and key and key[0] in "~!@#&|?":
+            raise self.unsupported(f"the operator {key:.60}")
+        node = self._primary()
+        while self.keys[self.at] == "::":
+            self.at += 1
+            node = Node("cast", this=node, to=self.type_name())
+        if self.keys[self.at] == "[":
+            raise self.unsupported("a subscript")
+        return node
+
+    def _infix(self, left: Node, level: Level, above: Level) -> Node:
+        token, key = self.peek(), self.key()
+        if level <= Level.AND:
+            terms = [left]
+            while self.accept(key):
+                terms.append(self.expression(level))
+            return Node(key, expressions=terms)
+        if level == Level.IS:
+            return self._is(left)
+        if level == Level.LIKE:
+            return self._membership(left)
+        if self.accept("at time zone"):
+            return Node("function", token.start, this="timezone", expressions=[self.expression(level), left])
+        if key == "collate":
+            if not self.is_postgres:
+                raise self.unsupported("COLLATE", "strings compare by code point")
+            self.collation()
+            return left
+        self.at += 1
+        if level <= Level.ORDERING and self._is_quantifier():
+            quantifier = "all" if self.take().text.lower() == "all" else "any"
+            operand = self.subquery() if self.is_query() else self._parenthesized()
+            return Node(_KEYS[key], token.start, this=left, expression=Node(quantifier, this=operand))
+        return Node(
+            _KEYS.get(key, "operator"), token.start, key, this=left, expression=self.expression(above)
+        )
+
+    def _is_quantifier(self) -> bool:
+        return self.key() in ("any", "some", "all") and self.key(1) == "(" and self.dialect.has_queries
+
+    def collation(self) -> None:
+        """Consume COLLATE with a name, which must sort by code point."""
+        self.expect("collate")
+        self.accept("pg_catalog .")
+        if self.is_name() and self.peek().value not in ("C", "POSIX", "default", "ucs_basic"):
+            raise self.unsupported(f'the collation "{self.peek().value}"', 'strings always sort as in "C"')
+        self.identifier()
+
+    def _is(self, left: Node) -> Node:
+        if short := self.accept("isnull", "notnull", "not null"):
+            node, is_negated = Node("is", this=left, expression=Node("null")), short != "isnull"
+        else:
+            self.at += 1
+            is_negated = bool(self.accept("not"))
+            if self.accept("distinct from"):
+                key = "nullsafeeq" if is_negated else "nullsafeneq"
+                return Node(key, this=left, expression=self.expression(Level.IS))
+            if not (word := self.accept("null", "unknown", "true", "false")):
+                raise self.error("IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
+            what = Node("null") if word in ("null", "unknown") else Node("literal", -1, word == "true")
+            node = Node("is", -1, word, this=left, expression=what)
+        return Node("not", this=node) if is_negated else node
+
+    def _membership(self, left: Node) -> Node:
+        is_negated = bool(self.accept("not"))
+        self.refuse("similar to", "between symmetric", "glob", "regexp")
+        start, word = self.peek().start, self.expect("between", "in", "like", "ilike")
+        if word == "in":
+            node = Node("in", start, this=left, **self._list())
+        elif word == "between":
+            if self.is_postgres or self._has_operand():
+                self.accept("asymmetric")
+            low = self.expression(Level.LIKE)
+            # Expression strings have always tolerated a missing AND.
+            self.expect("and") if self.dialect.has_queries else self.accept("and")
+            node = Node("between", start, this=left, low=low, high=self.expression(Level.LIKE))
+        else:
+            if self._is_quantifier():
+                raise self.unsupported(f"{word.upper()} {self.key().upper()}")
+            node = Node(word, start, this=left, expression=self.expression(Level.LIKE))
+            if self.key() == "escape" and (self.is_postgres or self._has_operand() or self.key(1) == "("):
+                self.at += 1
+                node.args["escape"] = self.expression(Level.LIKE)
+        return Node("not", this=node) if is_negated else node
+
+    def _list(self) -> dict[str, Any]:
+        """Read what follows IN."""
+        token = self.peek()
+        if token.kind == "constants":
+            return {"expressions": [Node("constants", self.take().start, self.values[token.start])]}
+        if self.is_query():
+            return {"query": self.subquery()}
+        if self.is_postgres:
+            return {"expressions": self.enclosed(lambda: self.listed(self.expression))}
+        if self.accept("( )") or (token.kind == "end" and not self.dialect.has_queries):
+            return {}
+        if self.key() == "(":
+            return {"expressions": self.enclosed(lambda: self.listed(self.expression))}
+        return {"field": self._primary()}
+
+    def _primary(self) -> Node:
+        token = self.tokens[self.at]
+        kind, key = token.kind, self.keys[self.at]
+        if kind == "word":
+            if (special := self._keyword(key)) is not None:
+                return special
+        elif kind != "quoted":
+            return self._parenthesized() if key == "(" and not self.is_query() else self._value()
+        if self.keys[self.at + 1] == "(" or (key == "pg_catalog" and self.key(3) == "(" and self.is_postgres):
+            return self.call()
+        *qualifiers, name = self.qualified()
+        if not qualifiers:
+            return Node("column", this=name)
+        return Node(
+            "column", this=name, **dict(zip(("table", "db", "catalog"), qualifiers[::-1], strict=False))
+        )
+
+    def _value(self) -> Node:
+        token = self.peek()
+        kind, start = token.kind, token.start
+        if self.key() == "(":
+            return self.subquery()
+        if kind == "constants" and len(self.values[start]) == 1 and not self.dialect.has_queries:
+            return Node("literal", self.take().start, self.values[start][0])  # As in position(a IN ('b')).
+        if kind not in _VALUES:
+            raise self.error("an operand is missing" if kind == "end" else "")
+        self.at += 1
+        if kind == "parameter":
+            parameter: Parameter = self.values[start]
+            return Node("placeholder", start, parameter.key)
+        if self.is_postgres:  # The type of a literal depends on its use.
+            node = Node(kind, start, token.value)
+            return Node("cast", this=node, to=Node("type", this="bpchar")) if token.text[0] in "nN" else node
+        if kind != "number":
+            return Node("literal", start, self.values[start] if kind == "typed" else self.content(token))
+        try:
+            return Node("literal", start, number(token.text))
+        except PredicateError as error:
+            raise self.failure(error.message, start, error.sqlstate) from None
+
+    def _parenthesized(self) -> Node:
+        start = self.peek().start
+        if not self.is_postgres and self.accept("( )"):
+            return Node("tuple", start)
+        items = self.enclosed(lambda: self.listed(self.expression))
+        return Node("paren", this=items[0]) if len(items) == 1 else Node("tuple", expressions=items)
+
+    def _keyword(self, key: str) -> Node | None:
+        """Read an expression that starts with a keyword, if one follows."""
+        start, after = self.tokens[self.at].start, self.keys[self.at + 1]
+        if key in ("null", "true", "false"):
+            self.at += 1
+            return Node("null", start) if key == "null" else Node("literal", start, key == "true")
+        if key == "case":
+            return self._case()
+        if key == "cast" and after == "(":
+            self.at += 2
+            operand = self.expression()
+            if not self.accept("as"):
+                raise self.error("write CAST(value AS type)")
+            node = Node("cast", this=operand, to=self.type_name())
+            self.expect(")")
+            return node
+        if key == "exists" and after == "(" and self.dialect.has_queries:
+            self.at += 1
+            return Node("exists", start, this=self.enclosed(self.query))
+        if self.is_postgres:
+            return self._postgres_keyword(key, after, start)
+        if key == "interval":
+            return self._interval(start)
+        if (key, after) == ("try_cast", "(") or (key == "top" and self.peek(1).kind == "number"):
+            raise self.unsupported(key.upper())
+        return None
+
+    def _postgres_keyword(self, key: str, after: str, start: int) -> Node | None:
+        if key == "row" and after == "(":
+            self.at += 1
+            return Node("tuple", start, expressions=self.enclosed(lambda: self.listed(self.expression)))
+        if key == "array" and after == "[":
+            self.at += 2
+            items = [] if self.key() == "]" else self.listed(self.expression)
+            self.expect("]")
+            return Node("array", start, expressions=items)
+        if key in ("array", "current_time", "localtime"):
+            raise self.unsupported(key.upper())
+        if key in _CLOCKS or key in _SESSION_WORDS or (key == "current_schema" and after != "("):
+            self.at += 1
+            if key in _CLOCKS and after == "(" and self.enclosed(self.integer) < 6:
+                raise self.unsupported(f"{key.upper()} with a precision below 6")
+            return Node("function", start, this=key)
+        is_typed = self.peek(1).kind == "string" or after in ("precision", "varying")
+        if key in self.dialect.reserved or not (
+            is_typed or (after in ("with", "without") and self.key(2) == "time")
+        ):
+            return None
+        kind = self.type_name()
+        if self.peek().kind != "string":
+            raise self.error()
+        node = Node("cast", this=self._value(), to=kind, is_prefix=True)
+        kind.args["unit"] = self.accept(*_INTERVAL_FIELDS) if key == "interval" else ""
+        return node
+
+    def _interval(self, start: int) -> Node | None:
+        """Read ``INTERVAL n DAY`` or ``INTERVAL '1 day'``. Elsewhere, the word is a name."""
+        at = self.at
+        self.at += 1 + (self.key(1) in ("-", "+"))
+        if self.accept("("):
+            self.at += self.find()
+        is_operand = self.peek().kind in _VALUES or self.key() == ")" or self.is_name()
+        has_unit = is_operand and self.key(1).removesuffix("s") in INTERVAL_UNITS
+        has_unit &= self.key() not in ("ilike", "escape", "for")
+        is_string = self.at == at + 1 and self.peek().kind == "string"
+        self.at = at
+        if not (has_unit or is_string) or self.key(1) == ")":
+            return None
+        self.at += 1
+        arguments = [self._prefix()]
+        if has_unit:
+            arguments.append(Node("literal", self.peek().start, self.take().text))
+        return Node("function", start, this="interval", expressions=arguments)
+
+    def _case(self) -> Node:
+        start = self.take().start
+        subject = None if self.key() == "when" else self.expression()
+        branches: list[Node] = []
+        while self.accept("when") if branches else self.expect("when"):
+            test = self.expression()
+            self.expect("then")
+            branches.append(Node("if", this=test, true=self.expression()))
+        other = self.expression() if self.accept("else") else None
+        self.expect("end")
+        return Node("case", start, this=subject, ifs=branches, default=other)
+
+    def integer(self) -> int:
+        """Consume an unsigned integer."""
+        digits = self.key()
+        if not (digits.isdecimal() and len(digits) <= 18):
+            raise self.error()
+        self.at += 1
+        return int(digits)
+
+    def type_name(self) -> Node:
+        """Read a type: as its `DataType` in the store's dialect, and otherwise as it is written."""
+        start = self.peek().start
+        if not self.is_postgres:
+            return Node("type", start, read_type(self))
+        self.accept("pg_catalog .")
+        start, is_quoted, word = self.peek().start, self.peek().kind == "quoted", self.identifier().this
+        if word == "double" and not is_quoted:
+            self.expect("precision")
+        elif word in ("character", "char", "nchar", "bpchar") and self.accept("varying"):
+            word = "varchar"
+        sizes = self.enclosed(lambda: self.listed(self.integer)) if self.key() == "(" else []
+        if (
+            word in ("timestamp", "time")
+            and self.accept("with time zone", "without time zone")[:5] == "with "
+        ):
+            word += "tz"
+        is_array = bool(self.accept("[ ]", "array"))
+        return Node("type", start, tuple(sizes), this=word, quoted=is_quoted, is_array=is_array)

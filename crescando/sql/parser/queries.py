@@ -1,0 +1,288 @@
+"""Parses queries."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crescando.sql.parser.calls import Calls
+from crescando.sql.tree import WRITES, Node
+
+_SIDES = ("left", "right", "full")
+_JOIN_WORDS = frozenset({"join", "inner", "cross", "natural", "outer", "anti", "semi", "asof", *_SIDES})
+_LOCKS = ("for update", "for share", "for no key update", "for key share")
+
+
+class Queries(Calls):
+    """The part of the parser that reads queries."""
+
+    locks = False
+    """Whether a query so far had a locking clause."""
+
+    def query(self) -> Node:
+        """Read a query."""
+        return self.query_after(self.with_clause())
+
+    def query_after(self, ctes: Node | None) -> Node:
+        """Read the rest of a query, whose WITH clause has been read."""
+        node = self._set_operations(self._operand(), ("union", "except", "intersect"))
+        args = node.args
+        if ctes is not None:
+            args["with_"] = ctes
+        if (order := self.order_by()) is not None:
+            args["order"] = order
+        if self.key() in ("limit", "offset", "fetch", "for"):
+            self._lock()
+            self._limits(args)
+            self._lock()
+        return node
+
+    def with_clause(self) -> Node | None:
+        """Read a WITH clause, if there is one."""
+        if self.key() != "with":
+            return None
+        start = self.take().start
+        is_recursive = self.key(1) not in ("as", "(") and bool(self.accept("recursive"))
+        return Node("with", start, expressions=self.listed(self._cte), recursive=is_recursive)
+
+    def _cte(self) -> Node:
+        alias = Node("tablealias", this=self.identifier())
+        if self.key() == "(":
+            alias.args["columns"] = self.identifiers()
+        self.expect("as")
+        hint = {"materialized": True, "not materialized": False}.get(
+            self.accept("materialized", "not materialized")
+        )
+        if self.key() == "(" and self.key(1) in WRITES:
+            self.at += 1
+            what = "a write in WITH" if self.is_postgres else f"{self.key().upper()} inside another statement"
+            raise self.unsupported(what)
+        return Node("cte", this=self.enclosed(self.query), alias=alias, materialized=hint)
+
+    def _set_operations(self, left: Node, keywords: tuple[str, ...]) -> Node:
+        while (key := self.key()) in keywords:
+            start = self.take().start
+            is_distinct = self.accept("all", "distinct") != "all"
+            self.refuse("by name", "corresponding")
+            right = self._operand()
+            if key != "intersect" and self.key() == "intersect":
+                right = Node("subquery", this=self._set_operations(right, ("intersect",)))
+            left = Node(key, start, this=left, expression=right, distinct=is_distinct)
+        return left
+
+    def _operand(self) -> Node:
+        key, start = self.key(), self.peek().start
+        if key == "select":
+            return self._select()
+        if key == "(":
+            return self.subquery()
+        if self.accept("values"):
+            return Node("values", start, expressions=self.listed(self.row))
+        if self.is_postgres and self.accept("table"):
+            self.accept("only")
+            source = Node("from", this=self.table_name())
+            return Node("select", start, expressions=[Node("star", start)], from_=source)
+        raise self.error("expected SELECT")
+
+    def row(self) -> Node:
+        """Read a row of VALUES."""
+        return Node("tuple", expressions=self.enclosed(lambda: self.listed(self.expression)))
+
+    def _select(self) -> Node:
+        node = Node("select", self.take().start)
+        args = node.args
+        if self.accept("distinct", "all") == "distinct":
+            args["distinct"] = Node("distinct", on=self.row() if self.accept("on") else None)
+        args["expressions"] = self.listed(self.output)
+        if self.key() == "into":
+            raise self.unsupported("INTO", "use CREATE TABLE AS")
+        if self.accept("from"):
+            args["from_"], args["joins"] = Node("from", this=self.table()), self.joins()
+        if (where := self.clause("where")) is not None:
+            args["where"] = where
+        if self.accept("group by"):
+            args["group"] = self._group()
+        if self.key() in ("having", "window", "qualify"):
+            args["having"] = self.clause("having")
+            args["windows"] = self.listed(self._named_window) if self.accept("window") else None
+            args["qualify"] = None if self.is_postgres else self.clause("qualify")
+        return node
+
+    def clause(self, keyword: str) -> Node | None:
+        """Read a clause that consists of a keyword and a condition, if there is one."""
+        if self.keys[self.at] != keyword:
+            return None
+        self.at += 1
+        return Node(keyword, this=self.expression())
+
+    def output(self) -> Node:
+        """Read an item of a SELECT or RETURNING list."""
+        start = self.peek().start
+        node = Node("star", self.take().start) if self.key() == "*" else self.expression()
+        if node.is_star:
+            if self.key() in ("exclude", "replace", "rename") or (self.key(), self.key(2)) == ("except", ")"):
+                raise self.unsupported(f"* {self.key().upper()}")
+        elif self.accept("as"):
+            if self.peek().kind == "string" and not self.is_postgres:
+                token = self.take()
+                name = Node("identifier", token.start, this=self.content(token), quoted=True)
+            else:
+                name = self.identifier(is_label=self.is_postgres)
+            node = Node("alias", this=node, alias=name)
+        elif self.is_name() and not self._is_window_clause():
+            node = Node("alias", this=node, alias=self.identifier())
+        last = self.tokens[self.at - 1]
+        node.source = self.text[start : last.start + len(last.text)]
+        return node
+
+    def _is_window_clause(self) -> bool:
+        return self.key() == "window" and self.key(2) == "as"
+
+    def _named_window(self) -> Node:
+        name = self.identifier()
+        self.expect("as")
+        window = self.window()
+        window.args["this"] = name
+        return window
+
+    def _group(self) -> Node:
+        self.refuse("distinct")
+        if self.accept("all") and not self.is_postgres and not self._begins_key():
+            return Node("group", self.peek(-1).start, all=True)
+        node = Node("group", expressions=self.listed(self._grouping))
+        if self.key() == "with" and self.key(1) in ("rollup", "cube") and not self.is_postgres:
+            raise self.failure(f"write GROUP BY {self.key(1).upper()} (column, ...)", self.peek().start)
+        return node
+
+    def _begins_key(self) -> bool:
+        is_operand = self.is_name() or self.peek().kind == "number" or self.key() == "("
+        return is_operand and not self._is_window_clause()
+
+    def _grouping(self) -> Node:
+        start = self.peek().start
+        if phrase := self.accept("rollup (", "cube (", "grouping sets ("):
+            node = Node(phrase[:-2].replace(" ", ""), start, expressions=self.listed(self._grouping))
+            self.expect(")")
+            return node
+        return Node("tuple", start) if self.accept("( )") else self.expression()
+
+    def _limits(self, args: dict[str, Any]) -> None:
+        for _ in range(2):
+            if "offset" not in args and self.accept("offset"):
+                args["offset"] = Node("offset", expression=self.expression())
+                self.accept("rows", "row")
+            elif "limit" not in args and self.accept("limit"):
+                count = Node("null") if self.accept("all") else self.expression()
+                if "offset" not in args and not self.is_postgres and self.accept(","):
+                    args["offset"], count = Node("offset", expression=count), self.expression()
+                self.refuse("percent", "with ties")
+                args["limit"] = Node("limit", expression=count)
+            elif "limit" not in args and self.accept("fetch first", "fetch next"):
+                one = Node("number", -1, "1") if self.is_postgres else Node("literal", -1, 1)
+                count = one if self.key() in ("row", "rows") else self.expression()
+                self.refuse("percent")
+                self.expect("rows", "row")
+                self.refuse("with ties")
+                self.expect("only")
+                args["limit"] = Node("limit", expression=count)
+
+    def _lock(self) -> None:
+        while self.accept(*_LOCKS):
+            self.locks = True
+            if self.accept("of"):
+                self.listed(self.qualified)
+            if self.is_postgres:
+                hint = "there are no row locks; a conflict fails the commit"
+                self.refuse("nowait", "skip locked", hint=hint)
+            self.accept("nowait", "skip locked")
+
+    # FROM
+
+    def joins(self, *, has_commas: bool = True) -> list[Node]:
+        """Read what follows the first item of FROM. A comma is a join without arguments but its table."""
+        joins: list[Node] = []
+        while True:
+            if has_commas and self.accept(","):
+                joins.append(Node("join", this=self.table()))
+            elif self._is_join():
+                joins += self._join()
+            else:
+                return joins
+
+    def _is_join(self) -> bool:
+        key = self.key()
+        return key in _JOIN_WORDS and (key in self.dialect.reserved or self.key(1) in _JOIN_WORDS)
+
+    def _join(self) -> list[Node]:
+        node = Node("join", self.peek().start)
+        args = node.args
+        args["method"], args["side"] = self.accept("natural").upper(), self.accept(*_SIDES).upper()
+        self.refuse("anti join", "semi join", "asof", "cross apply", "outer apply")
+        args["kind"] = self.accept(*(("outer",) if args["side"] else ("inner", "cross"))).upper()
+        self.expect("join")
+        args["this"] = self.table()
+        is_complete = bool(args["method"]) or args["kind"] == "CROSS"
+        # In "a JOIN b JOIN c ON x ON y", the inner join is the operand of the outer one.
+        later = [] if is_complete else self.joins(has_commas=False)
+        if not (is_complete and self.is_postgres) and (word := self.accept("on", "using")):
+            args[word] = self.expression() if word == "on" else self._using()
+            if later:
+                args["this"].args["joins"] = later
+            return [node]
+        if not is_complete:
+            if self.is_postgres:
+                raise self.error()
+            args["kind"] = args["kind"] or ("" if args["side"] else "CROSS")
+        return [node, *later]
+
+    def _using(self) -> list[Node]:
+        self.expect("(")
+        names = self.listed(self.identifier)
+        if self.key() == ".":
+            raise self.error("USING takes column names without a table name")
+        self.expect(")")
+        return names
+
+    def table(self) -> Node:
+        """Read an item of FROM, without joins."""
+        start, is_lateral = self.peek().start, self.accept("lateral")
+        if self.is_query():
+            node = self.subquery()
+        elif self.accept("("):
+            inner = self.table()
+            inner.args["joins"] = [*(inner.args.get("joins") or ()), *self.joins()]
+            self.expect(")")
+            node = Node("subquery", this=inner)
+        elif self.key() == "values" and not self.is_postgres:
+            node = Node("subquery", this=self._operand())
+        elif self.key(1) == "(" or (self.is_postgres and self.key() == "pg_catalog" and self.key(3) == "("):
+            node, is_lateral = Node("table", this=self.call()), ""  # A function always sees earlier items.
+            self.refuse("with ordinality")
+        else:
+            if self.is_postgres:
+                self.accept("only")
+            node = self.table_name()
+        if is_lateral:
+            node = Node("lateral", start, this=node)
+        self.table_alias(node)
+        if not self.is_postgres:
+            self.accept("not indexed")
+        self.refuse("tablesample", "pivot (", "unpivot (")
+        return node
+
+    def table_name(self) -> Node:
+        """Read the name of a table, with its qualifiers."""
+        *qualifiers, name = self.qualified()
+        if name.key == "star" or len(qualifiers) > 2:
+            self.at -= 1
+            raise self.error()
+        return Node("table", this=name, **dict(zip(("db", "catalog"), qualifiers[::-1], strict=False)))
+
+    def table_alias(self, node: Node) -> None:
+        """Read the alias of a FROM item, if it has one."""
+        is_other = (
+            self._is_join() or self._is_window_clause() or (self.key(1) == "(" and "pivot" in self.key())
+        )
+        if self.accept("as") or (self.is_name() and not is_other):
+            alias = node.args["alias"] = Node("tablealias", this=self.identifier())
+            if self.key() == "(":
+                alias.args["columns"] = self.identifiers()

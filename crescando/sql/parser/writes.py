@@ -1,0 +1,141 @@
+"""Parses INSERT, UPDATE and DELETE."""
+
+from __future__ import annotations
+
+from crescando.sql.parser.queries import Queries
+from crescando.sql.tree import WRITES, Node
+
+_AFTER_VALUES = ("", ";", "on", "returning")
+
+
+class Parser(Queries):
+    """Parses statements, other than DDL, and their parts."""
+
+    def data_statement(self) -> Node:
+        """Read a query or a write."""
+        ctes = self.with_clause()
+        if self.key() not in WRITES and (self.key() != "replace" or self.is_postgres):
+            return self.query_after(ctes)
+        node = self._write()
+        node.args["with_"] = ctes
+        return node
+
+    def _write(self) -> Node:
+        verb, node = self.key(), Node("insert" if self.key() == "replace" else self.key(), self.take().start)
+        {"update": self._update, "delete": self._delete}.get(verb, self._insert)(node)
+        if verb == "replace":
+            node.args["alternative"] = "replace"
+        if self.accept("returning"):
+            node.args["returning"] = Node("returning", expressions=self.listed(self.output))
+        if node.key != "insert" and not self.is_postgres:
+            self.refuse("order by", "limit", hint=f"select the rows of the {verb.upper()} in a subquery")
+        return node
+
+    def _insert(self, node: Node) -> None:
+        args = node.args
+        if not self.is_postgres and self.accept("or"):
+            args["alternative"] = self.expect("replace", "ignore", "abort", "fail", "rollback")
+        if not self.accept("into") and (self.is_postgres or self.key(1) == "into"):
+            self.at += not self.is_postgres
+            raise self.error()
+        args["this"] = table = self.table_name()
+        if self.accept("as"):
+            table.args["alias"] = Node("tablealias", this=self.identifier())
+        if self.key() == "(" and not self.is_query():
+            args["columns"] = self.identifiers()
+        args["overriding"] = self.accept("overriding system value", "overriding user value")[11:-6]
+        if self.accept("default values"):
+            args["default"] = True
+        else:
+            args["expression"] = self._inserted()
+        self.refuse("on duplicate key", hint="use ON CONFLICT")
+        if self.accept("on conflict"):
+            args["conflict"] = self._conflict()
+
+    def _inserted(self) -> Node:
+        at = self.at
+        if self.accept("values"):
+            rows = Node("values", expressions=self.listed(self._inserted_row))
+            is_plain = not any(each.key in ("rows", "default") for each in rows.walk())
+            if self.key() in _AFTER_VALUES or not is_plain:
+                return rows
+            self.at = at  # The rows begin a longer query.
+            return Node("subquery", this=self.query())
+        return self.query()
+
+    def _inserted_row(self) -> Node:
+        if (token := self.peek()).kind == "constants":
+            return Node("rows", self.take().start, self.values[token.start])
+        return Node("tuple", expressions=self.enclosed(lambda: self.listed(self._stored)))
+
+    def _stored(self) -> Node:
+        return Node("default", self.take().start) if self.key() == "default" else self.expression()
+
+    def _conflict(self) -> Node:
+        node = Node("conflict", self.peek().start)
+        args = node.args
+        if self.key() == "(":
+            keys = self.enclosed(lambda: self.listed(self.ordered))
+            args["keys"] = [each.this for each in keys]
+            self.refuse("where", hint="there are no partial unique indexes")
+        elif self.accept("on constraint"):
+            args["constraint"] = self.identifier()
+        if self.expect("do nothing", "do update set") != "do nothing":
+            args["expressions"], args["where"] = self.listed(self._assignment), self.clause("where")
+        return node
+
+    def _assignment(self) -> Node:
+        """Read ``column = value`` or ``(columns) = row``. The targets are ``columns``."""
+        is_row = self.key() == "("
+        targets = self.enclosed(lambda: self.listed(self._target)) if is_row else [self._target()]
+        if not self.accept("=") and (self.is_postgres or not self.accept("==")):
+            raise self.error("SET takes a list of column = expression")
+        if is_row and not self.is_query() and (self.accept("row") or self.key() == "(" or self.is_postgres):
+            value = Node("tuple", expressions=self.enclosed(lambda: self.listed(self._stored)))
+        else:
+            value = self._stored()
+        return Node("assignment", columns=targets, expression=value, is_row=is_row)
+
+    def _target(self) -> Node:
+        if not self.is_postgres and self.key(1) == ".":
+            table, self.at = self.identifier(), self.at + 1
+            return Node("column", this=self.identifier(is_label=True), table=table)
+        return Node("column", this=self.identifier())
+
+    def _written_table(self) -> Node:
+        if self.is_postgres:
+            self.accept("only")
+        table = self.table_name()
+        if self.key() != "set":
+            self.table_alias(table)
+        if self._is_join() and not self.is_postgres:
+            raise self.unsupported("JOIN here", "list the other tables after FROM or USING")
+        return table
+
+    def _sources(self) -> Node:
+        """Read the other tables of a write, as the ``joins`` of the first."""
+        first = self.table()
+        first.args["joins"] = self.joins()
+        return first
+
+    def _update(self, node: Node) -> None:
+        args = node.args
+        if not self.is_postgres:
+            self.refuse("or")
+        args["this"] = self._written_table()
+        self.expect("set")
+        args["expressions"] = self.listed(self._assignment)
+        args["sources"] = self._sources() if self.accept("from") else None
+        self._where(node)
+
+    def _delete(self, node: Node) -> None:
+        if self.is_name() and not self.is_postgres:
+            raise self.unsupported("a table name before FROM")
+        self.expect("from")
+        node.args["this"] = self._written_table()
+        node.args["sources"] = self._sources() if self.accept("using") else None
+        self._where(node)
+
+    def _where(self, node: Node) -> None:
+        self.refuse("where current of")
+        node.args["where"] = self.clause("where")
