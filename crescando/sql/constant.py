@@ -139,8 +139,6 @@ def normalise(value: object) -> Constant:
         return value
     if isinstance(value, np.generic):
         return normalise(_numpy_scalar(value))
-    if isinstance(value, bool):
-        return value
     if isinstance(value, int):
         return normalise(int(value))
     if isinstance(value, float):

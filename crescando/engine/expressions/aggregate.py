@@ -464,7 +464,7 @@ def _check_sums(totals: list[int], kind: DataType) -> I64:
     for total in totals:
         if not low <= total <= high:
             shown = format_decimal(total, kind.scale) if kind.is_decimal else total
-            raise ReadFailedError(f"sum overflow: {shown} does not fit {kind.value}")
+            raise ReadFailedError(f"sum overflow: {shown} does not fit {kind.value}", sqlstate="22003")
     return np.array(totals, np.int64)
 
 

@@ -286,7 +286,7 @@ def result_type(op: str, arg_types: Types, target: DataType | None = None) -> Da
         if len(arg_types) != 1 or target is None:
             raise TypeMismatchError("'cast' takes one argument and a target type")
         if not can_cast(arg_types[0], target):
-            raise TypeMismatchError(f"cannot cast {arg_types[0].value} to {target.value}")
+            raise TypeMismatchError(f"cannot cast {arg_types[0].value} to {target.value}", sqlstate="42846")
         return target
     operator = OPERATORS.get(op)
     if operator is None:

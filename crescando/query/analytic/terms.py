@@ -78,7 +78,9 @@ def sql_type(kind: DataType) -> str:
 def bounded(sql: str) -> str:
     """Return generated SQL; raise `StatementError` if it is too long."""
     if len(sql) > SQL_MAX:
-        raise StatementError("the query is too complex; move nested expressions into WITH queries")
+        raise StatementError(
+            "the query is too complex; move nested expressions into WITH queries", sqlstate="54001"
+        )
     return sql
 
 

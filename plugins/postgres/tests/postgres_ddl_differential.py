@@ -17,8 +17,6 @@ from pathlib import Path
 import numpy as np
 import psycopg
 from crescando_postgres import ServerThread
-from crescando_postgres.dialect.ddl import LENGTH_CHECK
-from crescando_postgres.dialect.types import type_of
 from postgres_ddl_generator import Generator, Table
 
 import crescando
@@ -26,9 +24,10 @@ from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from crescando.certificates import Authority
 from crescando.client.execution.defaults import default_column
-from crescando.constraints import Check, ForeignKey
+from crescando.constraints import LENGTH_CHECK, Check, ForeignKey
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
+from crescando.sql.postgres.types import type_of
 
 N_STATEMENTS = 20
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import postgres_cases as cases
 import pytest
-from crescando_postgres.dialect import Translator, split, tokens
 from crescando_postgres.errors import PgError
 
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
+from crescando.sql.postgres import Translator, split, tokens
 from tests.scale import full_only, scaled
 from tests.sql import differential, generator
 

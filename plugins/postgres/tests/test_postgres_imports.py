@@ -9,6 +9,7 @@ import pytest
 import crescando
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
+DIALECT = "crescando.sql.postgres."
 
 
 def is_public(name):
@@ -17,7 +18,7 @@ def is_public(name):
         return True
     if module == "crescando":
         return last in {*crescando.__all__, "__version__"}
-    return module in PUBLIC_MODULES and not last.startswith("_")
+    return (module in PUBLIC_MODULES or name.startswith(DIALECT)) and not last.startswith("_")
 
 
 def private_names(source):

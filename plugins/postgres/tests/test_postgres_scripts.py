@@ -4,10 +4,10 @@ import random
 
 import postgres_cases as cases
 import pytest
-from crescando_postgres.dialect import Translator, check_syntax, split, tokens
 from crescando_postgres.errors import PgError
 from test_postgres_dialect import ours, referee  # noqa: F401
 
+from crescando.sql.postgres import Translator, check_syntax, split, tokens
 from tests.scale import scaled
 
 psycopg = pytest.importorskip("psycopg")

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import crescando
+from crescando.sql.postgres import tokens
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, quote_ident
 from crescando_postgres.catalog.context import Scope
-from crescando_postgres.dialect import tokens
 from crescando_postgres.errors import PgError
 
 SERIES_MAX = 100_000

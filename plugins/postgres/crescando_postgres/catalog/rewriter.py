@@ -11,12 +11,12 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from crescando.constraints import quoted
+from crescando.sql.postgres import Token, tokens
 from crescando_postgres.catalog import terms
 from crescando_postgres.catalog.builtin import RESERVED, TYPES, TYPES_BY_OID, parse_array, type_named
 from crescando_postgres.catalog.functions import FUNCTIONS
 from crescando_postgres.catalog.relations import COLUMN_TYPES, RELATIONS
 from crescando_postgres.catalog.terms import Term, literal
-from crescando_postgres.dialect import Token, tokens
 from crescando_postgres.errors import PgError
 
 _DEPTH_MAX = 64

@@ -17,13 +17,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import ColumnDef, DataType, TableSchema
+from crescando.sql.postgres.inputs import BOOLEANS
+from crescando.sql.postgres.inputs.invalid import quoted
+from crescando.sql.postgres.inputs.numbers import fit_numeric
 from crescando_postgres.copy.splitting import Block
 from crescando_postgres.copy.statement import Copy
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
-from crescando_postgres.types.decoding import BOOLEANS, decoder
-from crescando_postgres.types.invalid import quoted
-from crescando_postgres.types.numbers import fit_numeric
+from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.vectors import content
 
 _ARROW_TYPES = {

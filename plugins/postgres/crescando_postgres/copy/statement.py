@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from crescando_postgres.dialect import Token, tokens
+from crescando.sql.postgres import Token, tokens
 from crescando_postgres.errors import PgError
 
 ALL = ("",)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from crescando.sql.postgres import Token, tokens
 from crescando_postgres.copy import Copy, parse_copy
-from crescando_postgres.dialect import Token, tokens
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.settings import LEVELS
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import crescando
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
+from crescando.sql.postgres.lexer import scan
+from crescando.sql.postgres.literals import quoted_name
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
-from crescando_postgres.dialect.lexer import scan
-from crescando_postgres.dialect.literals import quoted_name
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands

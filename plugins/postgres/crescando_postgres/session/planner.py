@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 import crescando
 from crescando.errors import CrescandoError
+from crescando.sql.postgres import Translator
 from crescando_postgres.catalog import Catalog, Context
-from crescando_postgres.dialect import Translator
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
 from crescando_postgres.session.interrupts import Interrupts

@@ -18,9 +18,9 @@ from functools import lru_cache, partial
 from typing import Any
 
 import crescando
+from crescando.sql.postgres import split
 from crescando_postgres import messages
 from crescando_postgres.copy import Copy, CopyIn, CopyOut
-from crescando_postgres.dialect import split
 from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session.executor import Executor

@@ -10,9 +10,9 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
+from crescando.sql.postgres import Translator, check_syntax
+from crescando.sql.postgres.lexer import scan
 from crescando_postgres.copy import Copy
-from crescando_postgres.dialect import Translator, check_syntax
-from crescando_postgres.dialect.lexer import scan
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command
 from crescando_postgres.session.statements import Schemas

@@ -1,9 +1,9 @@
 """PostgreSQL's types, and their text and binary forms."""
 
-from crescando_postgres.types import oids
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.fields import Field, data_type_of, field_of, oid_of, table_oid
+from crescando.sql.postgres.oids import TYPES, type_name
 from crescando_postgres.types.decoding import decode_parameter
-from crescando_postgres.types.fields import Field, data_type_of, field_of, oid_of, table_oid
-from crescando_postgres.types.oids import TYPES, type_name
 from crescando_postgres.types.rows import data_rows, data_rows_of
 
 __all__ = [

@@ -13,10 +13,12 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.inputs import parser, strings
+from crescando.sql.postgres.inputs.invalid import out_of_range
+from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
 from crescando_postgres.errors import PgError
-from crescando_postgres.types import arrays, datetimes, numbers, oids, strings
-from crescando_postgres.types.decoding import parser
-from crescando_postgres.types.invalid import out_of_range
+from crescando_postgres.types import arrays, datetimes, numbers
 
 Encoder = Callable[[Any], bytes]
 
@@ -75,7 +77,7 @@ def _integer_encoder(oid: int, is_binary: bool) -> Encoder:
                 return value.encode()
             if not math.isfinite(value):
                 raise out_of_range(oid)
-            value = int(numbers.with_scale(value, 0)) if isinstance(value, Decimal) else round(value)
+            value = int(with_scale(value, 0)) if isinstance(value, Decimal) else round(value)
         if low <= value <= high:
             return form(value)
         raise out_of_range(oid)
@@ -92,7 +94,7 @@ def _float_encoder(oid: int, is_binary: bool) -> Encoder:
             value = float(_parsed(value, oid))
         if oid == oids.FLOAT4:
             try:
-                value = numbers.to_float4(value)
+                value = to_float4(value)
             except OverflowError:
                 raise PgError("22003", "value out of range: overflow") from None
         return pack(value) if is_binary else text(value).encode()
@@ -102,9 +104,9 @@ def _float_encoder(oid: int, is_binary: bool) -> Encoder:
 
 def _numeric_text(value: Any, typmod: int) -> str:
     if type(value) is not Decimal:
-        value = numbers.parse_numeric(_string(value))
+        value = parse_numeric(_string(value))
     if typmod >= oids.HEADER and value.is_finite():
-        value = numbers.with_scale(value, oids.numeric_digits(typmod)[1])
+        value = with_scale(value, oids.numeric_digits(typmod)[1])
     return f"{value:f}"
 
 

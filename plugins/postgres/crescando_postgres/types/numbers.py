@@ -1,64 +1,25 @@
-"""The text forms of floats and the text and binary forms of ``numeric``."""
+"""The text output of floats, and the binary form of ``numeric``."""
 
 from __future__ import annotations
 
 import decimal
 import math
-import re
 import struct
 from decimal import Decimal
 
 import numpy as np
 
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import oids
-from crescando_postgres.types.invalid import SPACE, bad_binary, bad_syntax, quoted
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.inputs.invalid import bad_binary
+from crescando.sql.postgres.inputs.numbers import (
+    EXACT,
+    SCALE_MAX,
+)
 
-WHOLE_DIGITS_MAX, SCALE_MAX = 131_072, 16_383
-"""PostgreSQL's limits on a numeric."""
-
-_EXACT = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
-_NUMBER = re.compile(r"[+-]?(\d+(?:\.\d*)?|\.\d+)(?:[eE]([+-]?\d+))?", re.ASCII)
-_NOT_FINITE = re.compile(r"[+-]?(?:inf|infinity|nan)", re.ASCII | re.IGNORECASE)
 _NUMERIC_HEADER = struct.Struct(">HhHH")
 _NEGATIVE = 0x4000
 _SPECIAL_NUMERICS = {0xC000: "NaN", 0xD000: "Infinity", 0xF000: "-Infinity"}
 _SPECIAL_SIGNS = {name: sign for sign, name in _SPECIAL_NUMERICS.items()}
-_FLOAT4 = struct.Struct(">f")
-
-
-def to_float4(value: float) -> float:
-    """Round to the nearest ``real``, or raise `OverflowError`."""
-    rounded: float = _FLOAT4.unpack(_FLOAT4.pack(value))[0]
-    return rounded
-
-
-def parse_float(string: str, oid: int) -> float:
-    """Parse a ``real`` or a ``double precision``."""
-    stripped = string.strip(SPACE)
-    found = _NUMBER.fullmatch(stripped)
-    if not found:
-        if _NOT_FINITE.fullmatch(stripped):
-            return float(stripped)
-        raise bad_syntax(oid, string)
-    value = float(stripped)
-    if oid == oids.FLOAT4 and value and math.isfinite(value):
-        value = _nearest_float4(value, stripped)
-    if math.isinf(value) or (value == 0 and found[1].strip("0.")):
-        raise PgError("22003", f"{quoted(string)} is out of range for type {oids.type_name(oid)}")
-    return value
-
-
-def _nearest_float4(value: float, string: str) -> float:
-    try:
-        below, above = (to_float4(math.nextafter(value, end)) for end in (-math.inf, math.inf))
-    except OverflowError:
-        return math.inf
-    if below == above:
-        return below
-    # Near the midpoint of two reals, rounding twice could pick the wrong one.
-    exact, middle = Decimal(string), Decimal((below + above) / 2)
-    return to_float4(value) if exact == middle else above if exact > middle else below
 
 
 def float8_text(value: float) -> str:
@@ -88,59 +49,13 @@ def _scientific(value: np.float32 | np.float64) -> str:
     gap = abs(plain - float(np.nextafter(value, value.dtype.type(0))))
     midpoints = (gap, 2 * gap) if abs(math.frexp(plain)[0]) == 0.5 else (gap, gap)
     exact, digits = Decimal(abs(plain)), len(string.partition("e")[0].lstrip("-").replace(".", ""))
-    while _EXACT.multiply(2, _EXACT.subtract(exact, Decimal(string).copy_abs())) in (
+    while EXACT.multiply(2, EXACT.subtract(exact, Decimal(string).copy_abs())) in (
         midpoints[0],
         -midpoints[1],
     ):
         string = f"{plain:.{digits}e}"
         digits += 1
     return string
-
-
-def parse_numeric(string: str) -> Decimal:
-    """Parse a ``numeric``."""
-    stripped = string.strip(SPACE)
-    found = _NUMBER.fullmatch(stripped)
-    if not found:
-        if _NOT_FINITE.fullmatch(stripped) and stripped[1:].lower() != "nan":
-            return Decimal(stripped)
-        raise bad_syntax(oids.NUMERIC, string)
-    if found[2] is None and len(stripped) <= SCALE_MAX:
-        value = Decimal(stripped)
-        return value or value.copy_abs()
-    if (
-        len((found[2] or "").lstrip("+-0")) <= 9
-        and len(found[1].lstrip("0")) <= WHOLE_DIGITS_MAX + SCALE_MAX + 1
-    ):
-        value = Decimal(stripped)
-        exponent = int(value.as_tuple().exponent)
-        if exponent >= -SCALE_MAX and (not value or value.adjusted() < WHOLE_DIGITS_MAX):
-            return with_scale(value, max(-exponent, 0))
-    raise PgError("22003", "value overflows numeric format")
-
-
-def with_scale(value: Decimal, scale: int) -> Decimal:
-    """Round half away from zero to `scale` fractional digits. A numeric has no negative zero."""
-    rounded = value.quantize(Decimal((0, (1,), -scale)), context=_EXACT)
-    return rounded or rounded.copy_abs()
-
-
-def fit_numeric(value: Decimal, typmod: int) -> Decimal:
-    """Round to the scale of a type modifier and check its precision."""
-    precision, scale = oids.numeric_digits(typmod)
-    if value.is_nan():
-        return value
-    if value.is_finite():
-        value = with_scale(value, scale)
-        if not value or value.adjusted() < precision - scale:
-            return value
-    bound = f"10^{precision - scale}" if precision > scale else "1"
-    raise PgError(
-        "22003",
-        "numeric field overflow",
-        detail=f"A field with precision {precision}, scale {scale} must round to an absolute value "
-        f"less than {bound}.",
-    )
 
 
 def unpack_numeric(data: bytes) -> Decimal:
@@ -156,7 +71,7 @@ def unpack_numeric(data: bytes) -> Decimal:
     if sign not in (0, _NEGATIVE) or max(groups, default=0) > 9_999:
         raise bad_binary(oids.NUMERIC)
     value = Decimal(f"{'-' if sign else ''}0{'%04d' * count % groups}e{4 * (weight + 1 - count)}")
-    value = value.quantize(Decimal((0, (1,), -scale)), decimal.ROUND_DOWN, _EXACT)
+    value = value.quantize(Decimal((0, (1,), -scale)), decimal.ROUND_DOWN, EXACT)
     return value or value.copy_abs()
 
 

@@ -8,9 +8,9 @@ from functools import lru_cache
 from typing import Any
 
 from crescando import Answer
+from crescando.sql.postgres.fields import Field
 from crescando_postgres.types import vectors
 from crescando_postgres.types.encoding import Encoder, encoder
-from crescando_postgres.types.fields import Field
 
 VECTOR_ROWS_MIN = 256
 """The number of rows from which encoding by columns repays its fixed cost."""

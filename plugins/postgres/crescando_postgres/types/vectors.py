@@ -10,10 +10,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from crescando_postgres.types import oids
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando_postgres.types.encoding import encoder
-from crescando_postgres.types.fields import Field
-from crescando_postgres.types.invalid import out_of_range
 
 BYTES = pa.large_binary()
 

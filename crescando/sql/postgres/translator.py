@@ -8,13 +8,13 @@ from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
+from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando_postgres.dialect.lexer import NUMBER, STRING
-from crescando_postgres.dialect.literals import number_type
-from crescando_postgres.dialect.statements import Parser, Translated
-from crescando_postgres.dialect.values import Render
-from crescando_postgres.dialect.writes import TEMPLATE_LENGTH_MAX
-from crescando_postgres.errors import PgError
+from crescando.sql.postgres.lexer import NUMBER, STRING
+from crescando.sql.postgres.literals import number_type
+from crescando.sql.postgres.statements import Parser, Translated
+from crescando.sql.postgres.values import Render
+from crescando.sql.postgres.writes import TEMPLATE_LENGTH_MAX
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class Translator:
     def translate(
         self, text: str, schemas: Mapping[str, TableSchema], parameter_oids: Sequence[int] = ()
     ) -> Translated:
-        """Translate one statement, or raise `PgError`.
+        """Translate one statement, or raise `PostgresError`.
 
         `parameter_oids` are the types that the client declared, where 0 means none.
         """
@@ -64,7 +64,7 @@ class Translator:
             if template and template.translated.is_current(schemas):
                 return _filled(template, sources)
         if "\0" in text:
-            raise PgError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+            raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         parser = Parser(text, schemas, oids)
         marked = parser.statement()
         template = None

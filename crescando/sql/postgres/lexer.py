@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from crescando_postgres.errors import PgError
+from crescando.errors import PostgresError
 
 NAME_BYTES_MAX = 63
 
@@ -52,7 +52,7 @@ class Token(NamedTuple):
 
 
 def tokens(text: str) -> list[Token]:
-    """Return the tokens of `text`, without comments. Raises `PgError` if a token is malformed."""
+    """Return the tokens of `text`, without comments. Raises `PostgresError` if a token is malformed."""
     return list(scan(text))
 
 
@@ -91,7 +91,9 @@ def scan(text: str, at: int = 0) -> Iterator[Token]:
                 raise _error("unterminated dollar-quoted string", start)
             kind, value, at = "string", text[at:end], end + len(value)
         elif kind == "prefixed":
-            raise PgError("0A000", f"literals that start with {value} are not supported", position=start + 1)
+            raise PostgresError(
+                "0A000", f"literals that start with {value} are not supported", position=start + 1
+            )
         else:
             if kind == "block" and (at := _comment_end(text, at)) < 0:
                 raise _error("unterminated /* comment", start)
@@ -125,7 +127,7 @@ def split(text: str) -> list[str]:
 def _has_token(text: str) -> bool:
     try:
         return text[:1].isalpha() or next(scan(text), None) is not None
-    except PgError:
+    except PostgresError:
         return True
 
 
@@ -153,7 +155,7 @@ def _unescaped(content: str, start: int) -> str:
         if short or long:
             return chr(int(short or long, 16)).encode(errors="surrogatepass")
         if other in (b"u", b"U"):
-            raise PgError("22025", "invalid Unicode escape", position=start + 1)
+            raise PostgresError("22025", "invalid Unicode escape", position=start + 1)
         return _CONTROLS.get(other, other or b"'")
 
     try:
@@ -162,9 +164,9 @@ def _unescaped(content: str, start: int) -> str:
     except (ValueError, OverflowError):
         value = "\0"
     if "\0" in value:
-        raise PgError("22021", 'invalid byte sequence for encoding "UTF8"', position=start + 1)
+        raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8"', position=start + 1)
     return value
 
 
-def _error(message: str, start: int) -> PgError:
-    return PgError("42601", message, position=start + 1)
+def _error(message: str, start: int) -> PostgresError:
+    return PostgresError("42601", message, position=start + 1)

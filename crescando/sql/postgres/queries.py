@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from crescando_postgres.dialect.cursor import Scope, columns_of, name_list, spaced
-from crescando_postgres.dialect.expressions import Expressions, Query
-from crescando_postgres.dialect.literals import quoted_name, unsupported
-from crescando_postgres.dialect.types import INT4, INT8, UNKNOWN
-from crescando_postgres.dialect.values import (
+from crescando.errors import PostgresError
+from crescando.sql.postgres.cursor import Scope, columns_of, name_list, spaced
+from crescando.sql.postgres.expressions import Expressions, Query
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.types import INT4, INT8, UNKNOWN
+from crescando.sql.postgres.values import (
     Value,
     cast,
     common_type,
@@ -18,7 +19,6 @@ from crescando_postgres.dialect.values import (
     scalar,
     unified,
 )
-from crescando_postgres.errors import PgError
 
 UNNAMED = "?column?"
 
@@ -99,7 +99,7 @@ class Queries(Expressions):
     def _values(self) -> Query:
         rows = self.listed(lambda: self.enclosed(lambda: self.listed(self.expression)))
         if len(set(map(len, rows))) > 1:
-            raise PgError("42601", "VALUES lists must all be the same length")
+            raise PostgresError("42601", "VALUES lists must all be the same length")
         columns = [unified(column, "VALUES") for column in zip(*rows, strict=True)]
         written = (
             ", ".join(range_checked(x).sql for x in row) for row in zip(*(x for x, _ in columns), strict=True)
@@ -150,7 +150,7 @@ class Queries(Expressions):
                 self.expect("*", ". *")
                 columns = self.scope.table(alias, position) if alias else self.scope.columns
                 if not columns:
-                    raise PgError(
+                    raise PostgresError(
                         "42601", "SELECT * with no tables specified is not valid", position=position
                     )
                 stars.append((len(outputs), f"{quoted_name(alias)}.*" if alias else "*", columns))
@@ -203,14 +203,14 @@ class Queries(Expressions):
         if is_continued or not (after in ("", ",", ")", ";") or after.isalpha()):
             return 0
         if token.kind == "string" or (token.kind == "number" and not token.value.isdigit()):
-            raise PgError("42601", f"non-integer constant in {clause}", position=token.start + 1)
+            raise PostgresError("42601", f"non-integer constant in {clause}", position=token.start + 1)
         if token.kind == "number":
             if not 1 <= (index := self.integer()) <= len(outputs):
-                raise PgError("42P10", f"{clause} position {index} is not in select list")
+                raise PostgresError("42P10", f"{clause} position {index} is not in select list")
             return index
         found = [n for n, x in enumerate(outputs, 1) if x.name == token.value] if self.is_name() else []
         if len({outputs[n - 1].sql.rpartition('".')[2] for n in found}) > 1:
-            raise PgError("42702", f'{clause} "{token.value}" is ambiguous', position=token.start + 1)
+            raise PostgresError("42702", f'{clause} "{token.value}" is ambiguous', position=token.start + 1)
         self.at += bool(found)
         return found[0] if found else 0
 
@@ -356,7 +356,7 @@ def _key(value: Value) -> Value:
 
 def _renamed(columns: Sequence[Value], names: Sequence[str]) -> list[Value]:
     if len(names) > len(columns):
-        raise PgError("42P10", f"{len(columns)} columns are available but {len(names)} are specified")
+        raise PostgresError("42P10", f"{len(columns)} columns are available but {len(names)} are specified")
     if not names:
         return list(columns)
     return [Value("", x.type, name=names[i] if i < len(names) else x.name) for i, x in enumerate(columns)]
@@ -388,7 +388,9 @@ def _opaque(sql: str, outputs: list[Value]) -> Query:
 
 def _combined(left: Query, operator: str, right: Query) -> Query:
     if len(left.outputs) != len(right.outputs):
-        raise PgError("42601", f"each {operator.split(' ')[0]} query must have the same number of columns")
+        raise PostgresError(
+            "42601", f"each {operator.split(' ')[0]} query must have the same number of columns"
+        )
     sides: tuple[list[Value], list[Value]] = [], []
     outputs = []
     for n, pair in enumerate(zip(left.outputs, right.outputs, strict=True), 1):

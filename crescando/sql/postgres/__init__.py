@@ -6,10 +6,9 @@ what it does not know is never passed on. Read `lexer`, `types`, `literals`, `va
 `statements`. `translator` caches the results, and `syntax` checks a statement without its tables.
 """
 
-from crescando_postgres.dialect.ddl import LENGTH_CHECK
-from crescando_postgres.dialect.lexer import Token, split, tokens
-from crescando_postgres.dialect.statements import Translated
-from crescando_postgres.dialect.syntax import check_syntax
-from crescando_postgres.dialect.translator import Translator
+from crescando.sql.postgres.lexer import Token, split, tokens
+from crescando.sql.postgres.statements import Translated
+from crescando.sql.postgres.syntax import check_syntax
+from crescando.sql.postgres.translator import Translator
 
-__all__ = ["LENGTH_CHECK", "Token", "Translated", "Translator", "check_syntax", "split", "tokens"]
+__all__ = ["Token", "Translated", "Translator", "check_syntax", "split", "tokens"]

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from crescando.constraints import LENGTH_CHECK
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect.cursor import Scope, name_list, spaced
-from crescando_postgres.dialect.defaults import default_sql
-from crescando_postgres.dialect.literals import quoted, quoted_name, unsupported
-from crescando_postgres.dialect.types import INT2, INT4, INT8, NUMERIC, Type
-from crescando_postgres.dialect.values import Level, Value
-from crescando_postgres.dialect.writes import Writes
-from crescando_postgres.errors import PgError
-
-LENGTH_CHECK = "pg_length$"
-"""Precedes a column's name in that of the check which enforces the length of varchar(n) or char(n)."""
+from crescando.sql.postgres.cursor import Scope, name_list, spaced
+from crescando.sql.postgres.defaults import default_sql
+from crescando.sql.postgres.literals import quoted, quoted_name, unsupported
+from crescando.sql.postgres.types import INT2, INT4, INT8, NUMERIC, Type
+from crescando.sql.postgres.values import Level, Value
+from crescando.sql.postgres.writes import Writes
 
 SERIALS = {
     "smallserial": INT2,
@@ -90,7 +88,7 @@ class Elements(Writes):
 
     def _constraint_name(self) -> str:
         if (name := self.name()).startswith(LENGTH_CHECK):
-            raise PgError("42939", f'the prefix "{LENGTH_CHECK}" of constraint names is reserved')
+            raise PostgresError("42939", f'the prefix "{LENGTH_CHECK}" of constraint names is reserved')
         return quoted_name(name)
 
     def _constraint(self, *, is_column: bool) -> str:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import oids
+from crescando.errors import PostgresError
+from crescando.sql.postgres import oids
 
 SPACE = " \t\n\r\v\f"
 """The characters that may surround the text form of a value."""
@@ -17,20 +17,20 @@ def quoted(string: str) -> str:
     return f'"{string}"' if len(string) <= SHOWN_MAX else f'"{string[:SHOWN_MAX]}..."'
 
 
-def bad_syntax(oid: int, string: str, sqlstate: str = "22P02", hint: str = "") -> PgError:
+def bad_syntax(oid: int, string: str, sqlstate: str = "22P02", hint: str = "") -> PostgresError:
     """Return the error for a string that is not a value of the type."""
     name = "timestamp" if oid == oids.TIMESTAMP else oids.type_name(oid)
-    return PgError(sqlstate, f"invalid input syntax for type {name}: {quoted(string)}", hint=hint)
+    return PostgresError(sqlstate, f"invalid input syntax for type {name}: {quoted(string)}", hint=hint)
 
 
-def bad_binary(oid: int) -> PgError:
+def bad_binary(oid: int) -> PostgresError:
     """Return the error for bytes that are not a value of the type."""
-    return PgError("22P03", f"incorrect binary data format for type {oids.type_name(oid)}")
+    return PostgresError("22P03", f"incorrect binary data format for type {oids.type_name(oid)}")
 
 
-def out_of_range(oid: int) -> PgError:
+def out_of_range(oid: int) -> PostgresError:
     """Return the error for a number that does not fit the type."""
-    return PgError("22003", f"{oids.type_name(oid)} out of range")
+    return PostgresError("22003", f"{oids.type_name(oid)} out of range")
 
 
 def utf8(data: bytes) -> str:
@@ -43,4 +43,4 @@ def utf8(data: bytes) -> str:
         if "\0" not in string:
             return string
         shown = "0x00"
-    raise PgError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')
+    raise PostgresError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')

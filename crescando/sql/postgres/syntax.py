@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando_postgres.dialect.cursor import Scope
-from crescando_postgres.dialect.expressions import Query
-from crescando_postgres.dialect.lexer import NUMBER, STRING
-from crescando_postgres.dialect.statements import Parser
-from crescando_postgres.dialect.values import NULL, Level, Value
+from crescando.sql.postgres.cursor import Scope
+from crescando.sql.postgres.expressions import Query
+from crescando.sql.postgres.lexer import NUMBER, STRING
+from crescando.sql.postgres.statements import Parser
+from crescando.sql.postgres.values import NULL, Level, Value
 
 _TABLE = TableSchema("t", (ColumnDef("c", DataType.STRING),), "")
 _CONSTANT = rf"\s*+(?:-?{NUMBER}|{STRING}|(?i:null|true|false))\s*+"
@@ -58,7 +58,7 @@ class _AnyScope(Scope):
 
 
 def check_syntax(text: str) -> None:
-    """Raise `PgError`, with SQLSTATE 42601 or 0A000 only if the statement fails whatever the tables are."""
+    """Raise an error, with SQLSTATE 42601 or 0A000 only if the statement fails whatever the tables are."""
     _Checker(text, {}, ()).statement()
 
 

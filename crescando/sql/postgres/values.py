@@ -8,10 +8,11 @@ from enum import IntEnum
 from functools import partial
 from typing import Any
 
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect import literals
-from crescando_postgres.dialect.literals import unsupported
-from crescando_postgres.dialect.types import (
+from crescando.sql.postgres import literals
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
     FLOAT4,
@@ -24,7 +25,6 @@ from crescando_postgres.dialect.types import (
     UNKNOWN,
     Type,
 )
-from crescando_postgres.errors import PgError
 
 SQL_LENGTH_MAX = 1 << 24
 
@@ -34,7 +34,7 @@ Render = Callable[[str], str]
 def check_length(length: int, limit: int = SQL_LENGTH_MAX) -> None:
     """Refuse a translation that grows too long; some translations repeat an operand."""
     if length > min(limit, SQL_LENGTH_MAX):
-        raise PgError("54001", "the statement is too complex", hint="Split it, or use a subquery.")
+        raise PostgresError("54001", "the statement is too complex", hint="Split it, or use a subquery.")
 
 
 class Level(IntEnum):
@@ -293,7 +293,7 @@ def converted(value: Value, kind: Type) -> Value:
         raise unsupported(
             f"a cast from {source} to {kind}", "Give a precision and scale." * (kind == NUMERIC)
         )
-    raise PgError("42846", f"cannot cast type {source} to {kind}")
+    raise PostgresError("42846", f"cannot cast type {source} to {kind}")
 
 
 def _check_document(kind: Type, index: int, parameters: list[Any]) -> None:
@@ -334,7 +334,7 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
     source = value.type
     if source != UNKNOWN and kind.category not in (source.category, "string"):
         message = f'column "{column}" is of type {kind} but expression is of type {source}'
-        raise PgError("42804", message, hint="Rewrite or cast the expression.")
+        raise PostgresError("42804", message, hint="Rewrite or cast the expression.")
     if value.parameter and source == UNKNOWN:
         value = converted(value, kind.base)
     # The store checks the range of integers and rounds constants itself.
@@ -348,7 +348,7 @@ def assigned(value: Value, kind: Type, column: str) -> Value:
 def required(value: Value, kind: Type, place: str) -> Value:
     """Convert a value that must be of the category of `kind`, such as a condition."""
     if value.type != UNKNOWN and value.type.category != kind.category:
-        raise PgError("42804", f"argument of {place} must be type {kind}, not type {value.type}")
+        raise PostgresError("42804", f"argument of {place} must be type {kind}, not type {value.type}")
     return converted(value, kind)
 
 
@@ -357,7 +357,7 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     kinds = [each.type for each in values if each.type != UNKNOWN] or [TEXT]
     for kind in kinds:
         if kind.category != kinds[0].category:
-            raise PgError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
+            raise PostgresError("42804", f"{place} types {kinds[0]} and {kind} cannot be matched")
     if len(kinds) == len(values) and len(set(kinds)) == 1:
         return kinds[0]
     if kinds[0].category == "string":

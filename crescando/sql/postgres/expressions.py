@@ -6,12 +6,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect import functions, literals, operators, values
-from crescando_postgres.dialect.cursor import Cursor, spaced
-from crescando_postgres.dialect.literals import quoted_name, unsupported
-from crescando_postgres.dialect.operators import predicate
-from crescando_postgres.dialect.types import (
+from crescando.sql.postgres import functions, literals, operators, values
+from crescando.sql.postgres.cursor import Cursor, spaced
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.operators import predicate
+from crescando.sql.postgres.types import (
     BOOL,
     DATE,
     FLOAT4,
@@ -25,8 +26,7 @@ from crescando_postgres.dialect.types import (
     UNKNOWN,
     Type,
 )
-from crescando_postgres.dialect.values import NULL, Level, Literal, Value, converted, required, scalar
-from crescando_postgres.errors import PgError
+from crescando.sql.postgres.values import NULL, Level, Literal, Value, converted, required, scalar
 
 PARAMETERS_MAX = 65_535
 WIDE_SCALE_MAX = 9
@@ -211,7 +211,7 @@ class Expressions(Cursor, ABC):
         sql, outputs = self.enclosed(self.query).finished()
         items = left.items if left.type == RECORD else [left]
         if len(items) != len(outputs):
-            raise PgError(
+            raise PostgresError(
                 "42601", f"subquery has too {'many' if len(outputs) > len(items) else 'few'} columns"
             )
         pairs = zip(items, outputs, strict=True)
@@ -233,7 +233,7 @@ class Expressions(Cursor, ABC):
         if self.is_query():
             sql, outputs = self.enclosed(self.query).finished()
             if len(outputs) > 1:
-                raise PgError("42601", "subquery must return only one column", position=token.start + 1)
+                raise PostgresError("42601", "subquery must return only one column", position=token.start + 1)
             return Value(f"({sql})", outputs[0].type, name=outputs[0].name)
         if key == "(" or (self.key(1) == "(" and self.accept("row")):
             items = self.enclosed(lambda: self.listed(self.expression))
@@ -247,13 +247,15 @@ class Expressions(Cursor, ABC):
             self.refuse("*", hint="A whole row cannot be used as a value.")
             names.append(self.name(is_label=True))
         if len(names) > 2 + (names[0] == "public"):
-            raise PgError("42P01", f'invalid reference to table "{names[-2]}"', position=token.start + 1)
+            raise PostgresError(
+                "42P01", f'invalid reference to table "{names[-2]}"', position=token.start + 1
+            )
         return self.scope.column(names[-2] if len(names) > 1 else "", names[-1], token.start + 1)
 
     def _parameter(self) -> Value:
         digits = self.take().value
         if len(digits) > 9 or not 1 <= int(digits) <= PARAMETERS_MAX:
-            raise PgError("42P02", f"there is no parameter ${digits:.20}")
+            raise PostgresError("42P02", f"there is no parameter ${digits:.20}")
         index = int(digits) - 1
         oid = self.parameter_oids[index] if index < len(self.parameter_oids) else 0
         if (oid and index not in self.inputs.parameters) or oid == INTERVAL.oid:
@@ -359,7 +361,9 @@ class Expressions(Cursor, ABC):
             self.at -= 1
             if not self.is_name():
                 raise self.error()
-            raise PgError("42883", f"function {name} does not exist or is not supported", position=position)
+            raise PostgresError(
+                "42883", f"function {name} does not exist or is not supported", position=position
+            )
         self.expect("(")
         quantifier = self.accept("distinct", "all")
         name, arguments = self._arguments(name)
@@ -377,7 +381,7 @@ class Expressions(Cursor, ABC):
 
         value = functions.called(name, arguments, call)
         if (quantifier or order or clauses) and not (order in value.sql and clauses in value.sql):
-            raise PgError("42809", f"{name} is not an aggregate function", position=position)
+            raise PostgresError("42809", f"{name} is not an aggregate function", position=position)
         return replace(value, name=name, is_name_weak=False, literal=None)
 
     def _filter(self) -> str:
@@ -493,4 +497,4 @@ def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:
             if size < 6:
                 raise unsupported(f"{name}({size})", "Omit the precision; timestamps keep microseconds.")
             return Type(name)
-    raise PgError("22023", f"invalid modifier for type {Type(name)}")
+    raise PostgresError("22023", f"invalid modifier for type {Type(name)}")

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from crescando_postgres.dialect.alter import Alterations
-from crescando_postgres.dialect.cursor import columns_of, name_list, spaced
-from crescando_postgres.dialect.elements import LENGTH_CHECK
-from crescando_postgres.dialect.literals import quoted_name, unsupported
-from crescando_postgres.dialect.values import scalar
-
-__all__ = ["LENGTH_CHECK", "Definitions"]
+from crescando.sql.postgres.alter import Alterations
+from crescando.sql.postgres.cursor import columns_of, name_list, spaced
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.values import scalar
 
 
 class Definitions(Alterations):

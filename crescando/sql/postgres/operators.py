@@ -7,9 +7,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect.literals import DAY_US, quoted, reader, unsupported
-from crescando_postgres.dialect.types import (
+from crescando.sql.postgres.literals import DAY_US, quoted, reader, unsupported
+from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
     BYTEA,
@@ -27,7 +28,7 @@ from crescando_postgres.dialect.types import (
     UNKNOWN,
     Type,
 )
-from crescando_postgres.dialect.values import (
+from crescando.sql.postgres.values import (
     Level,
     Literal,
     Value,
@@ -39,13 +40,12 @@ from crescando_postgres.dialect.values import (
     number,
     scalar,
 )
-from crescando_postgres.errors import PgError
 
 _ONE = Value("1", INT4)
 
 
-def _missing(a: Value, symbol: str, b: Value) -> PgError:
-    return PgError("42883", f"operator does not exist: {a.type} {symbol} {b.type}", hint="Add a cast.")
+def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
+    return PostgresError("42883", f"operator does not exist: {a.type} {symbol} {b.type}", hint="Add a cast.")
 
 
 def predicate(sql: str, level: Level = Level.COMPARISON) -> Value:
@@ -62,7 +62,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     kind = common_type(values, symbol).base
     if kind == RECORD:
         if len({len(each.items) for each in values}) > 1:
-            raise PgError("42601", "unequal number of entries in row expressions")
+            raise PostgresError("42601", "unequal number of entries in row expressions")
         columns = [operands(column, symbol) for column in zip(*(x.items for x in values), strict=True)]
         return [Value(f"({', '.join(row)})", RECORD) for row in zip(*columns, strict=True)]
     if kind == INTERVAL:
@@ -102,7 +102,7 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
             array, Type("text" if value.type.name == "varchar" else value.type.name, is_array=True)
         )
     if not array.type.is_array:
-        raise PgError("42809", "op ANY/ALL (array) requires array on right side")
+        raise PostgresError("42809", "op ANY/ALL (array) requires array on right side")
     is_membership = symbol == ("<>" if is_all else "=")
     if array.parameter:
         if not is_membership:
@@ -168,7 +168,7 @@ def negated(value: Value) -> Value:
     if value.type == INTERVAL:
         return _scaled(value, "-1")
     if value.type.category != "number":
-        raise PgError("42883", f"operator does not exist: - {value.type}")
+        raise PostgresError("42883", f"operator does not exist: - {value.type}")
     if value.literal:
         return number(replace(value.literal, sign="" if value.literal.sign else "-"))
     return Value(f"-({value.sql})", value.type.base, Level.SIGN, is_wide=value.is_wide)
@@ -178,7 +178,7 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
     """Translate ``+``, ``-``, ``*``, ``/``, ``%`` and ``^``."""
     kinds = {a.type.category, b.type.category}
     if kinds == {"unknown"}:
-        raise PgError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
+        raise PostgresError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
     if kinds & {"time", "interval"}:
         return _temporal(a, symbol, b)
     if not kinds <= {"number", "unknown"}:
@@ -274,7 +274,7 @@ def _temporal(a: Value, symbol: str, b: Value) -> Value:
     if UNKNOWN in (a.type, b.type):
         known = (b if a.type == UNKNOWN else a).type
         if known == DATE and symbol == "+":
-            raise PgError("42725", "operator is not unique: date + unknown", hint="Add a cast.")
+            raise PostgresError("42725", "operator is not unique: date + unknown", hint="Add a cast.")
         other = FLOAT8 if symbol in "*/" else INTERVAL if symbol == "+" else known
         a, b = (converted(x, other) if x.type == UNKNOWN else x for x in (a, b))
     pair = a.type.category, b.type.category

@@ -7,15 +7,15 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando_postgres.dialect.cursor import spaced
-from crescando_postgres.dialect.ddl import Definitions
-from crescando_postgres.dialect.lexer import tokens
-from crescando_postgres.dialect.literals import unsupported
-from crescando_postgres.dialect.types import TEXT
-from crescando_postgres.dialect.values import Value, scalar
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import Field
+from crescando.sql.postgres.cursor import spaced
+from crescando.sql.postgres.ddl import Definitions
+from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.lexer import tokens
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.types import TEXT
+from crescando.sql.postgres.values import Value, scalar
 
 _WRITES = ("insert", "update", "delete")
 _QUERIES = ("select", "with", "values", "table", "(")
@@ -93,7 +93,7 @@ class Translated:
         return self.sql
 
     def bind(self, parameters: Sequence[Any]) -> Sequence[Any] | dict[Any, Any]:
-        """Return the values to run the statement with; raise `PgError` for those PostgreSQL would reject."""
+        """Return the values to run the statement with; raise for those that PostgreSQL would reject."""
         if not (self.checks or self.unused):
             return self.constants or parameters
         values = list(parameters)
@@ -118,12 +118,12 @@ class Parser(Definitions):
             kind, tag, sql, outputs = self._translated(verb)
             while self.accept(";"):
                 if self.key() != ";" and self.peek().kind != "end":
-                    raise PgError("42601", "cannot insert multiple commands into a prepared statement")
+                    raise PostgresError("42601", "cannot insert multiple commands into a prepared statement")
             if self.peek().kind != "end":
                 raise self.error()
         except RecursionError:
-            raise PgError("54001", "the statement is nested too deeply") from None
-        except PgError:
+            raise PostgresError("54001", "the statement is nested too deeply") from None
+        except PostgresError:
             # Trying the user's tables first keeps a column such as pg_rating or oid from being mistaken.
             if verb in _QUERIES and (catalog := self._catalog_query()):
                 return catalog
@@ -169,7 +169,7 @@ class Parser(Definitions):
         for index in range(max(len(declared), max(inferred, default=-1) + 1)):
             oid = declared[index] if index < len(declared) and declared[index] != 705 else 0
             if not oid and index not in inferred:
-                raise PgError("42P18", f"could not determine data type of parameter ${index + 1}")
+                raise PostgresError("42P18", f"could not determine data type of parameter ${index + 1}")
             oids.append(oid or inferred[index].oid or TEXT.oid)
         return tuple(oids)
 

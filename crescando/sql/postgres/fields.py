@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from crescando import ColumnDef, DataType, TableSchema
-from crescando_postgres.types import oids
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.sql.postgres import oids
 
 _OIDS = {
     DataType.BOOL: oids.BOOL,

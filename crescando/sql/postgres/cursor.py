@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
+from crescando.errors import PostgresError
 from crescando.schema import TableSchema
-from crescando_postgres.dialect.lexer import Token, scan
-from crescando_postgres.dialect.literals import quoted_name, unsupported
-from crescando_postgres.dialect.types import BY_OID, type_of
-from crescando_postgres.dialect.values import Inputs, Value
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import table_oid
+from crescando.sql.postgres.fields import table_oid
+from crescando.sql.postgres.lexer import Token, scan
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.types import BY_OID, type_of
+from crescando.sql.postgres.values import Inputs, Value
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ class Scope:
     def add(self, alias: str, columns: Sequence[Value]) -> list[Value]:
         """Add a table, and return its columns."""
         if alias in self.tables:
-            raise PgError("42712", f'table name "{alias}" specified more than once')
+            raise PostgresError("42712", f'table name "{alias}" specified more than once')
         prefix = quoted_name(alias)
         self.tables[alias] = [
             Value(
@@ -72,7 +72,7 @@ class Scope:
         if alias in self.tables:
             return self.tables[alias]
         if self.parent is None:
-            raise PgError("42P01", f'missing FROM-clause entry for table "{alias}"', position=position)
+            raise PostgresError("42P01", f'missing FROM-clause entry for table "{alias}"', position=position)
         return self.parent.table(alias, position)
 
     def column(self, alias: str, name: str, position: int) -> Value:
@@ -81,13 +81,13 @@ class Scope:
         while scope:
             found = [x for x in (scope.table(alias, position) if alias else scope.columns) if x.name == name]
             if len(found) > 1:
-                raise PgError("42702", f'column reference "{name}" is ambiguous', position=position)
+                raise PostgresError("42702", f'column reference "{name}" is ambiguous', position=position)
             if found:
                 is_short = not alias and scope is self and not self.is_qualifying
                 return replace(found[0], sql=quoted_name(name)) if is_short else found[0]
             scope = scope.parent
         shown = f"{alias}.{name}" if alias else f'"{name}"'
-        raise PgError("42703", f"column {shown} does not exist", position=position)
+        raise PostgresError("42703", f"column {shown} does not exist", position=position)
 
 
 def columns_of(schema: TableSchema) -> list[Value]:
@@ -124,7 +124,7 @@ class Cursor:
         """Return a token; past the last, its kind is "end"."""
         while self.at + ahead >= len(self.tokens):
             if len(self.tokens) > TOKENS_MAX:
-                raise PgError("54000", f"the statement has more than {TOKENS_MAX:,} tokens")
+                raise PostgresError("54000", f"the statement has more than {TOKENS_MAX:,} tokens")
             token = next(self._scanner, None) or Token("end", "", len(self.text), len(self.text))
             self.tokens.append(token)
             self._keys.append(token.value if token.kind in ("word", "symbol") else "")
@@ -171,13 +171,13 @@ class Cursor:
         if found := self.accept(*phrases):
             raise unsupported(found, hint, position)
 
-    def error(self) -> PgError:
+    def error(self) -> PostgresError:
         """Return a syntax error at the next token."""
         token = self.peek()
         place = (
             "end of input" if token.kind == "end" else f'or near "{self.text[token.start : token.end]:.200}"'
         )
-        return PgError("42601", f"syntax error at {place}", position=token.start + 1)
+        return PostgresError("42601", f"syntax error at {place}", position=token.start + 1)
 
     def is_name(self, ahead: int = 0) -> bool:
         """Check whether a token can be a table, column or alias."""
@@ -216,14 +216,16 @@ class Cursor:
         if name in ("pg_catalog", "information_schema"):
             raise unsupported(f"the schema {name} in this statement", position=position)
         if name != "public":
-            raise PgError("3F000", f'schema "{name}" does not exist', position=position)
+            raise PostgresError("3F000", f'schema "{name}" does not exist', position=position)
         return self.name(is_label=True)
 
     def schema_of(self, name: str) -> TableSchema:
         """Return the table or view whose name was just read."""
         schema = self.used[name] = self.schemas.get(name)
         if schema is None:
-            raise PgError("42P01", f'relation "{name}" does not exist', position=self.peek(-1).start + 1)
+            raise PostgresError(
+                "42P01", f'relation "{name}" does not exist', position=self.peek(-1).start + 1
+            )
         return schema
 
     def find(self, *keys: str) -> int:

@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any
 
 from crescando.constraints import Unique
+from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando_postgres.dialect import literals
-from crescando_postgres.dialect.cursor import Scope, columns_of, name_list, spaced
-from crescando_postgres.dialect.literals import quoted_name
-from crescando_postgres.dialect.queries import Queries
-from crescando_postgres.dialect.types import UNKNOWN, type_of
-from crescando_postgres.dialect.values import Value, assigned
-from crescando_postgres.errors import PgError
+from crescando.sql.postgres import literals
+from crescando.sql.postgres.cursor import Scope, columns_of, name_list, spaced
+from crescando.sql.postgres.literals import quoted_name
+from crescando.sql.postgres.queries import Queries
+from crescando.sql.postgres.types import UNKNOWN, type_of
+from crescando.sql.postgres.values import Value, assigned
 
 TEMPLATE_LENGTH_MAX = 8192
 """The length up to which a translation is reused for other literals."""
@@ -47,9 +47,9 @@ class Writes(Queries):
                 outputs = [replace(self._stored(x, schema, column), name=x.name) for x, column in pairs]
                 source = query.write(outputs) if width <= len(columns) else ""
             if width > len(columns):
-                raise PgError("42601", "INSERT has more expressions than target columns")
+                raise PostgresError("42601", "INSERT has more expressions than target columns")
             if width < len(names):
-                raise PgError("42601", "INSERT has more target columns than expressions")
+                raise PostgresError("42601", "INSERT has more target columns than expressions")
             names = [each.name for each in columns[:width]]
         outer = self.scope
         self.scope = Scope(outer)
@@ -68,7 +68,7 @@ class Writes(Queries):
         while not parts or self.accept(","):
             row = self.enclosed(lambda: self.listed(self._value))
             if rows and len(row) != len(rows[0]):
-                raise PgError("42601", "VALUES lists must all be the same length")
+                raise PostgresError("42601", "VALUES lists must all be the same length")
             if len(row) > len(columns):
                 return "", len(row)
             rows.append([self._stored(x, schema, column) for x, column in zip(row, columns, strict=False)])
@@ -111,7 +111,7 @@ class Writes(Queries):
         if self.expect("do nothing", "do update set") == "DO NOTHING":
             return spaced("ON CONFLICT", target, "DO NOTHING")
         if not target:
-            raise PgError(
+            raise PostgresError(
                 "42601", "ON CONFLICT DO UPDATE requires inference specification or constraint name"
             )
         if len(rows) > 1 and key and set(key) <= set(names):
@@ -153,7 +153,7 @@ class Writes(Queries):
             self.accept("row")
             row = query.outputs if query else self.enclosed(lambda: self.listed(self._value))
             if len(row) != len(names):
-                raise PgError("42601", "number of columns does not match number of values")
+                raise PostgresError("42601", "number of columns does not match number of values")
             if not query:
                 return ", ".join(map(stored, names, row))
             pairs = zip(row, names, strict=True)
@@ -210,7 +210,7 @@ def _column(schema: TableSchema, name: str) -> ColumnDef:
     for column in schema.columns:
         if column.name == name:
             return column
-    raise PgError("42703", f'column "{name}" of relation "{schema.name}" does not exist')
+    raise PostgresError("42703", f'column "{name}" of relation "{schema.name}" does not exist')
 
 
 def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
@@ -220,9 +220,9 @@ def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
     return re.compile(rf"(?:\s*+,\s*+\({row}\))++", re.ASCII)
 
 
-def _null_error(schema: TableSchema, column: ColumnDef) -> PgError:
+def _null_error(schema: TableSchema, column: ColumnDef) -> PostgresError:
     message = f'null value in column "{column.name}" of relation "{schema.name}" violates not-null constraint'
-    return PgError("23502", message, table=schema.name, column=column.name)
+    return PostgresError("23502", message, table=schema.name, column=column.name)
 
 
 def _check_not_null(schema: TableSchema, column: ColumnDef, index: int, parameters: list[Any]) -> None:
@@ -236,4 +236,4 @@ def _check_distinct(sources: Sequence[Sequence[int | str]], parameters: list[Any
     complete = [key for key in keys if None not in key]
     if len(set(complete)) < len(complete):
         message = "ON CONFLICT DO UPDATE command cannot affect row a second time"
-        raise PgError("21000", message, hint="Remove the proposed rows with duplicate keys.")
+        raise PostgresError("21000", message, hint="Remove the proposed rows with duplicate keys.")

@@ -9,24 +9,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from crescando.constraints import Check
+from crescando.constraints import LENGTH_CHECK, Check
+from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema, dependent_views
-from crescando_postgres.dialect import literals
-from crescando_postgres.dialect.cursor import Scope, spaced
-from crescando_postgres.dialect.defaults import default_sql, written_default
-from crescando_postgres.dialect.elements import (
+from crescando.sql.postgres import literals
+from crescando.sql.postgres.cursor import Scope, spaced
+from crescando.sql.postgres.defaults import default_sql, written_default
+from crescando.sql.postgres.elements import (
     CONSTRAINTS,
-    LENGTH_CHECK,
     SERIALS,
     Elements,
     check_name,
     declaration,
     length_check,
 )
-from crescando_postgres.dialect.literals import quoted_name, unsupported
-from crescando_postgres.dialect.types import Type, type_of
-from crescando_postgres.dialect.values import Value, assigned
-from crescando_postgres.errors import PgError
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.types import Type, type_of
+from crescando.sql.postgres.values import Value, assigned
 
 _DROP, _TYPE, _COLUMN, _NOT_NULL, _CONSTRAINT, _OTHER, _RENAME = range(7)
 _COLUMN_PASSES = {
@@ -190,12 +189,12 @@ class Alterations(Elements):
         if self.accept("to"):
             self._require_no_view(schema, None, "renaming a table")
             if (new := self.name()) == schema.name:
-                raise PgError("42P07", f'relation "{new}" already exists')
+                raise PostgresError("42P07", f'relation "{new}" already exists')
             return f"RENAME TO {quoted_name(new)}"
         if self.accept("constraint"):
             old, _, new = self._constraint_name(), self.expect("to"), self._constraint_name()
             if new == old:
-                raise PgError("42710", f"constraint {new} already exists")
+                raise PostgresError("42710", f"constraint {new} already exists")
             return f"RENAME CONSTRAINT {old} TO {new}"
         self.accept("column")
         old, _, new = self.name(), self.expect("to"), self.name()
@@ -215,7 +214,9 @@ class Alterations(Elements):
             return self._change_type(column, table)
         if phrase := self.accept("set default", "drop default"):
             if name in table.identities:
-                raise PgError("42601", f'column "{name}" is an identity column', hint="Use DROP IDENTITY.")
+                raise PostgresError(
+                    "42601", f'column "{name}" is an identity column', hint="Use DROP IDENTITY."
+                )
             table.defaults.pop(name, None)
             table.serials.discard(name)
             return spaced(head, phrase, self._default(column.type, name) if phrase == "SET DEFAULT" else "")
@@ -229,7 +230,7 @@ class Alterations(Elements):
             return f"{head} {phrase}"
         if self.accept("add"):
             if name not in table.required:
-                raise PgError(
+                raise PostgresError(
                     "55000", f'column "{name}" must be declared NOT NULL before identity can be added'
                 )
             table.identities.add(name)
@@ -252,7 +253,7 @@ class Alterations(Elements):
         head, name, schema = f"ALTER COLUMN {column.sql}", column.name, table.schema
         before = {each.name: type_of(each) for each in schema.columns}
         if before.setdefault(name, column.type) != column.type:
-            raise PgError("0A000", f'cannot alter type of column "{name}" twice')
+            raise PostgresError("0A000", f'cannot alter type of column "{name}" twice')
         self._require_no_view(schema, [name], "changing the type of a column")
         kind = table.types[name] = self._column_type()
         if name in table.serials and not kind.is_integer:
@@ -260,7 +261,7 @@ class Alterations(Elements):
         if not kind.is_integer and any(
             x.name == name and x.identity and not x.is_serial for x in schema.columns
         ):
-            raise PgError("22023", "identity column type must be smallint, integer, or bigint")
+            raise PostgresError("22023", "identity column type must be smallint, integer, or bigint")
         for check in table.checks if {kind.category, column.type.category} == {"string", "time"} else ():
             # The store would read its literals as the new type.
             if name in check.columns and "'" in check.expression:

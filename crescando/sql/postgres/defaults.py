@@ -10,10 +10,11 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 
+from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
-from crescando_postgres.dialect import literals
-from crescando_postgres.dialect.lexer import STRING
-from crescando_postgres.dialect.types import (
+from crescando.sql.postgres import literals
+from crescando.sql.postgres.lexer import STRING
+from crescando.sql.postgres.types import (
     BOOL,
     DATE,
     FLOAT4,
@@ -25,7 +26,7 @@ from crescando_postgres.dialect.types import (
     Type,
     type_of,
 )
-from crescando_postgres.dialect.values import (
+from crescando.sql.postgres.values import (
     Inputs,
     Level,
     Literal,
@@ -36,7 +37,6 @@ from crescando_postgres.dialect.values import (
     number,
     string,
 )
-from crescando_postgres.errors import PgError
 
 _NUMBER = r"-?[0-9]+(?:\.[0-9]+)?"
 _TYPED = {each.stored: each for each in (FLOAT4, FLOAT8, DATE, TIMESTAMP, TIMESTAMPTZ)}
@@ -58,7 +58,7 @@ def default_sql(value: Value, kind: Type, column: str) -> str:
     if literal and kind.category == "number" and (value.type != UNKNOWN or kind.name == "numeric"):
         if value.type.is_integer:
             return value.sql
-        with suppress(PgError):  # It may have more digits than a numeric.
+        with suppress(PostgresError):  # It may have more digits than a numeric.
             digits = literals.reader(NUMERIC)(NUMERIC, literal.sign + literal.pinned())
             return f"round({digits})" if kind.is_integer and "." in digits else digits
     if kind == FLOAT4 and literal and stored.bare:
@@ -75,7 +75,7 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
     """Return the value from which `default_sql` made a column's default, or else the default itself."""
     kind = type_of(column)
     for value in _constants(column.default, inputs):
-        with suppress(PgError):
+        with suppress(PostgresError):
             # The store removes the outer parentheses.
             if inputs.resolved(default_sql(value, kind, column.name)) in (
                 column.default,

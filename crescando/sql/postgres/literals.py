@@ -9,11 +9,11 @@ from datetime import UTC
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, NoReturn
 
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect.lexer import NUMBER, STRING
-from crescando_postgres.dialect.types import INTERVAL, NUMERIC, Type
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import decode_parameter
+from crescando.sql.postgres.inputs import parser
+from crescando.sql.postgres.lexer import NUMBER, STRING
+from crescando.sql.postgres.types import INTERVAL, NUMERIC, Type
 
 DAY_US = 86_400_000_000
 
@@ -40,13 +40,13 @@ _UNITS = {
 _WIDE = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
-def unsupported(what: str, hint: str = "", position: int = 0) -> PgError:
+def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
     """Return the error for something that PostgreSQL has and the store lacks."""
-    return PgError("0A000", f"{what} is not supported", hint=hint, position=position)
+    return PostgresError("0A000", f"{what} is not supported", hint=hint, position=position)
 
 
 def _invalid(kind: Type, text: str, sqlstate: str = "22P02") -> NoReturn:
-    raise PgError(sqlstate, f'invalid input syntax for type {kind}: "{text:.200}"')
+    raise PostgresError(sqlstate, f'invalid input syntax for type {kind}: "{text:.200}"')
 
 
 def quoted(text: str) -> str:
@@ -70,7 +70,7 @@ def _integer(kind: Type, text: str) -> str:
     if not _INTEGER.fullmatch(text):
         _invalid(kind, text)
     if not -(1 << _BITS[kind.name]) <= int(text) < 1 << _BITS[kind.name]:
-        raise PgError("22003", f'value "{text:.200}" is out of range for type {kind}')
+        raise PostgresError("22003", f'value "{text:.200}" is out of range for type {kind}')
     return str(int(text))
 
 
@@ -80,7 +80,7 @@ def _decimal(text: str) -> Decimal:
     if not _NUMBER.fullmatch(text):
         _invalid(NUMERIC, text)
     if len(text.lower().partition("e")[2].strip().lstrip("+-0")) > 3:
-        raise PgError("22003", "value overflows numeric format")
+        raise PostgresError("22003", "value overflows numeric format")
     return Decimal(text)
 
 
@@ -88,7 +88,7 @@ def rounded(kind: Type, text: str) -> str:
     """Convert a number literal to an integer type."""
     value = _decimal(text).to_integral_value(ROUND_HALF_UP)
     if not -(1 << _BITS[kind.name]) <= value < 1 << _BITS[kind.name]:
-        raise PgError("22003", f"{kind} out of range")
+        raise PostgresError("22003", f"{kind} out of range")
     return str(int(value))
 
 
@@ -99,7 +99,9 @@ def _numeric(kind: Type, text: str) -> str:
         if value.copy_abs() < limit:
             value = _WIDE.quantize(value, Decimal(1).scaleb(-kind.scale))
         if value.copy_abs() >= limit:
-            raise PgError("22003", "numeric field overflow", detail=f"The value must be less than {limit}.")
+            raise PostgresError(
+                "22003", "numeric field overflow", detail=f"The value must be less than {limit}."
+            )
     return f"{value:f}"
 
 
@@ -120,13 +122,13 @@ def _float(kind: Type, text: str) -> str:
     if not _NUMBER.fullmatch(text):
         _invalid(kind, text)
     if math.isinf(value := float(text)) or (not value and _decimal(text)):
-        raise PgError("22003", f'"{text:.200}" is out of range for type {kind}')
+        raise PostgresError("22003", f'"{text:.200}" is out of range for type {kind}')
     return repr(value)
 
 
 def _decoded(kind: Type, text: str) -> Any:
     """Read a literal as a parameter of its type is read."""
-    return decode_parameter(text.encode(), kind.oid, False)
+    return parser(kind.oid)(text)
 
 
 def _moment(kind: Type, text: str) -> str:
@@ -138,7 +140,7 @@ def fitted(kind: Type, text: str) -> str:
     """Return a string as a column of this type stores it."""
     if kind.length and len(text) > kind.length:
         if text[kind.length :].strip(" "):
-            raise PgError("22001", f"value too long for type {kind}({kind.length})")
+            raise PostgresError("22001", f"value too long for type {kind}({kind.length})")
         text = text[: kind.length]
     return text.rstrip(" ") if kind.name == "bpchar" else text
 
@@ -213,5 +215,5 @@ def elements(text: str) -> list[str | None]:
         value = plain or re.sub(r"(?s)\\(.)", r"\1", element[1] or "")
         found.append(None if plain.lower() == "null" else value)
     if at < len(inner) or not re.fullmatch(r"(?s)\s*\{.*\}\s*", text):
-        raise PgError("22P02", f'malformed array literal: "{text:.200}"')
+        raise PostgresError("22P02", f'malformed array literal: "{text:.200}"')
     return found

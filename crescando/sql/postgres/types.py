@@ -6,7 +6,7 @@ import re
 from typing import NamedTuple
 
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
-from crescando_postgres.types import Field
+from crescando.sql.postgres.fields import Field
 
 
 class _Facts(NamedTuple):

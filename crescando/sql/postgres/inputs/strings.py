@@ -7,10 +7,10 @@ import re
 from decimal import Decimal
 from typing import Any
 
-from crescando_postgres.errors import PgError
-from crescando_postgres.types import oids
-from crescando_postgres.types.invalid import bad_syntax
-from crescando_postgres.types.numbers import parse_numeric
+from crescando.errors import PostgresError
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.inputs.invalid import bad_syntax
+from crescando.sql.postgres.inputs.numbers import parse_numeric
 
 _UUID = re.compile(r"(\{)?((?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4})(?(1)\})")
 _ESCAPE = re.compile(rb"\\(\\|[0-3][0-7][0-7])?")
@@ -30,7 +30,9 @@ def parse_bytea(string: str) -> bytes:
     try:
         return bytes.fromhex(string[2:])
     except ValueError:
-        raise PgError("22023", "invalid hexadecimal data: expected pairs of the digits 0-9 and a-f") from None
+        raise PostgresError(
+            "22023", "invalid hexadecimal data: expected pairs of the digits 0-9 and a-f"
+        ) from None
 
 
 def parse_uuid(string: str) -> bytes:
@@ -64,7 +66,7 @@ def parse_json(string: str, oid: int) -> str:
         value = parse_numeric(token)
         budget -= abs(value.adjusted())
         if budget < 0:
-            raise PgError("54000", "the exponents of the numbers in a jsonb value are too large")
+            raise PostgresError("54000", "the exponents of the numbers in a jsonb value are too large")
         return value
 
     try:
@@ -74,9 +76,9 @@ def parse_json(string: str, oid: int) -> str:
         normal = _jsonb(json.loads(string, parse_float=number, parse_int=number, parse_constant=_reject))
         normal.encode()  # Rejects a lone surrogate.
     except ValueError as error:
-        raise PgError("22P02", "invalid input syntax for type json", detail=f"{error}."[:200]) from None
+        raise PostgresError("22P02", "invalid input syntax for type json", detail=f"{error}."[:200]) from None
     except RecursionError:
-        raise PgError("54001", "the JSON value is nested too deeply") from None
+        raise PostgresError("54001", "the JSON value is nested too deeply") from None
     return normal
 
 
@@ -87,7 +89,7 @@ def _jsonb(value: Any) -> str:
     if isinstance(value, list):
         return "[" + ", ".join(map(_jsonb, value)) + "]"
     if isinstance(value, str) and "\0" in value:
-        raise PgError(
+        raise PostgresError(
             "22P05", "unsupported Unicode escape sequence", detail="\\u0000 cannot be converted to text."
         )
     return f"{value:f}" if isinstance(value, Decimal) else _string_of(value)

@@ -6,10 +6,11 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando_postgres.dialect import operators
-from crescando_postgres.dialect.literals import quoted, unsupported
-from crescando_postgres.dialect.types import (
+from crescando.sql.postgres import operators
+from crescando.sql.postgres.literals import quoted, unsupported
+from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
     BYTEA,
@@ -27,7 +28,7 @@ from crescando_postgres.dialect.types import (
     UNKNOWN,
     Type,
 )
-from crescando_postgres.dialect.values import (
+from crescando.sql.postgres.values import (
     Level,
     Value,
     cast,
@@ -38,7 +39,6 @@ from crescando_postgres.dialect.values import (
     tolerant,
     unified,
 )
-from crescando_postgres.errors import PgError
 
 _ARGUMENTS = {"s": TEXT, "i": INT4, "f": FLOAT8, "b": BOOL, "y": BYTEA}
 _ALIASES = {
@@ -95,11 +95,11 @@ def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
     """Translate a call."""
     own = _ALIASES.get(name, name)
     if own not in _PLAIN and own not in _SPECIAL:
-        raise PgError("42883", f"function {name} does not exist or is not supported")
+        raise PostgresError("42883", f"function {name} does not exist or is not supported")
     value = (_plain if own in _PLAIN else _SPECIAL[own])(own, arguments, call)
     if value is None:
         listed = ", ".join(str(each.type) for each in arguments)
-        raise PgError("42883", f"function {name}({listed}) does not exist or is not supported")
+        raise PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
     return value
 
 

@@ -1,0 +1,89 @@
+"""PostgreSQL's input functions, which read literals, parameters and COPY data from strings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from crescando.errors import PostgresError
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.inputs import arrays, datetimes, numbers, strings
+from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
+
+_INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
+TEMPORAL = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
+PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
+VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
+
+BOOLEANS = {
+    **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
+    **dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False),
+}
+
+
+def parser(oid: int) -> Callable[[str], Any]:
+    """Return the function that parses the text form of a type."""
+    return _PARSERS.get(oid) or partial(refuse_type, oid)
+
+
+def refuse_type(oid: int, _: object) -> None:
+    """Stand in for the input function of an unsupported type."""
+    hint = "Pass a number and multiply, as in $1 * INTERVAL '1 second'." if oid == oids.INTERVAL else ""
+    raise PostgresError("0A000", f"values of type {oids.type_name(oid)} are not supported", hint=hint)
+
+
+def _parse_bool(string: str) -> bool:
+    value = BOOLEANS.get(string.strip(SPACE).lower())
+    if value is None:
+        raise bad_syntax(oids.BOOL, string)
+    return value
+
+
+def _integer_parser(oid: int) -> Callable[[str], int | str]:
+    low, high = oids.INTEGER_RANGES[oid]
+
+    def parse(string: str) -> int | str:
+        if len(string) < 20 and string.isascii() and string.isdigit():
+            value = int(string)
+        elif found := _INTEGER.fullmatch(string):
+            value = int(f"{found[1]}0{found[2][:20]}")
+            if low == 0 and -(1 << 31) <= value < 0:
+                value += 1 << 32
+        elif oid in oids.ALIASES:
+            return string
+        else:
+            raise bad_syntax(oid, string)
+        if low <= value <= high:
+            return value
+        raise PostgresError("22003", f"value {quoted(string)} is out of range for type {oids.type_name(oid)}")
+
+    return parse
+
+
+def _parse_array(element: int, string: str) -> list[Any]:
+    parse = parser(element)
+    return [None if each is None else parse(each) for each in arrays.split_array(string)]
+
+
+def _parse_vector(element: int, string: str) -> list[Any]:
+    return list(map(parser(element), string.split(maxsplit=arrays.ELEMENTS_MAX)))
+
+
+_PARSERS: dict[int, Callable[[str], Any]] = {
+    **dict.fromkeys(PLAIN, str),
+    **{oid: _integer_parser(oid) for oid in oids.INTEGER_RANGES},
+    **{oid: partial(numbers.parse_float, oid=oid) for oid in (oids.FLOAT4, oids.FLOAT8)},
+    **{oid: partial(datetimes.parse_datetime, oid=oid) for oid in TEMPORAL},
+    **{oid: partial(strings.parse_json, oid=oid) for oid in (oids.JSON, oids.JSONB)},
+    **{oid: partial(_parse_array, element) for oid, element in oids.ELEMENTS.items()},
+    **{oid: partial(_parse_vector, element) for oid, element in VECTORS.items()},
+    oids.BOOL: _parse_bool,
+    oids.NUMERIC: numbers.parse_numeric,
+    oids.BYTEA: strings.parse_bytea,
+    # Trailing spaces are not significant, so they are not stored; the output is padded instead.
+    oids.BPCHAR: lambda string: string.rstrip(" "),
+    oids.CHAR: lambda string: string[:1],
+    oids.UUID: lambda string: strings.uuid_text(strings.parse_uuid(string)),
+}
