@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace as with_fields
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,16 +25,24 @@ from crescando.query.joins import plan_join
 from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
-from crescando.schema import ColumnDef, TableSchema, dependent_views, sources_of
+from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
 from crescando.sql.lexer import Scanner
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.tree import Parsed
 
 
+class ViewColumn(NamedTuple):
+    """An entry in the column list of CREATE VIEW."""
+
+    name: ColumnName
+    declared: str | None
+    """The column's `ColumnDef.declared`; None takes that of the query's output."""
+
+
 def create_view(
     run: StatementRun,
     name: ColumnName,
-    columns: Sequence[ColumnName],
+    columns: Sequence[ViewColumn],
     statement: str,
     start: int,
     *,
@@ -108,10 +117,10 @@ def _query_of(statement: str, start: int) -> Parsed:
     return parsed
 
 
-def _defined(context: PlanContext, name: str, renamed: Sequence[ColumnName], start: int) -> TableSchema:
+def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], start: int) -> TableSchema:
     """Validate a query and return its view."""
     parsed, catalog = context.parsed, context.catalog
-    outputs, names = describe(parsed, catalog), list[str]()
+    outputs, columns = describe(parsed, catalog), dict[str, ColumnDef]()
     if len(renamed) > len(outputs):
         raise StatementError(
             f"view {name!r} names {len(renamed)} columns, "
@@ -119,17 +128,18 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ColumnName], sta
             sqlstate="42601",
         )
     for at, output in enumerate(outputs):
-        column = resolve(renamed[at], names) if at < len(renamed) else output.name
-        if column in names:
+        given, declared = renamed[at] if at < len(renamed) else (ColumnName(output.name), None)
+        if (column := resolve(given, tuple(columns))) in columns:
             raise StatementError(
                 f"view {name!r} has two columns named {column!r}; give one of them an alias", sqlstate="42701"
             )
-        names.append(column)
+        if declared is None:  # On other types, it describes storage, such as SERIAL.
+            declared = output.declared if output.type is DataType.STRING else ""
+        columns[column] = ColumnDef(column, output.type, declared=declared)
     sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
     query = parsed.text[start:]
     query = query[: Scanner(query).tokens[-1].start].strip()  # Without a final semicolon or comment.
-    columns = tuple(ColumnDef(each, output.type) for each, output in zip(names, outputs, strict=True))
-    view = TableSchema(name, columns, "", view=query, view_sources=sources)
+    view = TableSchema(name, tuple(columns.values()), "", view=query, view_sources=sources)
     view.validate()
     with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.
         program = QueryCompiler(inner, visible, {}, Cancellation()).program(inner.tree)
@@ -164,7 +174,8 @@ def _replacement(old: TableSchema, view: TableSchema) -> TableSchema:
                 "add new columns at the end, or drop the view first",
                 sqlstate="42P16",
             )
-    columns = (*old.columns, *view.columns[len(old.columns) :])
+    kept = (replace(x, declared=new.declared) for x, new in zip(old.columns, view.columns, strict=False))
+    columns = (*kept, *view.columns[len(old.columns) :])
     return replace(old, columns=columns, view=view.view, view_sources=view.view_sources)
 
 
@@ -200,5 +211,8 @@ def _dropped(
 
 def create_view_statement(view: TableSchema) -> str:
     """Return the CREATE VIEW for a view, without a semicolon."""
-    columns = ", ".join(map(quote_name, view.column_names))
+    columns = ", ".join(
+        quote_name(x.name) + (x.declared and " DECLARED '{}'".format(x.declared.replace("'", "''")))
+        for x in view.columns
+    )
     return f"CREATE VIEW {quote_name(view.name)} ({columns}) AS\n{view.view}"

@@ -360,8 +360,9 @@ class QueryCompiler:
         names = visible_names(schema, self._catalog)
         if schema.view and self._expands_views:
             query = self._view(schema)
-            named = {
-                x: each._replace(name=x) for x, each in zip(schema.column_names, query.fields, strict=True)
+            named = {  # A view of an earlier release has recorded no declared types.
+                x.name: each._replace(name=x.name, declared=x.declared or each.declared)
+                for x, each in zip(schema.columns, query.fields, strict=True)
             }
             source = self._aliased(f"({query.sql})", [named[name] for name in names], alias, schema.name)
             return source._replace(scans=query.scans)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from crescando.client.binder.template import Params
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.expressions import standard_sql
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun
-from crescando.query.views import create_view, drop_views
-from crescando.sql.tokens import syntax_error
+from crescando.query.views import ViewColumn, create_view, drop_views
+from crescando.sql.tokens import syntax_error, unquoted
+
+_DECLARED_MAX = 40
 
 
 class CreateView(SqlPlan):
@@ -21,7 +25,7 @@ class CreateView(SqlPlan):
             "may_exist": bool(cursor.accept("if not exists")),
         }
         self._name = cursor.object_name()
-        self._columns = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []
+        self._columns = cursor.enclosed(partial(_read_column, cursor)) if cursor.peek().text == "(" else []
         cursor.expect("as")
         self._text, self._start = cursor.text, cursor.peek().start
         query, cursor.at = cursor.tokens[cursor.at : -1], len(cursor.tokens) - 1
@@ -35,6 +39,19 @@ class CreateView(SqlPlan):
     def run(self, run: StatementRun, params: Params) -> None:
         self.values(params)
         create_view(run, self._name, self._columns, self._text, self._start, **self._options)
+
+
+def _read_column(cursor: DdlCursor) -> ViewColumn:
+    """Consume ``name [DECLARED 'string']``.
+
+    The clause is internal: with it, PostgreSQL's dialect records the type that it derived for the column.
+    """
+    name = cursor.name()
+    if not cursor.accept("declared"):
+        return ViewColumn(name, None)
+    if cursor.peek().kind != "string" or len(unquoted(cursor.peek())) > _DECLARED_MAX:
+        raise cursor.error(f"expected a string of at most {_DECLARED_MAX} characters")
+    return ViewColumn(name, unquoted(cursor.take()))
 
 
 class DropView(SqlPlan):
