@@ -63,7 +63,7 @@ from crescando.client.prepared import (
 )
 from crescando.constraints import Constraint
 from crescando.engine.statement.shape import Kind
-from crescando.errors import CrescandoError, SpecError, StatementError
+from crescando.errors import CrescandoError, RefusedError, SpecError, StatementError
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
@@ -162,7 +162,7 @@ class Table:
         return self._alter(self._dispatcher.backend.drop_column, name)
 
     def rename_column(self, old: str, new: str, *, timeout_s: float | None = None) -> None:
-        """Rename a column, which may be part of a key. No rows move.
+        """Rename a column, which may be part of a key. No rows move, and views follow.
 
         Raises
         ------
@@ -173,10 +173,15 @@ class Table:
         RefusedError
             If `new` is in use.
         """
-        self.rename_column_nowait(old, new).result(timeout_s)
+        try:
+            self.rename_column_nowait(old, new).result(timeout_s)
+        except RefusedError as error:
+            if error.sqlstate != "2BP01":  # Only a client can rewrite the views that use the column.
+                raise
+            alter_table(self._dispatcher, self.name, lambda schema: schema.renamed(old, new), timeout_s)
 
     def rename_column_nowait(self, old: str, new: str) -> ControlHandle[None]:
-        """Like `rename_column`, but return a handle."""
+        """Like `rename_column`, but return a handle. It is refused if a view uses the column."""
         check_column_name(old)
         check_column_name(new)
         return self._alter(self._dispatcher.backend.rename_column, old, new)

@@ -103,7 +103,7 @@ def is_analytic(node: Node) -> bool:
         return node.this in analytic.FUNCTIONS
     if node.key == "distinct":
         return bool(node.args.get("on"))
-    return node.key in _ANALYTIC
+    return node.key in _ANALYTIC or (node.key == "tablealias" and bool(node.columns))
 
 
 class _AnalyticPlan(SqlPlan):

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from crescando.client.alteration.attempts import SchemaChange
+from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
@@ -68,8 +69,10 @@ def create_view(
         if old is not None:
             new = _replacement(old, view)
             if new != old:
-                _before_change(run, catalog, [old])
-                change.commit([new, *sources])  # The unchanged sources make it fail if they are outdated.
+                views = following_views(catalog, old, new)
+                _before_change(run, catalog, [old, *views])
+                # The unchanged sources make it fail if they are outdated.
+                change.commit([new, *sources, *views])
             return
         run.check()
         try:
@@ -81,6 +84,8 @@ def create_view(
             return
         # The catalog accepts a new view unchecked, so that a restore can create views in any order.
         after = run.catalog()
+        if exact in after and after[exact].view_sources != view.view_sources:
+            return  # It has already followed a rename, or been replaced.
         if not all(_still_serves(each, after.get(each.name)) for each in sources):
             if exact in after and after[exact].id == created.id:
                 change.commit((), [after[exact], *dependent_views(after.values(), exact)])

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.alteration.copies import create_copy, fill
+from crescando.client.alteration.definitions import Alteration
 from crescando.errors import ConstraintError, RowsRejectedError
 from crescando.types import ProcessId
 from tests.durability import sample
@@ -75,7 +76,7 @@ def begin_rewrite(store):
     table = change.result(change.backend.redefine([locked]))[ODD]
     copy = create_copy(change, table, table)
     with change.pin([ODD]) as pinned:
-        assert fill(change, pinned, table, table, copy, {"n": "-n"})
+        assert fill(change, pinned, table, Alteration(table, {"n": "-n"}), copy)
 
 
 def write_unfinished(store):
@@ -86,7 +87,14 @@ def write_unfinished(store):
 def definitions(store):
     """Return the catalog without the numbers that differ between stores."""
     return {
-        name: replace(each, id=0, version=0, referenced_by=frozenset(each.referenced_by))
+        name: replace(
+            each,
+            id=0,
+            version=0,
+            referenced_by=frozenset(each.referenced_by),
+            # The views of the fixtures have no declared types.
+            columns=tuple(replace(x, declared="") if each.view else x for x in each.columns),
+        )
         for name, each in store._dispatcher.backend.refresh_catalog().result().items()
     }
 

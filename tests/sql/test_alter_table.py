@@ -73,7 +73,7 @@ def test_a_constraint_is_dropped_before_its_name_is_added(store):
         "ALTER TABLE t ADD x INT NOT NULL, ALTER x SET DEFAULT 1",
         "ALTER TABLE t DROP b CASCADE, DROP a",
         "ALTER TABLE t DROP a, ADD a INT",
-        "ALTER TABLE t RENAME a TO x, RENAME b TO a",
+        "ALTER TABLE t RENAME a TO x, RENAME b TO a, DROP x",
         "ALTER TABLE t DROP CONSTRAINT t_pkey RESTRICT, ADD PRIMARY KEY (id)",
         "ALTER TABLE u DROP k, ADD k INT UNIQUE",
         "DROP INDEX plain, referenced",

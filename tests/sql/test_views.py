@@ -201,8 +201,6 @@ def test_writes_to_a_view_are_refused(shared, statement):
         ("DROP TABLE one", "view"),
         ("DROP TABLE users", "view 'adults' uses it"),
         ("ALTER TABLE users DROP COLUMN age", "view 'adults' uses it"),
-        ("ALTER TABLE users RENAME COLUMN age TO years", "view 'adults' uses it"),
-        ("ALTER TABLE users RENAME TO people", "view 'adults' uses it"),
         ("SELECT age FROM adults", "'adults' has no column 'age'"),
     ],
 )

@@ -13,14 +13,15 @@ from crescando.client.alteration.copies import create_copy, fill, on_copy, with_
 from crescando.client.alteration.definitions import Alteration, Requirements, prepared_schema, requirements
 from crescando.client.alteration.dependents import cascaded, dependents, require_readable_views
 from crescando.client.alteration.validation import Rows, extreme, verify, verify_not_null
+from crescando.client.alteration.views import following_views, renamed_columns, views_on
 from crescando.client.binder.arguments import ExpressionLike
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import Locked, require_unlocked, table_of
 from crescando.constraints import ForeignKey
 from crescando.engine.statement.shape import Column
-from crescando.errors import StatementError
+from crescando.errors import OUTDATED, RefusedError, StatementError
 from crescando.references import with_names
-from crescando.schema import DataType, TableSchema
+from crescando.schema import DataType, TableSchema, sources_of
 
 
 def alter_table(
@@ -89,14 +90,24 @@ def apply_alteration(
         require_readable_views(dispatcher, alteration.remaining(catalog), old, new)
         needed = requirements(alteration.remaining(catalog), old, alteration)
         others = [*needed.other_tables, *(each.name for each in alteration.referrers)]
-        statement.announce([*needed.relinked, *others])
-        if not needed.needs_rows:
-            statement.commit([new, *alteration.referrers], alteration.views)
+        views = following_views(alteration.remaining(catalog), old, new)
+        statement.announce([*needed.relinked, *others, *sources_of(catalog, [*views, old])])
+        # If a name passes to another column, the catalog cannot detect a new view on it; a lock can.
+        if not needed.needs_rows and renamed_columns(old, new).keys().isdisjoint(new.column_names):
+            try:
+                statement.commit([new, *alteration.referrers, *views], alteration.views)
+            except RefusedError:
+                current = statement.result(statement.backend.refresh_catalog())
+                if views_on(current.values(), name) != views_on(catalog.values(), name):
+                    raise RefusedError(OUTDATED) from None
+                raise
             return
         with statement.locking([old, *(catalog[each] for each in others if each in catalog)]) as held:
             # A view may have been created before the lock, which does not change the table's version.
-            require_readable_views(dispatcher, alteration.remaining(statement.backend.catalog()), old, new)
-            _alter_locked(statement, held, held[name], alteration, needed)
+            current = alteration.remaining(statement.backend.catalog())
+            require_readable_views(dispatcher, current, old, new)
+            views = following_views(current, old, new)
+            _alter_locked(statement, held, held[name], alteration, needed, views)
 
     statement.run(attempt)
     for table, column, value in restarts:
@@ -104,7 +115,12 @@ def apply_alteration(
 
 
 def _alter_locked(
-    statement: SchemaChange, held: Locked, old: TableSchema, alteration: Alteration, needed: Requirements
+    statement: SchemaChange,
+    held: Locked,
+    old: TableSchema,
+    alteration: Alteration,
+    needed: Requirements,
+    views: Sequence[TableSchema],
 ) -> None:
     new, changed = alteration.table, {each.id: each for each in alteration.referrers}
     others = [
@@ -112,6 +128,7 @@ def _alter_locked(
         for x in held.values()
         if x.id != old.id
     ]
+    others += views
     if not needed.is_rewritten:
         _validate(statement, held, needed, old, needed.table)
         statement.commit([replace(new, version=old.version), *others], alteration.views)

@@ -63,9 +63,8 @@ def require_readable_views(
 
     The catalog compares only the names and types of a view's columns.
     """
-    ids = {each.name: each.id for each in new.columns}
     for column in old.columns:
-        if ids.get(column.name, column.id) != column.id:
+        if column.name in new.column_names and not new.column_by_id(column.id):
             for view in dependent_views(catalog.values(), old.name, [column.name])[:1]:
                 raise in_use(f"column {column.name!r}", old, f"view {view.name!r}")
     for view in _grouping_views(dispatcher, catalog, old, new)[:1]:

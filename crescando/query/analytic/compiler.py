@@ -158,7 +158,7 @@ class QueryCompiler:
             if cte.alias in ctes:
                 raise self._parsed.error(cte, f"the WITH query {cte.alias!r} is defined twice", "42712")
             relation, body = next(self._relations), cte.this
-            tables = (each for each in body.walk() if each.key == "table")
+            tables = (each for each in body.walk() if each.key == "table" and not each.db)
             if node.args.get("recursive") and any(each.name.lower() == cte.alias.lower() for each in tables):
                 query = self._recursive(cte, relation, scope)
             else:

@@ -27,6 +27,7 @@ from crescando.query.ddl.passes import Draft, Pass, Step, planned
 from crescando.query.ddl.sequences import redeclared
 from crescando.query.plans import PlanContext, SqlPlan
 from crescando.query.running import StatementRun, verified
+from crescando.query.translate import find_table
 from crescando.references import with_names
 from crescando.schema import COLUMNS_MAX, ColumnDef, TableSchema
 
@@ -52,9 +53,11 @@ class AlterTable(SqlPlan):
         self._may_be_missing = cursor.accept("if exists")
         self._table = cursor.table_name()
         self._has_using = False
+        self._renames_only = cursor.key() == "rename" and cursor.key(1) == "to" and cursor.key(2) != "to"
         actions = cursor.listed(lambda: self._action(cursor))
         if len(actions) > COLUMNS_MAX:
             raise cursor.unsupported(f"ALTER TABLE with more than {COLUMNS_MAX:,} actions", "split it")
+        self._renames_only &= len(actions) == 1
         self._steps = [step for action in actions for step in action]
         if self._has_using and any(each.order is Pass.RENAME for each in self._steps):
             raise cursor.unsupported("USING together with RENAME", "send two statements")
@@ -64,7 +67,7 @@ class AlterTable(SqlPlan):
         catalog = run.catalog()
         if self._may_be_missing and resolve(self._table, tuple(catalog)) not in catalog:
             return
-        name = changes.base_table(self._table, catalog).name
+        name = self._target(catalog).name
         run.check()
 
         def plan(old: TableSchema, current: Catalog) -> Alteration:
@@ -72,6 +75,9 @@ class AlterTable(SqlPlan):
             return planned(self._steps, run.dispatcher, old, verified(current, run.planned_for))
 
         apply_alteration(run.dispatcher, name, plan, run.left_s)
+
+    def _target(self, catalog: Catalog) -> TableSchema:
+        return (find_table if self._renames_only else changes.base_table)(self._table, catalog)
 
     def _action(self, cursor: DdlCursor) -> list[Step]:
         if cursor.accept("add"):
@@ -138,6 +144,21 @@ class AlterTable(SqlPlan):
             cursor.expression()
             return _step(Pass.OTHER, _set_fields(name))
         raise cursor.error("expected TYPE, SET or DROP NOT NULL, SET or DROP DEFAULT, or an identity option")
+
+
+class AlterView(AlterTable):
+    """ALTER VIEW, which is ALTER TABLE ... RENAME TO for a view only."""
+
+    def _target(self, catalog: Catalog) -> TableSchema:
+        schema = find_table(self._table, catalog)
+        if not schema.view:
+            raise RefusedError(f"{schema.name!r} is a table, not a view; use ALTER TABLE", sqlstate="42809")
+        return schema
+
+    def _action(self, cursor: DdlCursor) -> list[Step]:
+        if cursor.key() != "rename" or cursor.key(1) != "to" or cursor.key(2) == "to":
+            raise cursor.unsupported("ALTER VIEW other than RENAME TO", "use CREATE OR REPLACE VIEW")
+        return super()._action(cursor)
 
 
 def _step(order: Pass, change: Change) -> Step:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from crescando.errors import SqlError
-from crescando.query.ddl.alter import AlterTable
+from crescando.query.ddl.alter import AlterTable, AlterView
 from crescando.query.ddl.create import CreateTable
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.drop import DropTable, Truncate
@@ -24,6 +24,7 @@ _PLANNERS: dict[str, Callable[[PlanContext, DdlCursor], SqlPlan]] = {
     "alter index": RenameIndex,
     "drop index": DropIndex,
     **dict.fromkeys(("create view", "create or replace view"), CreateView),
+    "alter view": AlterView,
     "drop view": DropView,
     "comment on": Ignored,
     **dict.fromkeys(("analyze", "vacuum", "reindex"), plan_maintenance),

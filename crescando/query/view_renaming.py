@@ -1,0 +1,244 @@
+"""Rewrites a view's query for a table or view that gets a new name, or new names for its columns.
+
+The query is edited in place, so that it keeps its layout and its meaning in the store's dialect. The compiler
+generates all names, so an edit is correct if the query compiles to the same program as before.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import resolve
+from crescando.constraints import ViewSource
+from crescando.engine.expressions.case import lower
+from crescando.errors import RefusedError, StatementError
+from crescando.query.analytic import Cancellation
+from crescando.query.analytic.compiler import Program, QueryCompiler
+from crescando.query.expansion import ViewCatalog, opened, visible_names
+from crescando.query.translate import name_of, named_table, output_name
+from crescando.schema import TableSchema
+from crescando.sql.lexer import Scanner
+from crescando.sql.parser import parse, quote_name
+from crescando.sql.tree import Node, start_of
+
+_Edit = tuple[int, int, str]
+"""The start and end of a part of the query, and its replacement."""
+
+_JOINED = re.compile(r'[\w"]{2}')
+
+
+def compiled(view: TableSchema, catalog: Catalog) -> Program:
+    """Compile a view's own query, in which other views count as tables."""
+    with opened(view, catalog) as (parsed, visible):
+        return QueryCompiler(parsed, visible, {}, Cancellation(), expands_views=False).program(parsed.tree)
+
+
+def with_source_renamed(
+    view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSchema
+) -> TableSchema:
+    """Return a view that reads `new` as it has read `old`. The two must differ only in names.
+
+    Raises `RefusedError` if no rewritten query has the same meaning.
+    """
+    before = {**catalog, old.name: old}
+    after = {name: each for name, each in catalog.items() if name != old.name} | {new.name: new}
+    try:
+        expected = _meaning(view, before)
+        rewriter = _Rewriter(view, before, old, new)
+    except StatementError as error:
+        raise _refusal(view, old, f"is invalid ({error})") from None
+    for candidate in rewriter.candidates():
+        with suppress(StatementError):
+            if _meaning(candidate, after) == expected:
+                return candidate
+    raise _refusal(view, old, "would change its meaning")
+
+
+def _meaning(view: TableSchema, catalog: Catalog) -> object:
+    program = compiled(view, catalog)
+    return program.sql, [each.schema.id for each in program.extracts]
+
+
+def _refusal(view: TableSchema, source: TableSchema, problem: str) -> RefusedError:
+    return RefusedError(
+        f"{source.name!r} and its columns cannot be renamed, because view {view.name!r} {problem}; "
+        "drop that view first",
+        sqlstate="2BP01",
+    )
+
+
+class _Column(NamedTuple):
+    label: str
+    name: str
+    is_own: bool
+    """Whether it has its name from the table that changes."""
+
+
+class _Rewriter:
+    """Proposes new definitions of one view."""
+
+    def __init__(self, view: TableSchema, catalog: Catalog, old: TableSchema, new: TableSchema) -> None:
+        self._view, self._old, self._new = view, old, new
+        self._catalog, self._parsed = ViewCatalog(view, catalog), parse(view.view)
+        self._nodes = list(self._parsed.tree.walk())
+        self._ends = {each.start: each.start + len(each.text) for each in Scanner(view.view).tokens}
+        self._names = dict(zip(old.column_names, new.column_names, strict=True))
+        self._tables = {
+            node: named_table(self._parsed, node, self._catalog)
+            for node in self._nodes
+            if node.key == "table" and node.this.key == "identifier" and not self._is_cte(node)
+        }
+
+    def candidates(self) -> Iterator[TableSchema]:
+        """Yield definitions, the most readable first."""
+        yield self._edited([*self._table_edits(), *self._column_edits(qualifies=False)])
+        yield self._edited([*self._table_edits(keeps_label=True), *self._column_edits(qualifies=True)])
+        # Names that pass through *, USING or NATURAL need aliases in FROM, which are positional.
+        names, visible = self._old.column_names, visible_names(self._old, self._catalog)
+        last = max((names.index(each) for each in visible if self._names[each] != each), default=-1)
+        yield self._edited(self._table_edits(names[: last + 1]), names[: last + 1])
+
+    def _column_edits(self, *, qualifies: bool) -> Iterator[_Edit]:
+        """Rename the references to columns; `qualifies` those that a new name could make ambiguous."""
+        taken = {lower(new) for old, new in self._names.items() if old != new}
+        for node in self._nodes:
+            if node.key == "column" and (found := self._resolved(node)):
+                name = self._names[found.name] if found.is_own else found.name
+                is_qualified = qualifies and found.label and not node.table and lower(name) in taken
+                if is_qualified or name != found.name:
+                    prefix = f"{quote_name(found.label)}." if is_qualified else ""
+                    yield self._replaced(node.this, prefix + quote_name(name))
+
+    def _table_edits(self, columns: tuple[str, ...] = (), *, keeps_label: bool = False) -> Iterator[_Edit]:
+        old, new = self._old.name, self._new.name
+        own = {node.this for node, table in self._tables.items() if table is self._old}
+        others = {lower(each.name) for each in self._nodes if each.key == "identifier" and each not in own}
+        ctes = {lower(each.alias) for each in self._nodes if each.key == "cte"}
+        for node, table in self._tables.items():
+            name = new if table is self._old else table.name
+            if old != new and lower(name) == lower(new) and node.name != name:
+                schema = "public." if lower(name) in ctes and not node.db else ""
+                yield self._replaced(node.this, schema + quote_name(name))
+            if table is not self._old:
+                continue
+            alias = node.args.get("alias")
+            listed = ", ".join(map(quote_name, columns[len(alias.columns) if alias else 0 :]))
+            if alias and alias.columns:
+                yield self._appended(alias.columns[-1], listed and f", {listed}")
+            elif alias:
+                yield self._appended(alias.this, listed and f" ({listed})")
+            elif listed or (old != new and (keeps_label or others & {lower(old), lower(new)})):
+                yield self._appended(node.this, f" AS {quote_name(old)}" + (listed and f" ({listed})"))
+
+    def _replaced(self, identifier: Node, string: str) -> _Edit:
+        return identifier.start, self._ends[identifier.start], string
+
+    def _appended(self, identifier: Node, string: str) -> _Edit:
+        return self._ends[identifier.start], self._ends[identifier.start], string
+
+    def _edited(self, changes: Iterable[_Edit], aliased: tuple[str, ...] = ()) -> TableSchema:
+        edits = {each for each in changes if each[2]}
+        query = self._view.view
+        for start, end, string in sorted([*edits, *self._output_aliases(edits)], reverse=True):
+            query = _joined(_joined(query[:start], string), query[end:])
+        sources = (
+            self._source({*each.columns, *aliased}) if each.table == self._old.name else each
+            for each in self._view.view_sources
+        )
+        return replace(self._view, view=query, view_sources=tuple(sources))
+
+    def _source(self, used: set[str]) -> ViewSource:
+        columns = [
+            new for old, new in zip(self._old.columns, self._new.columns, strict=True) if old.name in used
+        ]
+        return ViewSource(
+            self._new.name, tuple(x.name for x in columns), tuple(x.type.value for x in columns)
+        )
+
+    def _output_aliases(self, edits: set[_Edit]) -> set[_Edit]:
+        """Keep the names of the edited outputs, which come from how they are written."""
+        found = set()
+        for item in (item for each in self._nodes if each.key == "select" for item in each.expressions):
+            if item.key == "alias" or item.is_star:
+                continue
+            last = max(each.start for each in item.walk())
+            start = self._view.view.find(item.source, max(0, last + 1 - len(item.source)))
+            end = start + len(item.source)
+            if 0 <= start <= start_of(item) and any(start <= each[0] < end for each in edits):
+                column = self._resolved(item) if item.key == "column" else None
+                found.add((end, end, f" AS {quote_name(column.name if column else output_name(item))}"))
+        return found
+
+    def _match(self, identifier: Node, names: Iterable[str]) -> str | None:
+        candidates = tuple(names)
+        name = resolve(name_of(self._parsed, identifier), candidates)
+        return name if name in candidates else None
+
+    def _is_cte(self, table: Node) -> bool:
+        """Return whether a table name refers to a WITH query."""
+        path = _path(table)
+        for node in path:
+            clause = node.args.get("with_")
+            for cte in clause.expressions if clause and not table.db else ():
+                is_visible = cte not in path or (clause.args.get("recursive") and cte.this.expression in path)
+                if is_visible and self._match(table.this, [cte.alias]):
+                    return True
+                if cte in path:
+                    break
+        return False
+
+    def _resolved(self, column: Node) -> _Column | None:
+        """Return the column of a FROM item that a reference most likely means."""
+        if column.is_star:
+            return None
+        for select in (each for each in _path(column) if each.key == "select"):
+            is_sort_key = select.args.get("order") in _path(column)[2:3] and not column.table
+            if is_sort_key and self._match(column.this, map(output_name, select.expressions)):
+                return None
+            for item in _from_items(select):
+                table, alias = self._tables.get(item), item.args.get("alias")
+                label = item.alias or (table.name if table else item.name)
+                if column.table and not self._match(column.args["table"], [label]):
+                    continue
+                if name := self._match(column.this, self._columns(item)):
+                    is_aliased = alias and any(each.name == name for each in alias.columns)
+                    return _Column(label, name, table is self._old and not is_aliased)
+                if column.table:
+                    return None
+        return None
+
+    def _columns(self, item: Node) -> list[str]:
+        """Return the column names of a FROM item, as far as they are evident."""
+        aliases = [each.name for each in item.args["alias"].columns] if item.args.get("alias") else []
+        if item in self._tables:
+            return [*aliases, *visible_names(self._tables[item], self._catalog)[len(aliases) :]]
+        return aliases or list(map(output_name, item.this.expressions if item.key == "subquery" else ()))
+
+
+def _path(node: Node) -> list[Node]:
+    """Return a node and those above it."""
+    path = [node]
+    while path[-1].parent is not None:
+        path.append(path[-1].parent)
+    return path
+
+
+def _from_items(select: Node) -> list[Node]:
+    clauses = [select.args.get("from_"), *(select.args.get("joins") or ())]
+    items = [each.this for each in clauses if each]
+    for item in items:
+        items += [each.this for each in item.args.get("joins") or ()]
+        if item.key == "subquery" and item.this.key in ("table", "subquery") and not item.alias:
+            items.append(item.this)
+    return items
+
+
+def _joined(left: str, right: str) -> str:
+    """Concatenate parts of a query without merging two tokens."""
+    return left + " " * bool(_JOINED.match(left[-1:] + right[:1])) + right
