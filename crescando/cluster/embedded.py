@@ -40,6 +40,7 @@ from crescando.nodes.monitor.endpoints import MonitoringServer
 from crescando.nodes.monitor.health import Health, embedded_health
 from crescando.nodes.monitor.inspection import describe_processes
 from crescando.nodes.server.embedded import EmbeddedServer
+from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
 from crescando.routing.store import StoreConfig
@@ -452,6 +453,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     seed: int | None = None,
     timeout_s: float = 30.0,
     atomic_statements: bool = False,
+    dialect: str = "crescando",
 ) -> Store[Cluster]:
     """Open an embedded store, which runs a whole cluster in this process.
 
@@ -480,6 +482,8 @@ def open(  # Shadows the built-in, like `gzip.open`.
         Default timeout of the store's calls, in seconds.
     atomic_statements : bool
         Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
+    dialect : {"crescando", "postgres"}
+        The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
 
     Returns
     -------
@@ -499,6 +503,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
     # Checked before anything starts, because a later error would leave the cluster running.
     checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
     checked_atomic(atomic_statements)
+    checked_dialect(dialect)
     if spec is not None and not isinstance(spec, ClusterSpec):
         raise SpecError(f"spec must be a ClusterSpec, not {type(spec).__name__}")
     if spec is None:
@@ -528,6 +533,7 @@ def open(  # Shadows the built-in, like `gzip.open`.
         serve=cluster.serve,
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
+        dialect=dialect,
     )
     close_at_exit(store)
     return store

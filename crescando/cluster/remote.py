@@ -50,6 +50,7 @@ from crescando.protocol.discovery import (
     node_of,
 )
 from crescando.protocol.requests import REQUEST_BYTES_MAX
+from crescando.query.dialects import checked_dialect
 from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
@@ -499,6 +500,7 @@ def connect(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = False,
+    dialect: str = "crescando",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster.
 
@@ -520,6 +522,8 @@ def connect(
         Default timeout of the store's calls, in seconds.
     atomic_statements : bool
         Whether a SQL statement that fails on one row leaves all other rows unchanged. Recommended.
+    dialect : {"crescando", "postgres"}
+        The dialect of SQL statements, which sessions inherit. In PostgreSQL's, every statement is atomic.
 
     Returns
     -------
@@ -542,6 +546,7 @@ def connect(
     """
     entries = parse_url(url)
     checked_atomic(atomic_statements)
+    checked_dialect(dialect)
     cluster = RemoteCluster(
         entries,
         client_credentials(tls, client),
@@ -557,6 +562,7 @@ def connect(
         description=f"a client of the cluster {cluster.name!r}",
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
+        dialect=dialect,
     )
     close_at_exit(store)
     return store
@@ -571,6 +577,7 @@ async def connect_async(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
     atomic_statements: bool = False,
+    dialect: str = "crescando",
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""
     opening = partial(
@@ -582,6 +589,7 @@ async def connect_async(
         connect_s=connect_s,
         timeout_s=timeout_s,
         atomic_statements=atomic_statements,
+        dialect=dialect,
     )
     return await in_thread(opening)
 

@@ -13,7 +13,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
-from crescando.query.control import parse_control
+from crescando.query.control import Control, parse_control
+from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
@@ -27,6 +28,7 @@ def connect(
     autocommit: bool = False,
     timeout_s: float | None = None,
     atomic_statements: bool | None = None,
+    dialect: str | None = None,
     **options: Any,
 ) -> Connection:
     """Open a connection.
@@ -44,6 +46,9 @@ def connect(
     atomic_statements : bool, optional
         Whether a statement that fails changes nothing even with `autocommit`. It applies to this connection
         only, and defaults to the setting of a store that is passed in, otherwise to False.
+    dialect : {"crescando", "postgres"}, optional
+        The SQL dialect. It applies to this connection only, and defaults to that of a store that is passed
+        in, otherwise to ``"crescando"``. PostgreSQL's takes ``?`` or ``$1``, but not ``:name``.
     **options
         Arguments of `crescando.open`, or of `crescando.connect` for a URL.
     """
@@ -51,14 +56,17 @@ def connect(
         checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
         if atomic_statements is not None:
             checked_atomic(atomic_statements)
+        checked_dialect(dialect, NATIVE)
         if not isinstance(database, Session):
             shared = stores.find(database, options)
-            return Connection(shared.acquire(options), shared, autocommit, timeout_s, atomic_statements)
+            return Connection(
+                shared.acquire(options), shared, autocommit, timeout_s, atomic_statements, dialect
+            )
     if options:
         raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
     if database.is_closed:
         raise InterfaceError("the store is closed; open a new one")
-    return Connection(database, None, autocommit, timeout_s, atomic_statements)
+    return Connection(database, None, autocommit, timeout_s, atomic_statements, dialect)
 
 
 class Connection:
@@ -72,6 +80,8 @@ class Connection:
         The underlying store. Calls on it are not part of the connection's transaction.
     timeout_s : float or None
         The timeout that was passed to `connect`.
+    dialect : str
+        The dialect of its SQL statements.
     """
 
     Warning = errors.Warning
@@ -92,8 +102,10 @@ class Connection:
         autocommit: bool,
         timeout_s: float | None,
         atomic_statements: bool | None = None,
+        dialect: str | None = None,
     ) -> None:
         self.store = store
+        self.dialect = dialect or store.dialect
         self.timeout_s = timeout_s
         self._is_atomic = atomic_statements
         self._shared = shared
@@ -217,7 +229,7 @@ class Connection:
 
     def _run(self, sql: str, parameters: Params) -> Any:
         # Transaction control must not reach the session, where it would affect other connections.
-        control = parse_control(sql)
+        sql, control = self._read(sql)
         if control is None:
             return self._execute(sql, parameters)
         if control.verb == "commit":
@@ -227,7 +239,7 @@ class Connection:
         if control.verb != "begin":
             if self._target() is self.store:
                 raise ProgrammingError(f"{control.verb.upper()} needs a transaction; run BEGIN first")
-            return self._transaction.sql(sql, parameters, timeout_s=self.timeout_s)
+            return self._execute(sql, parameters)
         if self.in_transaction:
             raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
         self._begin(control.mode(self._mode))
@@ -238,25 +250,34 @@ class Connection:
             timeout_s=self.timeout_s, isolation=mode.level, read_only=mode.is_read_only
         )
 
-    def _execute(self, sql: str, parameters: Params) -> Any:
-        target = self._target()
-        if target is self.store and self._is_atomic is not None:
-            return self.store._sql_as(sql, parameters, self.timeout_s, is_atomic=self._is_atomic)
-        return target.sql(sql, parameters, timeout_s=self.timeout_s)
+    def _read(self, sql: str) -> tuple[str, Control | None]:
+        """Return a statement as its dialect takes it, and its parsed form if it controls a transaction."""
+        if self.dialect == NATIVE:
+            return sql, parse_control(sql)
+        from crescando.dbapi.placeholders import numbered
+        from crescando.query.postgres.executor import command_of
+
+        command = command_of(sql)
+        return (numbered(sql), None) if command is None else (sql, parse_control(command))
+
+    def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
+        executor = (target or self._target())._executors.of(self.dialect)
+        return executor.run(sql, parameters, self.timeout_s, self._is_atomic)
 
     def _run_many(self, sql: str, sets: list[Params]) -> int | list[Any]:
         """Return the total row count, or the result of each set if they had to run separately."""
-        if parse_control(sql):
+        sql, control = self._read(sql)
+        if control:
             raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
         target = self._target()
         try:
-            return int(target.sql_many(sql, sets, timeout_s=self.timeout_s))
+            return int(target._executors.of(self.dialect).run_many(sql, sets, self.timeout_s))
         except UnbatchableError:
-            if not _is_write(sql):
+            if not _is_write(sql, self.dialect):
                 raise
 
         def run_each(transaction: Any) -> list[Any]:
-            return [transaction.sql(sql, each, timeout_s=self.timeout_s) for each in sets]
+            return [self._execute(sql, each, transaction) for each in sets]
 
         if self.in_transaction:
             return run_each(target)
@@ -269,10 +290,15 @@ class Connection:
         return self.store if self._transaction is None else self._transaction
 
 
-def _is_write(sql: str) -> bool:
-    tokens = Scanner(sql).tokens
-    heads = tokens if tokens[0].is_word("with") else tokens[:1]
-    return any(token.is_word(verb) for token in heads for verb in ("insert", "update", "delete"))
+def _is_write(sql: str, dialect: str) -> bool:
+    if dialect == NATIVE:
+        words = [each.text.lower() if each.kind == "word" else "" for each in Scanner(sql).tokens]
+    else:
+        from crescando.sql.postgres import tokens
+
+        words = [each.value if each.kind == "word" else "" for each in tokens(sql)]
+    heads = words if words[:1] == ["with"] else words[:1]
+    return not {"insert", "update", "delete"}.isdisjoint(heads)
 
 
 class ColumnDescription(NamedTuple):

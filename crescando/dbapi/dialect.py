@@ -171,10 +171,15 @@ class CrescandoDialect(reflection.ReflectingDialect):
                 ) from None
         if "autocommit" in options:
             raise exc.ArgumentError("autocommit is not a URL option; pass isolation_level='AUTOCOMMIT'")
+        if options.get("dialect", "crescando") != "crescando":
+            raise exc.ArgumentError(
+                "SQLAlchemy compiles statements for the store's own dialect; omit the URL option dialect"
+            )
         database = f"crescando://{','.join(hosts)}" if hosts else url.database or stores.MEMORY
         return [], {**options, "database": self._memory if database == stores.MEMORY else database}
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
+        cparams = {**cparams, "dialect": "crescando"}  # A store that is passed in may have another.
         # An extra connection keeps the store open while the pool is empty or replaces its connections.
         if all(keeper.closed for keeper in self._keepers):
             self._keepers.append(dbapi.connect(*cargs, **cparams))

@@ -76,6 +76,10 @@ class NotSupportedError(DatabaseError):
     sqlstate = "0A000"
 
 
+_POSTGRES_CLASSES: dict[str, type[Error]] = {"0A": NotSupportedError, "22": DataError, "23": IntegrityError}
+"""By the class of the SQLSTATE."""
+
+
 def _class_of(error: errors.CrescandoError) -> type[Error]:
     """Return the PEP 249 class of a store error; `OperationalError` unless a more specific one applies."""
     match error:
@@ -93,6 +97,8 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return DataError
         case errors.NotSupportedError() | errors.KeyUpdateError():
             return NotSupportedError
+        case errors.PostgresError():
+            return _POSTGRES_CLASSES.get(error.sqlstate[:2], ProgrammingError)
         case errors.StatementError() | errors.SpecError():
             return ProgrammingError
         case errors.RefusedError() if errors.Refused.of(error.reason) is errors.Refused.TABLE_EXISTS:

@@ -114,7 +114,7 @@ class _PlanLines(Answer, frozen=True, eq=False, gc=False):
     """The result of EXPLAIN, which prints without truncation."""
 
     def __repr__(self) -> str:
-        return "\n".join(self.column("plan"))
+        return "\n".join(line for (line,) in self)
 
     def _repr_html_(self) -> str:
         return f"<pre>{escape(repr(self))}</pre>"
@@ -200,40 +200,70 @@ class Executor:
         """The transaction that BEGIN has opened, until COMMIT or ROLLBACK."""
         return self._transaction
 
+    @property
+    def dispatcher(self) -> Dispatcher:
+        """The dispatcher of the next statement."""
+        return self._transaction or self._dispatcher
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no statement is queued for the worker."""
+        return not self._queued
+
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
         params = _copied(params)
-        seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         if (control := parse_control(text)) is not None:
-            run = StatementRun(self._dispatcher, seconds)
+            run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
             run.may_change = True
-            return self._blocking(run, self._control(control, params, seconds))
-        run = StatementRun(self._transaction or self._dispatcher, seconds)
-        if is_atomic is not None and run.dispatcher.home is run.dispatcher:
-            run.is_atomic = is_atomic
-        return self._blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
+            return self.blocking(run, self._control(control, params, run.timeout_s))
+        run = self.new_run(timeout_s, is_atomic)
+        return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
-        sets, seconds = (
-            list(map(_copied, params_list)),
-            checked_timeout(timeout_s, self._dispatcher.timeout_s),
-        )
+        sets = list(map(_copied, params_list))
+        return self.in_transaction(timeout_s, lambda run: self.perform_many(run, text, sets))
 
-        def in_transaction(dispatcher: Dispatcher) -> int:
-            run = StatementRun(dispatcher, seconds)
-            return int(
-                self._blocking(run, partial(self._retrying, text, run, partial(_write_many, run, sets)))
-            )
+    # The steps of a statement, from which another dialect composes its own methods.
 
-        dispatcher = self._transaction or self._dispatcher
+    def new_run(self, timeout_s: float | None, is_atomic: bool | None) -> StatementRun:
+        """Begin a blocking statement."""
+        run = StatementRun(self.dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        if is_atomic is not None and run.dispatcher.home is run.dispatcher:
+            run.is_atomic = is_atomic
+        return run
+
+    def perform(self, run: StatementRun, text: str, params: Params) -> Any:
+        """Execute a statement in this thread, and return its result."""
+        return self._retrying(text, run, partial(self._execute, run, _copied(params)))
+
+    def perform_many(self, run: StatementRun, text: str, sets: Iterable[Params]) -> int:
+        """Execute a write for several sets of parameters in this thread, within a transaction."""
+        return int(self._retrying(text, run, partial(_write_many, run, list(map(_copied, sets)))))
+
+    def start(self, run: StatementRun, text: str, params: Params) -> Any:
+        """In the worker, start a statement and return its handle, or its result if it must complete first."""
+        return self._retrying(text, run, partial(self._start, text, _copied(params), run))
+
+    def enqueue(self, dispatcher: Dispatcher, action: Callable[[StatementRun], Any]) -> StatementHandle:
+        """Have the worker call `action` after the statements that are already queued."""
+        return self._defer(dispatcher, self._queue, self._queued, action)
+
+    def in_transaction(self, timeout_s: float | None, action: Callable[[StatementRun], int]) -> int:
+        """Call `action` in the open transaction, or else in one of its own that is retried."""
+        seconds, dispatcher = checked_timeout(timeout_s, self._dispatcher.timeout_s), self.dispatcher
+
+        def attempt(transaction: Dispatcher) -> int:
+            run = StatementRun(transaction, seconds)
+            return int(self.blocking(run, partial(action, run)))
+
         return (
-            retrying(dispatcher, in_transaction, seconds)
-            if dispatcher.home is dispatcher
-            else in_transaction(dispatcher)
+            retrying(dispatcher, attempt, seconds) if dispatcher.home is dispatcher else attempt(dispatcher)
         )
 
-    def _blocking(self, run: StatementRun, action: Callable[[], Any]) -> Any:
+    def blocking(self, run: StatementRun, action: Callable[[], Any]) -> Any:
+        """Call `action` in this thread after the queued statements, and cancel it at its deadline."""
         run.dispatcher.check_usable()
         try:
             if self._queued and wait(self._queued.copy(), run.left_s).not_done:
@@ -356,8 +386,13 @@ class Executor:
         timeout_s = self._dispatcher.timeout_s
         return self._defer_commit(transaction, lambda: finish(transaction, rest(), timeout_s))
 
-    def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
-        """Start a statement and return its handle; see `Session.sql_nowait`."""
+    def submit(
+        self, text: str, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
+    ) -> Any:
+        """Start a statement and return its handle; see `Session.sql_nowait`.
+
+        Without `or_enqueue`, return None instead of queuing it for the worker.
+        """
         dispatcher = self._transaction or self._dispatcher
         if type(params) is not tuple:
             params = _copied(params)
@@ -383,6 +418,8 @@ class Executor:
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
+        if not or_enqueue:
+            return None
         params = detached(params)
         return self._defer(
             dispatcher,

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from crescando._arguments import former_arguments
 from crescando.client.binder.template import Params
 from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.table import Table
 from crescando.errors import StatementError
+from crescando.query.dialects import NATIVE
+from crescando.session.executors import Executors
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.retry import finish, finish_async
-
-if TYPE_CHECKING:
-    from crescando.query.executor import Executor
 
 
 @former_arguments(desk="dispatcher")
@@ -27,9 +26,11 @@ class SerializableTransaction:
     raises it. A ``with`` or ``async with`` block commits, or rolls back after an exception.
     """
 
-    def __init__(self, dispatcher: TransactionDispatcher, find: Callable[[str], Table]) -> None:
-        self._dispatcher, self._find = dispatcher, find
-        self._executor: Executor | None = None
+    def __init__(
+        self, dispatcher: TransactionDispatcher, find: Callable[[str], Table], dialect: str = NATIVE
+    ) -> None:
+        self._dispatcher, self._find, self._dialect = dispatcher, find, dialect
+        self._executors = Executors(dispatcher)
         self._n_savepoints = 0
 
     def table(self, name: str) -> Table:
@@ -41,30 +42,22 @@ class SerializableTransaction:
 
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute a statement in this transaction; see `Session.sql`."""
-        result: SqlResult = self._sql().run(text, params, timeout_s)
+        result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
         return result
 
     def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
         """Like `sql`, but return a handle that can be awaited."""
-        handle: SqlHandle = self._sql().submit(text, params)
+        handle: SqlHandle = self._executors.of(self._dialect).submit(text, params)
         return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""
-        return self._sql().run_many(text, params_list, timeout_s)
+        return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
 
     def savepoint(self) -> Savepoint:
         """Return a context manager that undoes the writes of its block if the block raises an exception."""
         self._n_savepoints += 1
         return Savepoint(self, f'"block {self._n_savepoints}"')
-
-    def _sql(self) -> Executor:
-        if self._executor is None:
-            from crescando.query.executor import Executor
-
-            with self._dispatcher.lock:
-                self._executor = self._executor or Executor(self._dispatcher)
-        return self._executor
 
     def commit(self) -> int | None:
         """Commit, and return the log position, or None if nothing was written.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from crescando.client.binder.template import Params
 from crescando.client.bulk import pin
@@ -13,9 +12,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.table import Table
 from crescando.errors import PluginError
 from crescando.protocol.pins import PinReplicas
-
-if TYPE_CHECKING:
-    from crescando.query.executor import Executor
+from crescando.query.dialects import NATIVE
+from crescando.session.executors import Executors
 
 
 class Pinned(pin.Pinned):
@@ -29,9 +27,13 @@ class Pinned(pin.Pinned):
         Identifies the snapshot to `Session.read_pinned` in any session or process.
     """
 
+    _dialect = NATIVE
+
     @classmethod
-    def _of(cls, pinned: pin.Pinned) -> Pinned:
-        return cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
+    def _of(cls, pinned: pin.Pinned, dialect: str) -> Pinned:
+        made = cls(pinned._dispatcher, pinned.ticket, pinned._ranges, pinned._holdings)
+        made._dialect = dialect
+        return made
 
     def table(self, name: str) -> Table:
         """Return a read-only table whose queries see the snapshot.
@@ -56,14 +58,12 @@ class Pinned(pin.Pinned):
         SnapshotExpiredError
             If the snapshot has expired or is closed.
         """
-        answer: Answer = self._executor.run(text, params, timeout_s)
+        answer: Answer = self._executors.of(self._dialect).run(text, params, timeout_s)
         return answer
 
     @cached_property
-    def _executor(self) -> Executor:
-        from crescando.query.executor import Executor
-
-        return Executor(self._queries)
+    def _executors(self) -> Executors:
+        return Executors(self._queries)
 
     @cached_property
     def _queries(self) -> PinnedDispatcher:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
@@ -50,8 +50,10 @@ from crescando.constraints import Constraint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.query.description import Description
+from crescando.query.dialects import NATIVE, POSTGRES, VisibleSchemas, checked_dialect
 from crescando.registry import Choice
 from crescando.schema import DataType, Partition, TableSchema
+from crescando.session.executors import Executors
 from crescando.session.interactive import SerializableTransaction
 from crescando.session.pinned_snapshot import Pinned
 from crescando.transactions.atomic.order import SessionOrder
@@ -59,9 +61,6 @@ from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import retrying, retrying_async
 from crescando.types import LoadId
-
-if TYPE_CHECKING:
-    from crescando.query.executor import Executor
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -83,21 +82,6 @@ def _is_table(schema: TableSchema) -> bool:
 
 def _names(catalog: Catalog, is_listed: Callable[[TableSchema], bool]) -> tuple[str, ...]:
     return tuple(sorted(name for name, schema in catalog.items() if is_listed(schema)))
-
-
-class _VisibleSchemas:
-    """Removes the hidden tables from catalogs, and returns one object for as long as they are equal."""
-
-    def __init__(self) -> None:
-        self._latest: tuple[Catalog | None, Catalog] = None, {}
-
-    def of(self, catalog: Catalog) -> Catalog:
-        known, visible = self._latest
-        if catalog is not known:
-            new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
-            visible = visible if new == visible else new
-            self._latest = catalog, visible
-        return visible
 
 
 class Session:
@@ -122,22 +106,28 @@ class Session:
         timeout_s: float = TIMEOUT_S_DEFAULT,
         *,
         atomic_statements: bool = False,
+        dialect: str = NATIVE,
     ) -> None:
         backend.timeout_s = checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
-        self._open(Dispatcher(backend, backend.timeout_s), name, atomic_statements)
+        self._open(Dispatcher(backend, backend.timeout_s), name, atomic_statements, dialect)
 
-    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool) -> None:
-        self._dispatcher = dispatcher
-        dispatcher.atomic_statements = atomic_statements
+    def _open(self, dispatcher: Dispatcher, name: str, atomic_statements: bool, dialect: str) -> None:
+        self._dispatcher, self._dialect = dispatcher, checked_dialect(dialect)
+        dispatcher.atomic_statements = atomic_statements or dialect == POSTGRES
         dispatcher.order = SessionOrder(dispatcher)
         self.name = name
         self._subsessions: set[Session] = set()
-        self._visible = _VisibleSchemas()
-        self._executor: Executor | None = None
+        self._visible = VisibleSchemas()
+        self._executors = Executors(dispatcher)
         self._on_close: Callable[[], None] | None = None
 
     def subsession(
-        self, *, timeout_s: float | None = None, read_only: bool = False, atomic_statements: bool = True
+        self,
+        *,
+        timeout_s: float | None = None,
+        read_only: bool = False,
+        atomic_statements: bool = True,
+        dialect: str | None = None,
     ) -> Session:
         """Open a lightweight session over this session's connection, for example one per client of a server.
 
@@ -156,6 +146,8 @@ class Session:
             Whether writes, loads and DDL raise `ReadOnlyError`. Subsessions of such a session inherit this.
         atomic_statements : bool
             Whether a SQL statement that fails changes nothing.
+        dialect : {"crescando", "postgres"}, optional
+            Its SQL dialect. Defaults to this session's.
 
         Examples
         --------
@@ -169,7 +161,9 @@ class Session:
         """
         kind = ReadOnlyDispatcher if read_only or self._dispatcher.is_read_only else SubsessionDispatcher
         dispatcher = kind(self._dispatcher.root, checked_timeout(timeout_s, self._dispatcher.timeout_s))
-        opened = _Subsession(self, dispatcher, checked_atomic(atomic_statements))
+        opened = _Subsession(
+            self, dispatcher, checked_atomic(atomic_statements), checked_dialect(dialect, self._dialect)
+        )
         with self._dispatcher.lock:
             self._dispatcher.check_usable()
             self._subsessions.add(opened)
@@ -185,7 +179,7 @@ class Session:
             A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE. Between BEGIN
             and COMMIT or ROLLBACK, all SQL statements of the session form one transaction.
         params : sequence or mapping
-            Values for ``?`` or ``$1``, or for ``:name``.
+            Values for ``?`` or ``$1``, or for ``:name``. PostgreSQL's `dialect` has only ``$1``.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 
@@ -214,7 +208,7 @@ class Session:
         2
         [(1,)]
         """
-        result: SqlResult = (self._executor or self._new_executor()).run(text, params, timeout_s)
+        result: SqlResult = self._executors.of(self._dialect).run(text, params, timeout_s)
         return result
 
     def sql_nowait(
@@ -229,12 +223,12 @@ class Session:
         `planned_for`. The statement then runs only on exactly those. Otherwise it has no effect and raises
         `TableChangedError`, after which `schemas` has the new definitions.
         """
-        handle: SqlHandle = (self._executor or self._new_executor()).submit(text, params, planned_for)
+        handle: SqlHandle = self._executors.of(self._dialect).submit(text, params, planned_for)
         return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
-        return (self._executor or self._new_executor()).run_many(text, params_list, timeout_s)
+        return self._executors.of(self._dialect).run_many(text, params_list, timeout_s)
 
     def describe(
         self,
@@ -267,12 +261,12 @@ class Session:
         >>> [each.value for each in described.parameters], [each.name for each in described.columns]
         (['int64'], ['name'])
         """
-        return (self._executor or self._new_executor()).describe(text, parameter_types)
+        return self._executors.of(self._dialect).describe(text, parameter_types)
 
     @property
     def in_transaction(self) -> bool:
         """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
-        return self._executor is not None and self._executor.transaction is not None
+        return self._executors.native is not None and self._executors.native.transaction is not None
 
     @property
     def current_transaction(self) -> SerializableTransaction | None:
@@ -280,29 +274,22 @@ class Session:
 
         Wait for the session's earlier statements before using it, and end it with SQL.
         """
-        opened = None if self._executor is None else self._executor.transaction
-        return None if opened is None else SerializableTransaction(opened, self.table)
+        opened = None if self._executors.native is None else self._executors.native.transaction
+        return None if opened is None else SerializableTransaction(opened, self.table, self._dialect)
 
     @property
     def atomic_statements(self) -> bool:
         """Whether a SQL statement that fails changes nothing, even outside a transaction."""
         return self._dispatcher.atomic_statements
 
-    def _sql_as(self, text: str, params: Params, timeout_s: float | None, *, is_atomic: bool) -> Any:
-        """Like `sql`, for a DB-API connection that shares the session but has its own `atomic_statements`."""
-        return (self._executor or self._new_executor()).run(text, params, timeout_s, is_atomic)
-
-    def _new_executor(self) -> Executor:
-        from crescando.query.executor import Executor
-
-        self._dispatcher.check_usable()
-        with self._dispatcher.lock:
-            self._executor = self._executor or Executor(self._dispatcher)
-            return self._executor
+    @property
+    def dialect(self) -> str:
+        """The dialect of the session's SQL statements: ``"crescando"`` or ``"postgres"``."""
+        return self._dialect
 
     def _drain_sql(self, end_s: float) -> None:
-        if self._executor is not None:
-            self._executor.close(max(0.0, end_s - time.monotonic()))
+        if self._executors.native is not None:
+            self._executors.native.close(max(0.0, end_s - time.monotonic()))
         self._dispatcher.order.drain(max(0.0, end_s - time.monotonic()))
 
     def _close_subsessions(self, end_s: float) -> None:
@@ -361,7 +348,9 @@ class Session:
         has the definitions that the transaction sees. It may lack a change that another connection has just
         made; `schemas_nowait` does not.
         """
-        catalog = self._dispatcher.catalog() if self._executor is None else self._executor.catalog()
+        catalog = (
+            self._dispatcher.catalog() if self._executors.native is None else self._executors.native.catalog()
+        )
         return self._visible.of(catalog)
 
     def schemas_nowait(self) -> ControlHandle[Mapping[str, TableSchema]]:
@@ -550,7 +539,7 @@ class Session:
         """
 
         def call(dispatcher: TransactionDispatcher) -> T:
-            value = function(SerializableTransaction(dispatcher, self.table))
+            value = function(SerializableTransaction(dispatcher, self.table, self._dialect))
             if inspect.iscoroutine(value):
                 value.close()
                 raise StatementError(
@@ -575,7 +564,7 @@ class Session:
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
 
         def call(dispatcher: TransactionDispatcher) -> Awaitable[T]:
-            value = function(SerializableTransaction(dispatcher, self.table))
+            value = function(SerializableTransaction(dispatcher, self.table, self._dialect))
             if not inspect.isawaitable(value):
                 raise StatementError("the function is not asynchronous; use run_transaction(function)")
             return value
@@ -600,7 +589,7 @@ class Session:
         self._dispatcher.check_usable()
         seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
         dispatcher = TransactionDispatcher(self._dispatcher, seconds, None, Mode.of(isolation, read_only))
-        return SerializableTransaction(dispatcher, self.table)
+        return SerializableTransaction(dispatcher, self.table, self._dialect)
 
     def write_batch(self) -> WriteBatch:
         """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
@@ -832,7 +821,7 @@ class Session:
         ...                 print(page.rows())
         [(8, '9F')]
         """
-        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s))
+        return Pinned._of(pin(self._dispatcher, tables, lease_s, timeout_s), self._dialect)
 
     def read_pinned(
         self,
@@ -922,8 +911,8 @@ class Session:
     def _send_queued(self) -> None:
         for each in self._subsessions.copy():
             each._send_queued()
-        if self._executor is not None:
-            self._executor.wait_for_queue(None)
+        if self._executors.native is not None:
+            self._executors.native.wait_for_queue(None)
         self._dispatcher.order.drain(None)
 
     @property
@@ -967,8 +956,10 @@ class Session:
 class _Subsession(Session):
     """See `Session.subsession`."""
 
-    def __init__(self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool) -> None:
-        self._open(dispatcher, parent.name, atomic_statements)
+    def __init__(
+        self, parent: Session, dispatcher: Dispatcher, atomic_statements: bool, dialect: str
+    ) -> None:
+        self._open(dispatcher, parent.name, atomic_statements, dialect)
         self._parent, self._visible = parent, parent._visible
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
@@ -1007,10 +998,11 @@ class Store(Session, Generic[C]):
         serve: Callable[[str, Path | str], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
         atomic_statements: bool = False,
+        dialect: str = NATIVE,
     ) -> None:
         # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
         # `serve` is None unless the store is embedded.
-        super().__init__(backend, "default", timeout_s, atomic_statements=atomic_statements)
+        super().__init__(backend, "default", timeout_s, atomic_statements=atomic_statements, dialect=dialect)
         self._connect = connect
         self._cluster = cluster
         self._shutdown = shutdown
@@ -1026,7 +1018,12 @@ class Store(Session, Generic[C]):
         return self._cluster
 
     def session(
-        self, name: str, *, timeout_s: float | None = None, atomic_statements: bool | None = None
+        self,
+        name: str,
+        *,
+        timeout_s: float | None = None,
+        atomic_statements: bool | None = None,
+        dialect: str | None = None,
     ) -> Session:
         """Return the open session called `name`, opening it if necessary.
 
@@ -1038,25 +1035,37 @@ class Store(Session, Generic[C]):
             The default timeout of a new session. Defaults to the store's.
         atomic_statements : bool, optional
             Whether a SQL statement that fails changes nothing. Defaults to the store's setting.
+        dialect : {"crescando", "postgres"}, optional
+            Its SQL dialect. Defaults to the store's.
 
         Raises
         ------
         ClosedError
             If the store is closed.
         SpecError
-            If the session is already open with another value of `atomic_statements`.
+            If the session is already open with another `dialect` or value of `atomic_statements`.
         """
         is_atomic = self.atomic_statements if atomic_statements is None else checked_atomic(atomic_statements)
+        chosen = checked_dialect(dialect, self._dialect)
         with self._sessions_lock:
             self._dispatcher.check_usable()
             found = self._sessions.get(name)
             if found is None or found.is_closed:
                 seconds = checked_timeout(timeout_s, self._dispatcher.timeout_s)
                 found = self._sessions[name] = Session(
-                    self._connect(name), name, seconds, atomic_statements=is_atomic
+                    self._connect(name), name, seconds, atomic_statements=is_atomic, dialect=chosen
                 )
                 found._on_close = partial(self._forget, name, found)
-            elif atomic_statements is not None and found.atomic_statements != is_atomic:
+            elif dialect is not None and found.dialect != dialect:
+                raise SpecError(
+                    f"session {name!r} is already open with dialect={found.dialect!r}; "
+                    "close it or use another name"
+                )
+            elif (
+                atomic_statements is not None
+                and found.dialect == NATIVE
+                and found.atomic_statements != is_atomic
+            ):
                 raise SpecError(
                     f"session {name!r} is already open with atomic_statements={found.atomic_statements}; "
                     "close it or use another name"

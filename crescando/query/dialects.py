@@ -1,0 +1,35 @@
+"""The names of the SQL dialects, and the tables that their statements can see.
+
+Sessions import this module at start-up, so it loads no parser.
+"""
+
+from __future__ import annotations
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.errors import SpecError
+
+NATIVE, POSTGRES = DIALECTS = "crescando", "postgres"
+
+
+def checked_dialect(dialect: object, default: str | None = None) -> str:
+    """Return the argument, or `default` for None; raise `SpecError` if it names no dialect."""
+    name = default if dialect is None else dialect
+    if not isinstance(name, str) or name not in DIALECTS:
+        raise SpecError(f"dialect must be {NATIVE!r} or {POSTGRES!r}, not {dialect!r:.200}")
+    return name
+
+
+class VisibleSchemas:
+    """Removes the hidden tables from catalogs, and returns one object for as long as they are equal."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[Catalog | None, Catalog] = None, {}
+
+    def of(self, catalog: Catalog) -> Catalog:
+        """Return the tables and views of a catalog that are not hidden."""
+        known, visible = self._latest
+        if catalog is not known:
+            new = {name: schema for name, schema in catalog.items() if not schema.is_hidden}
+            visible = visible if new == visible else new
+            self._latest = catalog, visible
+        return visible

@@ -1,0 +1,284 @@
+"""Translates a session's statements of PostgreSQL's dialect, and runs them through its `Executor`.
+
+A translation runs only on the definitions that it was made for. If one of them has changed, the attempt has
+no effect, and the statement is translated again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from itertools import count, groupby
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from crescando.client.binder.template import Params
+from crescando.client.execution.dispatcher import RESENDS_MAX, Catalog, Dispatcher
+from crescando.client.execution.handles import WriteHandle, _Handle
+from crescando.client.futures.waiting import Steps
+from crescando.errors import (
+    OperationError,
+    PostgresError,
+    PredicateError,
+    StatementError,
+    TableChangedError,
+)
+from crescando.query.describe import ParameterTypes, given_types
+from crescando.query.description import Description
+from crescando.query.dialects import VisibleSchemas
+from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableError
+from crescando.query.postgres.parameters import Parameters
+from crescando.query.postgres.results import presented
+from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
+from crescando.sql.postgres import Translated, Translator
+from crescando.sql.postgres.fields import data_type_of, oid_of
+from crescando.sql.postgres.lexer import scan
+from crescando.transactions.dispatcher import TransactionDispatcher
+
+T = TypeVar("T")
+
+_COMMANDS = frozenset(
+    ("abort", "begin", "commit", "end", "release", "reset", "rollback", "savepoint", "set", "start")
+)
+
+
+def command_of(text: str) -> str | None:
+    """Return a transaction command or a setting without leading comments; None for any other statement.
+
+    These need no translation. The store cannot tell them apart itself, because its lexical rules differ.
+    """
+    if not isinstance(text, str):
+        raise StatementError(f"a statement must be a str, not {type(text).__name__}")
+    first = next(scan(text), None)
+    return text[first.start :] if first and first.kind == "word" and first.value in _COMMANDS else None
+
+
+class _Bound(NamedTuple):
+    """A translation with the store's SQL and values for one set of parameters."""
+
+    translated: Translated
+    sql: str
+    values: Any
+
+
+class _Dialect:
+    """The caches that a session shares with its subsessions and transactions."""
+
+    def __init__(self) -> None:
+        self._translator, self._visible = Translator(), VisibleSchemas()
+
+    def translate(self, text: str, oids: Sequence[int], catalog: Catalog) -> Translated:
+        translated = self._translator.translate(text, self._visible.of(catalog), oids)
+        if translated.kind == "catalog":
+            raise PostgresError(
+                "0A000",
+                "system catalogs and system functions are available only through the PostgreSQL server",
+                hint="Use Session.schemas(), or .tables and .schema in the shell.",
+            )
+        return translated
+
+    def bind(self, text: str, parameters: Parameters, catalog: Catalog) -> _Bound:
+        if (n := len(parameters.values)) and f"${n}" not in text:
+            message = f"the statement has no parameter ${n}; PostgreSQL's dialect uses $1, $2 and so on"
+            raise PostgresError("42P02", message)
+        translated = self.translate(text, parameters.oids, catalog)
+        values = parameters.read_as(translated.parameter_oids)
+        return _Bound(translated, translated.sql_for(values), translated.bind(values))
+
+
+class PostgresExecutor:
+    """The methods of `Executor` for PostgreSQL's dialect. Its statements are always all-or-nothing."""
+
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+        shared = executor.dispatcher.root.shared
+        self._dialect: _Dialect = shared.get("postgres") or shared.setdefault("postgres", _Dialect())
+
+    def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
+        """Execute a statement; see `Session.sql`."""
+        if (command := command_of(text)) is not None:
+            return self._executor.run(command, params, timeout_s)
+        run = self._executor.new_run(timeout_s, is_atomic=True)
+        perform = partial(self._perform, run, text, Parameters.of(params))
+        return self._executor.blocking(run, partial(self._translating, run, perform))
+
+    def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
+        """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
+        command_of(text)
+        sets = list(map(Parameters.of, params_list))
+        return self._executor.in_transaction(
+            timeout_s, lambda run: self._translating(run, partial(self._write_many, run, text, sets))
+        )
+
+    def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
+        """Start a statement and return its handle; see `Session.sql_nowait`."""
+        executor = self._executor
+        if (command := command_of(text)) is not None:
+            return executor.submit(command, params)
+        dispatcher, parameters = executor.dispatcher, Parameters.of(params)
+
+        def complete(run: StatementRun, catalog: Catalog) -> Any:
+            return self._perform(run, text, parameters, verified(catalog, planned_for))
+
+        def start(run: StatementRun, catalog: Catalog) -> Any:
+            bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
+            run.planned_for = bound.translated.used
+            return run.track(follow(bound, executor.start(run, bound.sql, bound.values)))
+
+        def enqueue(work: Callable[[StatementRun, Catalog], Any]) -> StatementHandle:
+            return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(work, run)))
+
+        def follow(bound: _Bound, started: Any) -> Any:
+            if not isinstance(started, _Handle):
+                return presented(started, bound.translated.outputs)
+            handle = _TranslatedHandle(dispatcher, started, bound.translated, partial(enqueue, complete))
+            return handle.driven() if bound.translated.is_write else handle
+
+        if dispatcher.home is not dispatcher:
+            return enqueue(complete)
+        if executor.is_idle and len(text) <= CACHED_LENGTH_MAX:
+            # Only a worker can wait for the current catalog, which decides whether an error stands.
+            with suppress(StatementError):
+                bound = self._dialect.bind(text, parameters, verified(dispatcher.catalog(), planned_for))
+                started = executor.submit(bound.sql, bound.values, bound.translated.used, or_enqueue=False)
+                if started is not None:
+                    return follow(bound, started)
+        return enqueue(start)
+
+    def describe(self, text: str, given: ParameterTypes | None) -> Description:
+        """Describe a statement; see `Session.describe`."""
+        self._executor.dispatcher.check_usable()
+        if command_of(text) is not None:
+            return Description((), ())
+        n_given = max((int(each.value[:9]) for each in scan(text) if each.kind == "parameter"), default=0)
+        known = given_types(range(n_given), given)
+        n_known = max(map(int, known), default=-1) + 1
+        declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]
+        translated = self._dialect.translate(text, declared, self._executor.catalog())
+        types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
+        try:
+            stored = self._executor.describe(translated.sql, types)
+        except PredicateError as error:
+            raise _without_excerpt(error) from None
+        # A numeric or an array has no fixed type in the store, which infers one from the other operand.
+        inferred = dict(enumerate(stored.parameters))
+        return Description(
+            tuple(kind or inferred.get(n) for n, kind in enumerate(types)),
+            tuple(replace(x, name=y.name) for x, y in zip(stored.columns, translated.outputs, strict=True)),
+        )
+
+    def _translating(self, run: StatementRun, action: Callable[[Catalog], T]) -> T:
+        """Apply `action` to the catalog, and again if it failed without effect on an outdated one."""
+        attempts = count()
+        while True:
+            catalog = run.dispatcher.catalog()
+            try:
+                return action(catalog)
+            except UnbatchableError:
+                raise
+            except StatementError as error:
+                with suppress(OperationError):  # The statement's own error is the more useful one.
+                    run.catalog()
+                if run.dispatcher.catalog() != catalog and next(attempts) < RESENDS_MAX:
+                    continue
+                if isinstance(error, PredicateError):
+                    raise _without_excerpt(error) from None
+                raise
+
+    def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
+        translated, sql, values = self._dialect.bind(text, parameters, catalog)
+        run.planned_for = translated.used
+        return presented(self._executor.perform(run, sql, values), translated.outputs)
+
+    def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
+        bound = [self._dialect.bind(text, each, catalog) for each in sets]
+        translated = bound[0].translated if bound else self._dialect.translate(text, (), catalog)
+        run.planned_for = translated.used
+        # Values of other types can need another translation, and so another request.
+        batches = [(sql, [x.values for x in group]) for sql, group in groupby(bound, lambda x: x.sql)]
+        if len(batches) <= 1:
+            return self._executor.perform_many(run, *(batches[0] if batches else (translated.sql, [])))
+        transaction, name = run.dispatcher, f"batch {id(run)}"
+        if not isinstance(transaction, TransactionDispatcher):
+            raise StatementError("a pinned snapshot cannot be written; run the statement on the store")
+        transaction.savepoint("savepoint", name)()
+        try:
+            return sum(self._executor.perform_many(run, *each) for each in batches)
+        except BaseException:
+            if transaction.can_continue:
+                transaction.savepoint("rollback to", name)()
+            raise
+        finally:
+            if transaction.can_continue:
+                transaction.savepoint("release", name)()
+
+
+class _TranslatedHandle(_Handle[Any]):
+    """A translation that was started outside a transaction. `restart` queues the statement again."""
+
+    def __init__(
+        self, dispatcher: Dispatcher, started: Any, translated: Translated, restart: Callable[[], Any]
+    ) -> None:
+        self._dispatcher, self._translated, self._restart = dispatcher, translated, restart
+        self._started = started
+        self._restarted: Any = None
+        self._is_cancelled = False
+
+    def driven(self) -> StatementHandle:
+        """Return a handle that proceeds without a waiter, as a write must."""
+        steps, done = self._steps(), Future[Any]()
+        done.set_running_or_notify_cancel()
+
+        def advance(_: object = None) -> None:
+            try:
+                while (awaited := next(steps)).done():
+                    pass
+            except StopIteration as stop:
+                done.set_result(stop.value)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                done.set_exception(error)
+            else:
+                awaited.add_done_callback(advance)
+
+        advance()
+        run = StatementRun(self._dispatcher, 0.0)
+        run.track(self)
+        return StatementHandle(run, done)
+
+    def _steps(self) -> Steps[Any]:
+        if self._restarted is None:
+            try:
+                result = yield from self._started._steps()
+            except PredicateError as error:
+                raise _without_excerpt(error) from None
+            except TableChangedError:
+                if self._is_cancelled:
+                    raise
+                self._restarted = self._restarted or self._restart()
+            else:
+                if isinstance(self._started, WriteHandle):
+                    result = self._started._checked(result, True)
+                return presented(result, self._translated.outputs)
+        return (yield from self._restarted._steps())
+
+    def done(self) -> bool:
+        return bool((self._restarted or self._started).done())
+
+    def cancel(self) -> None:
+        """Cancel the statement, unless it has completed or its write has been sent."""
+        self._is_cancelled = True
+        (self._restarted or self._started).cancel()
+
+    def _abandon(self) -> None:
+        (self._restarted or self._started)._abandon()
+
+    def _name(self) -> str:
+        return "the statement"
+
+
+def _without_excerpt(error: PredicateError) -> PostgresError:
+    """Drop the excerpt and the position of an error, which refer to the translation."""
+    return PostgresError(error.sqlstate, error.message)

@@ -1,0 +1,98 @@
+"""Gives Python values their PostgreSQL types, by the rules of psycopg."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.client.binder.template import Params
+from crescando.client.expressions.parameters import by_key
+from crescando.errors import PostgresError
+from crescando.sql.constant import AssumedUtc, UuidString, normalise
+from crescando.sql.postgres import inputs, oids
+
+_INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
+_NUMBERS = (*_INTEGERS, oids.NUMERIC)
+_OIDS = {bool: oids.BOOL, float: oids.FLOAT8, bytes: oids.BYTEA, dt.date: oids.DATE}
+
+
+class Parameters(NamedTuple):
+    """A copy of the values of ``$1``, ``$2`` and so on. The OID 0 leaves the type to the statement."""
+
+    oids: tuple[int, ...]
+    values: tuple[Any, ...]
+
+    @classmethod
+    def of(cls, params: Params | None) -> Parameters:
+        """Type the values that a caller has passed."""
+        if params is None:
+            params = ()
+        elif isinstance(params, Mapping) and params:
+            message = "PostgreSQL's dialect has no named parameters; write $1, $2 and pass a sequence"
+            raise PostgresError("42P02", message)
+        typed = [_typed(each) for each in by_key(params).values()]
+        return cls(tuple(oid for oid, _ in typed), tuple(value for _, value in typed))
+
+    def read_as(self, inferred: Sequence[int]) -> list[Any]:
+        """Return the values, with those of unknown type parsed as the types that the statement requires."""
+        if len(inferred) > len(self.values):
+            message = f"there is no value for parameter ${len(self.values) + 1}; pass one per parameter"
+            raise PostgresError("42P02", message)
+        return [
+            value if given else _parsed(value, oid)
+            for value, given, oid in zip(self.values, self.oids, inferred, strict=True)
+        ]
+
+
+def _typed(value: object) -> tuple[int, Any]:
+    if isinstance(value, list | tuple | set | frozenset | range) or (
+        isinstance(value, np.ndarray) and value.ndim
+    ):
+        return _array([_scalar(each) for each in value])
+    return _scalar(value)
+
+
+def _scalar(value: Any) -> tuple[int, Any]:
+    if isinstance(value, dt.timedelta):
+        inputs.refuse_type(oids.INTERVAL, value)
+    value = normalise(value)
+    if (oid := _OIDS.get(type(value))) is not None:
+        return oid, value
+    if isinstance(value, int):
+        for oid in _INTEGERS:
+            low, high = oids.INTEGER_RANGES[oid]
+            if low <= value <= high:
+                return oid, value
+        value = Decimal(value)
+    if isinstance(value, Decimal):
+        return oids.NUMERIC, inputs.parser(oids.NUMERIC)(str(value))
+    if isinstance(value, AssumedUtc):  # NumPy's timestamps have no zone, and fit both types.
+        return 0, value.replace(tzinfo=None).isoformat()
+    if isinstance(value, dt.datetime):
+        return oids.TIMESTAMP if value.tzinfo is None else oids.TIMESTAMPTZ, value
+    if value is not None and "\0" in value:
+        raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+    return (oids.UUID, str(value)) if isinstance(value, UuidString) else (0, value)
+
+
+def _array(items: list[tuple[int, Any]]) -> tuple[int, list[Any]]:
+    kinds = {oid for oid, value in items if value is not None}
+    if kinds and kinds.issubset(_NUMBERS):
+        kinds = {max(kinds, key=_NUMBERS.index)}
+    if len(kinds) > 1:
+        raise PostgresError("42804", "a list parameter has values of different types; convert them to one")
+    element = kinds.pop() if kinds else 0
+    return element and oids.TYPES[element].array, [value for _, value in items]
+
+
+def _parsed(value: Any, oid: int) -> Any:
+    if not isinstance(value, list):
+        return None if value is None else inputs.parser(oid)(value)
+    if oid not in oids.ELEMENTS:
+        message = f"a list was passed for a parameter of type {oids.type_name(oid)}"
+        raise PostgresError("42804", message, hint="Compare with a list as in id = ANY($1).")
+    return [_parsed(each, oids.ELEMENTS[oid]) for each in value]

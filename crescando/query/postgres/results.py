@@ -1,0 +1,42 @@
+"""Gives the store's results the column names and the padding that PostgreSQL's have."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import string_column
+from crescando.client.execution.outcome import WriteResult
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column
+from crescando.protocol.result_block import ResultPage
+from crescando.sql.postgres import oids
+from crescando.sql.postgres.fields import Field
+
+
+def presented(result: Any, fields: Sequence[Field]) -> Any:
+    """Return the result of a translated statement with the columns that `fields` describe."""
+    if isinstance(result, WriteResult) and result.returned is not None:
+        return replace(result, returned=presented(result.returned, fields))
+    if not isinstance(result, Answer):
+        return result
+    names = tuple(each.name for each in fields)
+    if names == result.names and not any(map(_width, fields)):
+        return result
+    columns = tuple(map(_padded, result._columns, map(_width, fields)))
+    return replace(result, _page=ResultPage.of((), names, columns))
+
+
+def _width(field: Field) -> int:
+    """Return the length of a ``char(n)``, which is stored without trailing spaces; otherwise 0."""
+    return max(0, field.typmod - oids.HEADER) if field.oid == oids.BPCHAR else 0
+
+
+def _padded(column: Column, width: int) -> Column:
+    if not width:
+        return column
+    values = [None if each is None else each.ljust(width) for each in python_values(column)]
+    return string_column(column.type, values, column.valid)

@@ -1,0 +1,295 @@
+"""PostgreSQL's dialect in sessions, transactions, snapshots and DB-API connections."""
+
+import asyncio
+import datetime as dt
+import subprocess
+import sys
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+
+import numpy as np
+import pytest
+
+import crescando
+from crescando import DataType, dbapi
+from crescando.errors import (
+    ConstraintError,
+    CrescandoError,
+    PostgresError,
+    SpecError,
+    StatementError,
+    TableChangedError,
+)
+from tests.sql import differential
+
+SETUP = (
+    "CREATE TABLE Items (Id int8 PRIMARY KEY, code char(4), price numeric(6,2), day date, at timestamp, "
+    "ok boolean, tag uuid, name varchar(5) CHECK (name <> 'no'))",
+    "INSERT INTO items VALUES (1, 'ab', 3.75, '2024-01-31', '2024-01-31 10:00', 't', NULL, 'a_c'), "
+    "(2, NULL, 2.5, NULL, NULL, 'f', '00000000-0000-0000-0000-000000000007', 'abc'), "
+    "(5000000000, 'abcd', NULL, 'Jan 8 1999', NULL, NULL, NULL, NULL)",
+)
+ROUNDED = "SELECT CAST(3.75 AS integer)"
+"""4 in PostgreSQL's dialect, and 3 in the store's."""
+
+CASES = [
+    ("SELECT Id, price::int, code, length(code), 7 / 2, 2 ^ 3 FROM ITEMS ORDER BY price", ()),
+    ("SELECT count(*), max(id), 1 AS a, 2 AS a FROM items", ()),
+    ("/* a /* nested */ comment */ SELECT $$it's$$, E'a\\tb'", ()),
+    ("SELECT id FROM items WHERE id = $1", ("5000000000",)),
+    ("SELECT id FROM items WHERE id = $1", (5000000000,)),
+    ("SELECT id FROM items WHERE id = $1", ("x",)),
+    ("SELECT id FROM items WHERE id = $1", (None,)),
+    ("SELECT id FROM items WHERE code = $1", ("ab  ",)),
+    ("SELECT id FROM items WHERE name = $1", (1,)),
+    ("SELECT id FROM items WHERE day = $1 OR ok = $2 ORDER BY 1", ("1/8/1999", "yes")),
+    ("SELECT id FROM items WHERE day = $1 AND at < $2", (dt.date(2024, 1, 31), dt.datetime(2025, 1, 1))),
+    ("SELECT id FROM items WHERE at = $1", (dt.datetime(2024, 1, 31, 10, tzinfo=dt.UTC),)),
+    ("SELECT id FROM items WHERE tag = $1", (uuid.UUID(int=7),)),
+    ("SELECT id FROM items WHERE id = ANY($1) ORDER BY 1", ([1, None, 5000000000],)),
+    ("SELECT id FROM items WHERE id = ANY($1) ORDER BY 1", (["1", "2"],)),
+    ("SELECT id FROM items WHERE id = ANY($1)", ([],)),
+    ("SELECT id FROM items WHERE name LIKE $1 ORDER BY 1", ("a\\_c",)),
+    ("SELECT $1 / 2, $2 / 2, $3::int, $4::int, $5, $6", (7, 7.0, Decimal("2.5"), 2.5, b"\0", True)),
+    ("SELECT $2, $1 LIMIT $3", ("a", 1, 1)),
+    ("SELECT nothing FROM items", ()),
+    ("SELECT * FROM nothing", ()),
+    ("SELECT 1 / $1", (0,)),
+    ("INSERT INTO items VALUES ($1, $2, $3) RETURNING -id, code, price", (3.5, "x", "1.005")),
+    ("INSERT INTO items (id, name) VALUES ($1, $2) RETURNING id", (9, "too long")),
+    ("INSERT INTO items (id) VALUES (9), (1) RETURNING id", ()),
+    ("UPDATE items SET price = price * $1 WHERE id = $2 RETURNING price::int", (2, 1)),
+]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with crescando.open(dialect="postgres", timeout_s=50) as store:
+        yield store
+
+
+@pytest.fixture
+def store(shared):
+    for statement in ("DROP TABLE IF EXISTS items, t CASCADE", *SETUP):
+        shared.sql(statement)
+    return shared
+
+
+def outcome(run, *arguments):
+    try:
+        result = run(*arguments)
+    except CrescandoError as error:
+        return error.sqlstate
+    answer = getattr(result, "returned", result)
+    return list(answer.names), answer.rows()
+
+
+def test_results_equal_those_of_postgresql(store):
+    if reason := differential.postgres_unavailable():
+        pytest.skip(reason)
+    import psycopg
+
+    def expected(statement, parameters):
+        try:
+            with oracle._connection.transaction(force_rollback=True):
+                cursor = psycopg.RawCursor(oracle._connection).execute(statement, parameters or None)
+                return [each.name for each in cursor.description], cursor.fetchall()
+        except psycopg.Error as error:
+            return error.sqlstate
+
+    with differential.postgres() as oracle:
+        for statement in ("SET TIME ZONE 'UTC'", "SET client_encoding = 'UTF8'", *SETUP):
+            oracle._connection.execute(statement)
+        wanted = [expected(*case) for case in CASES]
+    for run in (store.sql, lambda *case: store.sql_nowait(*case).result()):
+        store.sql("BEGIN")
+        found = [outcome(run, *case) for case in CASES]
+        store.sql("ROLLBACK")
+        assert found == wanted
+    assert [outcome(lambda *x: store.sql_nowait(*x).result(), *case) for case in CASES] == wanted
+
+
+def test_the_dialect_is_inherited_and_can_be_overridden(store):
+    with store.pin("items") as pinned, store.begin() as tx, store.subsession() as sub:
+        for each in (store, store.session("a"), sub, tx):
+            assert each.sql(ROUNDED).rows() == [(4,)]
+        assert pinned.sql("SELECT price::int FROM ITEMS WHERE id = $1", ["1"]).rows() == [(4,)]
+    assert store.run_transaction(lambda tx: tx.sql(ROUNDED).rows()) == [(4,)]
+    with store.subsession(dialect="crescando") as sub, store.session("b", dialect="crescando") as other:
+        assert sub.sql(ROUNDED).rows() == other.sql(ROUNDED).rows() == [(3,)]
+        assert (store.dialect, sub.dialect) == ("postgres", "crescando")
+        with pytest.raises(SpecError, match="already open with dialect='crescando'"):
+            store.session("b", dialect="postgres")
+    for opening in (crescando.open, store.subsession):
+        with pytest.raises(SpecError, match="dialect must be"):
+            opening(dialect="mysql")
+
+
+@pytest.mark.parametrize(
+    ("statement", "parameters", "sqlstate", "message"),
+    [
+        ("SELECT * FROM pg_class", (), "0A000", "only through the PostgreSQL server"),
+        ("SELECT version()", (), "0A000", "only through the PostgreSQL server"),
+        ("SELECT ?", (1,), "42P02", r"uses \$1"),
+        ("SELECT :a", {"a": 1}, "42P02", "no named parameters"),
+        ("SELECT $1, $2", (1,), "42P02", r"no value for parameter \$2"),
+        ("SELECT $1", (1, 2), "42P02", r"no parameter \$2"),
+        ("SELECT $1", ("\0",), "22021", "invalid byte sequence"),
+        ("SELECT $1", (dt.timedelta(1),), "0A000", "interval"),
+        ("SELECT 1 = $1", (["1"],), "42804", "a list"),
+        ("SELECT 1 = ANY($1)", ([1, "a"],), "42804", "different types"),
+    ],
+)
+def test_refusals(shared, statement, parameters, sqlstate, message):
+    with pytest.raises(PostgresError, match=message) as caught:
+        shared.sql(statement, parameters)
+    assert caught.value.sqlstate == sqlstate
+
+
+def test_numpy_parameters(store):
+    values = np.array([1, 2]), np.datetime64("2024-01-31T10:00"), np.float32(3)
+    query = "SELECT id FROM items WHERE id = ANY($1) AND at = $2 AND price > $3"
+    assert store.sql(query, values).rows() == [(1,)]
+
+
+def test_describe_and_explain(store):
+    described = store.describe("SELECT ID + 1, code FROM items WHERE day = $1 AND id > $2 AND price = $3")
+    assert described.parameters[:2] == (DataType.DATE, DataType.INT64)
+    assert described.parameters[2].is_decimal
+    assert [each.name for each in described.columns] == ["?column?", "code"]
+    assert store.describe("SELECT $1", [DataType.DATE]).columns[0].type is DataType.DATE
+    assert store.describe("BEGIN").columns == store.describe("DROP TABLE items").columns == ()
+    plan = store.sql("EXPLAIN SELECT * FROM items")
+    assert plan.names == ("QUERY PLAN",)
+    assert "items" in repr(plan)
+
+
+def test_many_sets_of_mixed_types_are_all_or_nothing(store):
+    insert, count = "INSERT INTO items (id, price) VALUES ($1, $2)", "SELECT count(*) FROM items"
+    sets = [(10, 1), ("11", "2.5"), (12.5, None), (Decimal("12.5"), 0.25)]
+    store.sql("BEGIN")
+    with pytest.raises(CrescandoError) as caught:
+        store.sql_many(insert, [*sets, (1, None)])
+    assert caught.value.sqlstate == "23505"
+    store.sql("COMMIT")
+    assert store.sql(count).rows() == [(3,)]
+    assert (store.sql_many(insert, []), store.sql_many(insert, sets)) == (0, 4)
+    found = store.sql("SELECT id, price FROM items WHERE id BETWEEN 10 AND 20 ORDER BY id").rows()
+    assert found == [(10, 1), (11, 2.5), (12, None), (13, 0.25)]
+
+
+def test_transactions(store):
+    for statement in (
+        "/* /* */ */ BEGIN",
+        "DELETE FROM items WHERE id = 1",
+        "SAVEPOINT s",
+        "DELETE FROM items",
+    ):
+        store.sql_nowait(statement)
+    store.sql("ROLLBACK TO s")
+    with pytest.raises(ConstraintError):
+        store.sql("UPDATE items SET name = 'no'")
+    store.sql("END")
+    assert store.sql("SELECT count(*) FROM items").rows() == [(2,)]
+
+
+def test_submitted_statements_follow_submitted_ddl(store):
+    async def main():
+        handles = [
+            store.sql_nowait(*each)
+            for each in (
+                ("CREATE TABLE t (a int)",),
+                ("INSERT INTO t VALUES ($1)", ["7"]),
+                ("SELECT a / 2 FROM t",),
+            )
+        ]
+        return [await each for each in handles][-1].rows()
+
+    assert asyncio.run(main()) == [(3,)]
+
+
+@pytest.mark.parametrize("how", ["sql", "sql_nowait", "sql_many", "unread"])
+def test_a_statement_is_translated_again_after_ddl_of_another_session(store, how, monkeypatch):
+    store.sql("CREATE TABLE t (a int)")
+    with store.session("stale") as session:
+        old = dict(session.schemas_nowait().result())
+        store.sql("ALTER TABLE t ALTER a TYPE numeric(4,1)")
+        # The session learns of the change only after it has translated the statement.
+        backend, outdated = session._dispatcher.backend, [old] * 2
+        current = backend.catalog
+        monkeypatch.setattr(backend, "catalog", lambda: outdated.pop() if outdated else current())
+        insert = "INSERT INTO t VALUES ($1)"
+        if how == "sql_many":
+            session.sql_many(insert, [[Decimal("2.5")]])
+        else:
+            result = (session.sql if how == "sql" else session.sql_nowait)(insert, [Decimal("2.5")])
+            if how == "sql_nowait":
+                result.result()
+        while not (rows := store.sql("SELECT a FROM t").rows()):
+            assert how == "unread"
+        assert rows == [(Decimal("2.5"),)]
+        with pytest.raises(TableChangedError):
+            session.sql_nowait("SELECT a FROM t", planned_for={"t": old["t"]}).result()
+
+
+def test_threads_write_while_columns_change(store):
+    store.sql("CREATE TABLE t (id int PRIMARY KEY, a int)")
+
+    def write(start):
+        with store.session(f"writer {start}") as session:
+            for n in range(start, start + 40):
+                if n % 2:
+                    session.sql("INSERT INTO t (id, a) VALUES ($1, $2)", (n, "1"))
+                else:
+                    session.sql_nowait("INSERT INTO t (id, a) VALUES ($1, $2)", (n, 1)).result()
+                assert session.sql_nowait("SELECT a FROM t WHERE id = $1", [n]).result().rows() == [(1,)]
+
+    with ThreadPoolExecutor(3) as pool:
+        writers = [pool.submit(write, start) for start in (0, 100, 200)]
+        for n in range(8):
+            store.sql(f"ALTER TABLE t ADD c{n} text")
+        for each in writers:
+            each.result()
+    assert store.sql("SELECT count(*), sum(a) FROM t").rows() == [(120, 120)]
+
+
+def test_dbapi(store):
+    with dbapi.connect(store) as connection:
+        cursor = connection.execute(
+            "-- why?\nSELECT price::int, '?', 2 ^ ? FROM items WHERE id=? LIMIT?", (2, 1, 1)
+        )
+        assert cursor.fetchall() == [(4, "?", 4.0)]
+        assert [each.name for each in cursor.description] == ["price", "?column?", "?column?"]
+        assert connection.executemany("INSERT INTO items (id) VALUES (?)", [(7,), ("8",)]).rowcount == 2
+        returned = connection.executemany("DELETE FROM items WHERE id = $1 RETURNING id ^ 2", [(7,), (8,)])
+        assert returned.fetchall() == [(49,), (64,)]
+        connection.execute("DELETE FROM items")
+        connection.execute("ROLLBACK")
+        for statement, kind in {
+            "SELECT ?, $1": dbapi.ProgrammingError,
+            "SELECT 'x'::int": dbapi.DataError,
+            "SELECT * FROM pg_class": dbapi.NotSupportedError,
+        }.items():
+            with pytest.raises(kind):
+                connection.execute(statement)
+    assert store.sql("SELECT count(*) FROM items").rows() == [(3,)]
+    name = ":memory:dialects"
+    with dbapi.connect(name, dialect="postgres") as first, dbapi.connect(name, autocommit=True) as second:
+        assert [each.execute(ROUNDED).fetchone() for each in (first, second)] == [(4,), (3,)]
+    with pytest.raises(dbapi.ProgrammingError, match="dialect must be"):
+        dbapi.connect(dialect="mysql")
+
+
+def test_a_statement_must_be_a_string(shared):
+    with pytest.raises(StatementError, match="must be a str"):
+        shared.sql(b"SELECT 1")
+
+
+def test_the_default_dialect_does_not_load_the_translator():
+    program = (
+        "import sys, crescando\n"
+        "with crescando.open() as store: store.sql('CREATE TABLE t (a INT)')\n"
+        "assert 'crescando.query.postgres.executor' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=50)
