@@ -8,7 +8,7 @@ from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
 from crescando.constraints import quoted
-from crescando.errors import StatementError
+from crescando.errors import PostgresError, StatementError
 from crescando.query.ddl.changes import base_table, find_column
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.schema import ColumnDef
@@ -25,7 +25,9 @@ _CELLS_PER_INSERT = 1 << 16
 _BOOLEANS = {"t": True, "true": True, "f": False, "false": False}
 
 
-def copy(session: Session, command: str, schemas: dict[str, TableSchema]) -> int:
+def copy(
+    session: Session, command: str, schemas: dict[str, TableSchema], *, is_postgres: bool = False
+) -> int:
     """Insert the rows that follow a COPY header, and return their number."""
     header = HEADER.match(command)
     assert header is not None
@@ -34,7 +36,7 @@ def copy(session: Session, command: str, schemas: dict[str, TableSchema]) -> int
         raise StatementError("the data of COPY must follow it in a script, and end with the line \\.")
     lines = command[header.end() : end.start()].split("\n")[:-1]
     # Every line is converted first, so that a malformed one changes nothing.
-    readers = [(column.name, _reader(column.type)) for column in columns]
+    readers = [(column.name, _reader(column, is_postgres)) for column in columns]
     rows = [_row(line, number, readers) for number, line in enumerate(lines, 1)]
     names, marks = ", ".join(quoted(each.name) for each in columns), f"({','.join('?' * len(columns))})"
     head, step = (
@@ -53,7 +55,7 @@ def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[Col
     schema = base_table(cursor.object_name(), schemas)
     names = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []
     cursor.expect("from stdin")
-    cursor.accept_any("with ( freeze on )", "with ( freeze )", "with ( format text )")
+    cursor.accept("with ( freeze on )", "with ( freeze )", "with ( format text )")
     if cursor.peek().kind != "end":
         raise cursor.unsupported("COPY with options", "use crescando load for CSV")
     return schema.name, [find_column(schema, each) for each in names] or list(schema.columns)
@@ -75,7 +77,26 @@ def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object
     return values
 
 
-def _reader(kind: DataType) -> Callable[[str], object]:
+def _reader(column: ColumnDef, is_postgres: bool) -> Callable[[str], object]:
+    if not is_postgres:
+        return _plain_reader(column.type)
+    from crescando.sql.postgres import fields, inputs
+
+    parse, plain = inputs.parser(fields.field_of(column).oid), _plain_reader(column.type)
+
+    def read(field: str) -> object:
+        try:
+            return parse(field)
+        except PostgresError as error:
+            # Only a malformed value is final; the store rounds or keeps some that the dialect cannot hold.
+            if error.sqlstate == "22P02":
+                raise
+        return plain(field)
+
+    return read
+
+
+def _plain_reader(kind: DataType) -> Callable[[str], object]:
     if kind.is_number:
         return int if kind.is_integer else float if kind.is_float else Decimal
     if kind is DataType.BYTES:

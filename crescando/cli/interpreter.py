@@ -12,12 +12,13 @@ from typing import Any
 from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli import copying
 from crescando.cli.output import count_rows, print_data, print_table, printable
-from crescando.cli.pg_dumps import Sequences
+from crescando.cli.pg_dumps import Sequences, Views, depends_on_dialect, is_pg_dump
 from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.cli.sqlite_dumps import SqliteDump
 from crescando.client.data.columns import string_column
-from crescando.errors import CrescandoError, StatementError, UnknownTableError
+from crescando.errors import CrescandoError, PostgresError, StatementError, UnknownTableError
 from crescando.query.ddl import create_table_statement
+from crescando.query.dialects import NATIVE, POSTGRES
 from crescando.query.views import create_view_statement
 from crescando.types import Position
 
@@ -33,6 +34,7 @@ COMMANDS = {
 }
 _KEYS = "End a statement with a semicolon. Tab completes, Ctrl-R searches the history and Ctrl-C cancels."
 _READ_DEPTH_MAX = 16
+_EXCERPT_CHARS = 40
 
 
 def report(message: str) -> None:
@@ -43,7 +45,10 @@ def report(message: str) -> None:
 
 @dataclass
 class Interpreter:
-    """A session and its output settings."""
+    """A session of the store's own dialect, and its output settings.
+
+    `dialect` is that of the commands. Without it, a pg_dump script has PostgreSQL's.
+    """
 
     session: Session
     mode: str = "table"
@@ -51,16 +56,21 @@ class Interpreter:
     max_rows: int = 0
     timer: bool = False
     has_quit: bool = False
+    dialect: str | None = None
+    _is_pg_dump: bool = False
     _read_depth: int = 0
     _sequences: Sequences = field(init=False)
+    _views: Views = field(init=False)
     _dump: SqliteDump = field(init=False)
 
     def __post_init__(self) -> None:
-        self._sequences = Sequences(self.session, self.schemas)
+        self._sequences = Sequences(self.session, self.schemas, self._run_dumped)
+        self._views = Views(self.session, self.schemas, self._run_dumped)
         self._dump = SqliteDump(self.session, self.schemas)
 
-    def execute(self, command: str) -> None:
-        """Run one statement or dot command and print its result."""
+    def execute(self, command: str, *, is_dumped: bool = False) -> None:
+        """Run one statement or dot command and print its result. `is_dumped` means that pg_dump wrote it."""
+        self._is_pg_dump = is_dumped
         if path := script_name(command):
             self.run_file(path)
         elif command.startswith("."):
@@ -68,7 +78,8 @@ class Interpreter:
         elif command.startswith("\\"):
             _psql_command(command)
         elif copying.HEADER.match(command):
-            self._status(f"{count_rows(copying.copy(self.session, command, self.schemas()))} affected")
+            n_rows = copying.copy(self.session, command, self.schemas(), is_postgres=self._is_postgres)
+            self._status(f"{count_rows(n_rows)} affected")
         else:
             self._statement(command)
         sys.stdout.flush()
@@ -79,9 +90,11 @@ class Interpreter:
             raise StatementError(f"scripts are nested more than {_READ_DEPTH_MAX} deep; remove the cycle")
         self._read_depth += 1
         try:
-            for line, command in split_commands(read_script(path)):
+            script = read_script(path)
+            is_dumped = is_pg_dump(script)
+            for line, command in split_commands(script):
                 try:
-                    self.execute(command)
+                    self.execute(command, is_dumped=is_dumped)
                 except CrescandoError as error:
                     raise StatementError(f"{path}, line {line}: {error}", sqlstate=error.sqlstate) from error
                 if self.has_quit:
@@ -117,6 +130,8 @@ class Interpreter:
             )
             report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
             raise
+        except PostgresError as error:
+            raise StatementError(_explained(error, statement), sqlstate=error.sqlstate) from error
         elapsed_s = time.perf_counter() - began
         if isinstance(result, Answer):
             self._print(result)
@@ -129,10 +144,37 @@ class Interpreter:
         if self.timer:
             self._status(f"Time: {elapsed_s * 1e3:,.1f} ms")
 
+    @property
+    def _is_postgres(self) -> bool:
+        return self._is_pg_dump if self.dialect is None else self.dialect == POSTGRES
+
     def _run(self, statement: str) -> Any:
-        if self._sequences.execute(statement) or self._dump.execute(statement):
+        if self._sequences.execute(statement):
             return None
-        return self.session.sql(self._dump.prepare(statement))
+        if self._is_postgres and self._is_pg_dump:
+            return None if self._views.execute(statement) else self._run_dumped(statement)
+        if self._is_postgres:
+            return self._sql(statement, POSTGRES)
+        return None if self._dump.execute(statement) else self._sql(self._dump.prepare(statement), NATIVE)
+
+    def _run_dumped(self, statement: str) -> Any:
+        """Run a statement of a dump. The store's dialect accepts some that PostgreSQL's refuses."""
+        if not self._is_postgres:
+            return self._sql(statement, NATIVE)
+        try:
+            return self._sql(statement, POSTGRES)
+        except StatementError as error:
+            refusal = str(error)
+        result = self._sql(statement, NATIVE)
+        if depends_on_dialect(statement):
+            report(
+                f"crescando: warning: {' '.join(statement[:200].split()):.60} ... ran in the store's own "
+                f"dialect, where its expressions can have other results than in PostgreSQL: {refusal}"
+            )
+        return result
+
+    def _sql(self, statement: str, dialect: str) -> Any:
+        return self.session._executors.of(dialect).run(statement, (), None)
 
     def _status(self, message: str) -> None:
         (print if self.mode == "table" else report)(message)
@@ -189,6 +231,21 @@ class Interpreter:
                 raise StatementError(f"usage: {known} {COMMANDS[known][0]}".rstrip())
             case _:
                 raise StatementError(f"unknown command {name!r}; .help lists the commands")
+
+
+def _explained(error: PostgresError, statement: str) -> str:
+    """Return the message of an error with its position, detail and hint, in the layout of psql."""
+    lines = [error.message]
+    if error.position:
+        before, after = statement[: error.position - 1], statement[error.position - 1 :]
+        number, head = before.count("\n") + 1, before.rpartition("\n")[2]
+        tail = after.partition("\n")[0].rstrip()
+        head = head if len(head) <= _EXCERPT_CHARS else f"...{head[-_EXCERPT_CHARS:]}"
+        tail = tail if len(tail) <= _EXCERPT_CHARS else f"{tail[:_EXCERPT_CHARS]}..."
+        prefix = printable(f"LINE {number}: {head}".replace("\t", " "))
+        lines += prefix + tail.replace("\t", " "), " " * len(prefix) + "^"
+    lines += [f"{name}: {value}" for name, value in (("DETAIL", error.detail), ("HINT", error.hint)) if value]
+    return "\n".join(lines)
 
 
 def _creation_order(schemas: dict[str, TableSchema]) -> list[str]:

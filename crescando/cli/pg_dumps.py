@@ -1,4 +1,4 @@
-"""The statements of pg_dump that concern sequences, which become options of identity columns."""
+"""The conventions of pg_dump: its header, its sequences and its placeholders for views."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from crescando.constraints import Identity
 from crescando.errors import NotSupportedError
 from crescando.query.ddl.columns import read_sequence_options
 from crescando.query.ddl.cursor import DdlCursor
-from crescando.sql.lexer import STRING, Scanner
+from crescando.schema import dependent_views
+from crescando.sql.lexer import QUOTED, STRING, Scanner
 from crescando.sql.parser import quote_name
+from crescando.sql.scripts import OPAQUE
 from crescando.sql.tokens import unquoted
 
 _SKIPPED = re.compile(
@@ -23,13 +25,85 @@ _SETVAL = re.compile(
     rf"(?i)select\s+(?:pg_catalog\.)?setval\(({STRING}),\s*(-?[0-9]{{1,19}})(?:,\s*(true|false))?\)"
 )
 _USE = re.compile(r"(?is)(?:create|alter)\s+table\s.*?(?:nextval\s*\(|sequence\s+name\s)")
+_DUMP = re.compile(
+    r"(?m)^(?:-- PostgreSQL database (?:cluster )?dump"
+    r"|SELECT pg_catalog\.set_config\('search_path', '', false\);)\r?$"
+)
+_PREAMBLE = re.compile(r"(?:\s++|--.*+|\\restrict .*+|SET [^;]*+;|SELECT pg_catalog\.set_config.*+)*+")
+_EXPRESSION = re.compile(
+    r"(?is)^(?:select|with|update|delete|create\s+(?:or\s+replace\s+)?view)\b"
+    r"|^create\s+unique\s+index\b.*(?:\(.*\(|\bwhere\b)"
+    r"|^(?:create|alter)\s+table\b.*\b(?:check|select|(?<!by )default(?!\s+nextval\b))\b"
+)
+_VIEW = re.compile(rf"(?i)create\s+(?:or\s+replace\s+)?view\s+((?:{QUOTED}|[\w.])++)")
+_PLACEHOLDER = re.compile(r"CREATE VIEW .* AS\r?\nSELECT(?:\r?\n    NULL::.* AS .*)+")
+
+
+def is_pg_dump(script: str) -> bool:
+    """Return whether a script begins with the comment or the settings that pg_dump writes."""
+    preamble = _PREAMBLE.match(script)
+    return bool(preamble and _DUMP.search(preamble[0]))
+
+
+def depends_on_dialect(statement: str) -> bool:
+    """Return whether a statement of a dump has expressions, whose meaning differs between the dialects."""
+    return bool(_EXPRESSION.match(re.sub(OPAQUE, "_", statement)))
+
+
+class Views:
+    """Creates the views of a dump through `run`.
+
+    pg_dump first declares a view that needs a primary key as a row of NULLs. That placeholder lacks the types
+    that the store derives for the query, so it cannot be replaced in place.
+    """
+
+    def __init__(
+        self, session: Session, schemas: Callable[[], dict[str, TableSchema]], run: Callable[[str], object]
+    ) -> None:
+        self._session, self._schemas, self._run = session, schemas, run
+        self._created: dict[str, tuple[TableSchema, str]] = {}
+        """Each view with its statement, after those that it uses."""
+
+    def execute(self, statement: str) -> bool:
+        """Run a statement if it creates a view, and return whether it did."""
+        if not (head := _VIEW.match(statement)):
+            return False
+        name = _cursor(head[1]).object_name().name
+        for view, each in [(name, statement), *self._drop_placeholder(name)]:
+            self._run(each)
+            self._created.pop(view, None)
+            if (schema := self._session.schemas().get(view)) is not None:
+                self._created[view] = schema, each
+        return True
+
+    def _drop_placeholder(self, name: str) -> list[tuple[str, str]]:
+        """Drop a view if it is a placeholder, and return the views that must then be created again."""
+        if name not in self._created or not _PLACEHOLDER.fullmatch(self._created[name][1]):
+            return []
+        schemas, dropped = self._schemas(), [name]
+        for each in dropped:
+            dropped += [
+                x.name for x in dependent_views(schemas.values(), each, None) if x.name not in dropped
+            ]
+        own = {
+            view for view, (old, _) in self._created.items() if view in schemas and schemas[view].id == old.id
+        }
+        if not own.issuperset(dropped):
+            return []
+        self._session.sql(f"DROP VIEW {quote_name(name)} CASCADE")
+        return [(view, each) for view, (_, each) in self._created.items() if view in dropped[1:]]
 
 
 class Sequences:
-    """Tracks the sequences of a script, and the column that each one serves."""
+    """Turns the sequences of a script into options of the identity columns that they serve.
 
-    def __init__(self, session: Session, schemas: Callable[[], dict[str, TableSchema]]) -> None:
-        self._session, self._schemas = session, schemas
+    `run` executes the DDL of those columns.
+    """
+
+    def __init__(
+        self, session: Session, schemas: Callable[[], dict[str, TableSchema]], run: Callable[[str], object]
+    ) -> None:
+        self._session, self._schemas, self._run = session, schemas, run
         self._options: dict[str, Identity] = {}
         self._columns: dict[str, tuple[str, str]] = {}
 
@@ -59,7 +133,7 @@ class Sequences:
                 raise NotSupportedError(
                     f"sequence {name!r} is used by two columns, which is not supported; give each its own"
                 )
-        self._session.sql(statement)
+        self._run(statement)
         self._columns = columns
         for name, column in uses:
             if (options := self._options.get(name, Identity())) != Identity():
@@ -91,14 +165,14 @@ def _sequence_name(literal: str) -> str:
 
 def _uses(cursor: DdlCursor) -> Iterator[tuple[str, tuple[str, str]]]:
     """Yield each sequence that CREATE or ALTER TABLE names, with its table and column."""
-    outermost = int(cursor.accept("create table"))
+    outermost = 1 if cursor.accept("create table") else 0
     cursor.accept("alter table")
-    cursor.accept_any("if not exists", "if exists")
+    cursor.accept("if not exists", "if exists")
     table, column, depth = cursor.table_name().name, "", 0
     while cursor.peek().kind != "end":
         if cursor.accept("sequence name"):
             yield cursor.object_name().name, (table, column)
-        elif depth == 0 and cursor.accept_any("alter column", "add column", "alter", "add generated", "add"):
+        elif depth == 0 and cursor.accept("alter column", "add column", "alter", "add generated", "add"):
             column = column if cursor.peek(-1).is_word("generated") else unquoted(cursor.peek())
         else:
             token = cursor.take()

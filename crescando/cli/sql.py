@@ -15,6 +15,7 @@ from contextlib import ExitStack
 
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
 from crescando.errors import CrescandoError, SpecError
+from crescando.query.dialects import DIALECTS
 
 TERMINAL_ROWS = 50
 SHORT_SCRIPT = 20
@@ -44,6 +45,11 @@ def register(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     for command in (sql, shell):
         command.add_argument(
             "-f", "--file", action="append", default=[], help="a script file to run first (repeatable)"
+        )
+        command.add_argument(
+            "--dialect",
+            choices=DIALECTS,
+            help="the SQL dialect (default: postgres for a pg_dump script, otherwise crescando)",
         )
         command.add_argument(
             "--atomic-statements",
@@ -99,21 +105,22 @@ def _is_file_name(argument: str) -> bool:
     return re.fullmatch(r"(?i)(?!--)[^\s;'\"]+\.sql", argument) is not None
 
 
-def _commands(args: argparse.Namespace) -> list[tuple[str, str]]:
-    """Return ``(location, command)`` pairs, where the location is a prefix for error messages."""
+def _commands(args: argparse.Namespace) -> list[tuple[str, str, bool]]:
+    """Return each command's location, a prefix for errors; the command; and whether pg_dump wrote it."""
+    from crescando.cli.pg_dumps import is_pg_dump
     from crescando.cli.scripts import read_script, split_commands
 
     inputs = [(each, True) for each in args.file]
     inputs += [(each, each == "-" or _is_file_name(each)) for each in args.statements]
-    found = [
-        (source if is_file and source != "-" else "", line, command)
-        for source, is_file in inputs or [("-", True)]
-        for line, command in split_commands(read_script(source) if is_file else source)
-    ]
+    found = []
+    for source, is_file in inputs or [("-", True)]:
+        script = read_script(source) if is_file else source
+        path, is_dumped = source if is_file and source != "-" else "", is_pg_dump(script)
+        found += [(path, line, command, is_dumped) for line, command in split_commands(script)]
     commands = []
-    for number, (path, line, command) in enumerate(found, 1):
+    for number, (path, line, command, is_dumped) in enumerate(found, 1):
         location = f"statement {number} (line {line}): " if len(found) > 1 else ""
-        commands.append((f"{path}, line {line}: " if path else location, command))
+        commands.append((f"{path}, line {line}: " if path else location, command, is_dumped))
     return commands
 
 
@@ -129,7 +136,7 @@ def _sql(args: argparse.Namespace) -> int:
         )
     commands = _commands(args)
     _prepare_output(args)
-    creates = any(creates_table(command, set()) for _, command in commands)
+    creates = any(creates_table(command, set()) for _, command, _ in commands)
     with ExitStack() as stack:
         if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
             os.environ[VARIABLE] = "numpy"
@@ -137,11 +144,11 @@ def _sql(args: argparse.Namespace) -> int:
         store = stack.enter_context(
             open_target(args, create=creates, atomic_statements=args.atomic_statements)
         )
-        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows)
+        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, dialect=args.dialect)
         n_failed = 0
-        for location, command in commands:
+        for location, command, is_dumped in commands:
             try:
-                interpreter.execute(command)
+                interpreter.execute(command, is_dumped=is_dumped)
             except CrescandoError as error:
                 report(f"crescando: {location}{error}")
                 n_failed += 1
@@ -174,5 +181,6 @@ def _shell(args: argparse.Namespace) -> int:
         banner = f"Connected to {args.db}."
     _prepare_output(args)
     with open_target(args, create=True, atomic_statements=args.atomic_statements) as store:
-        interact(Interpreter(store, args.mode, args.raw, args.max_rows, timer=True), banner, args.file)
+        interpreter = Interpreter(store, args.mode, args.raw, args.max_rows, timer=True, dialect=args.dialect)
+        interact(interpreter, banner, args.file)
     return 0

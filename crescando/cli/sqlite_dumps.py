@@ -117,7 +117,7 @@ class SqliteDump:
 
 def _created_table(statement: str) -> str | None:
     cursor = DdlCursor(statement, Scanner(statement).tokens)
-    is_table = cursor.accept_any("create table if not exists", "create table")
+    is_table = cursor.accept("create table if not exists", "create table")
     return cursor.object_name().name if is_table else None
 
 

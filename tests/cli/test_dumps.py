@@ -1,14 +1,18 @@
 import datetime as dt
 import sqlite3
+import subprocess
 from contextlib import closing
 from decimal import Decimal
 
 import pytest
 
 import crescando
+from benchmarks.peers.databases import postgres_server
+from benchmarks.peers.processes import free_ports
 from crescando import errors
 from crescando.cli.interpreter import Interpreter
 from crescando.cli.main import main
+from tests.sql import differential
 
 PG_DUMP = r"""\restrict k3y
 SET client_encoding = 'UTF8';
@@ -118,3 +122,90 @@ def test_continue_on_error(capsys):
     assert out.split()[-1] == "7"
     assert "CREATE TRIGGER 'x' is not supported" in err
     assert "1 of 2 statements failed" in err
+
+
+SHOP = """
+CREATE TABLE fares (
+    id serial PRIMARY KEY, code char(4) UNIQUE, name varchar(8) DEFAULT 'it''s', price numeric(5,2),
+    small smallint DEFAULT 2.5, tag uuid, doc jsonb, at timestamptz DEFAULT '2024-01-31 10:00+01', ratio real,
+    CHECK (price::integer <> 8), CHECK (name IN ('a', 'b', 'it''s'))
+);
+CREATE TABLE "Loose" (id bigint GENERATED ALWAYS AS IDENTITY, amount numeric, fare int REFERENCES fares);
+CREATE TABLE checked (amount numeric CHECK (amount > 0));
+CREATE INDEX ON fares (lower(name)) WHERE price > 1;
+COMMENT ON TABLE fares IS 'a; b';
+INSERT INTO fares (code, name, price, doc, ratio) VALUES ('ab', 'a', 3.75, '{"b":1,"a":[]}', 'NaN');
+INSERT INTO fares (code, name, price, ratio) VALUES ('abcd', 'b', NULL, 0.1);
+INSERT INTO "Loose" (amount, fare) VALUES (1.5, 1);
+CREATE VIEW whole AS SELECT price::integer AS price FROM fares WHERE code = 'ab';
+CREATE VIEW cheapest AS SELECT id FROM fares ORDER BY price LIMIT 1;
+CREATE VIEW grouped AS
+    SELECT f.id, f.name, f.price, count(*) AS n, sum(f.price) AS total, avg(f.small) AS mean
+    FROM fares f JOIN "Loose" l ON l.fare = f.id GROUP BY f.id;
+CREATE VIEW "Of grouped" AS SELECT total::integer AS total FROM grouped;
+"""
+PROBES = (
+    "SELECT * FROM whole",
+    "SELECT * FROM cheapest",
+    "SELECT * FROM grouped",
+    'SELECT * FROM "Of grouped"',
+    "SELECT id, code, length(code) FROM fares WHERE code = 'ab'",
+    "INSERT INTO fares (price) VALUES (8.5) RETURNING id, name, small, at",
+    'INSERT INTO "Loose" (fare) VALUES (2) RETURNING id',
+    "INSERT INTO fares (price) VALUES (7.5) RETURNING 1",
+    "INSERT INTO fares (code) VALUES ('ab') RETURNING 1",
+)
+
+
+def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
+    if reason := differential.postgres_unavailable():
+        pytest.skip(reason)
+    import psycopg
+
+    def outcome(run, statement):
+        try:
+            return run(statement)
+        except (psycopg.Error, errors.CrescandoError) as error:
+            return error.sqlstate
+
+    settings = {**postgres_server.SETTINGS, "shared_buffers": "16MB", "max_wal_size": "64MB"}
+    with (
+        closing(postgres_server.PostgresServer(1 << 27, port=free_ports(1)[0], settings=settings)) as server,
+        psycopg.connect(server.conninfo, autocommit=True, client_encoding="UTF8") as oracle,
+    ):
+        oracle.execute(SHOP)
+        command = [postgres_server._programs() / "pg_dump", "--encoding=UTF8", server.conninfo]
+        dumps = [subprocess.check_output([*command, *x], text=True, timeout=50) for x in ([], ["--inserts"])]
+        expected = [outcome(lambda x: oracle.execute(x).fetchall(), each) for each in PROBES]
+    for dump in dumps:
+        with crescando.open(timeout_s=60) as store, store.subsession(dialect="postgres") as session:
+            load(store, tmp_path, dump)
+            assert [outcome(lambda x: session.sql(x).rows(), each) for each in PROBES] == expected
+        (warning,) = capsys.readouterr().err.splitlines()
+        assert "warning: CREATE TABLE public.checked" in warning
+        assert "without a precision" in warning
+
+
+@pytest.mark.parametrize(
+    ("header", "options", "rounded"),
+    [
+        ("--\r\n-- PostgreSQL database dump\r\n--\r\n", [], "4"),
+        ("SET row_security = off;\nSELECT pg_catalog.set_config('search_path', '', false);\n", [], "4"),
+        ("-- PostgreSQL database dump\n", ["--dialect", "crescando"], "3"),
+        ("SELECT '\n-- PostgreSQL database dump\n';", [], "3"),
+        ("", ["--dialect", "postgres"], "4"),
+    ],
+)
+def test_the_dialect_of_a_script(header, options, rounded, tmp_path, capsys):
+    query = "SELECT CAST(3.75 AS integer) AS n"
+    (tmp_path / "script.sql").write_text(header + query)
+    assert main(["sql", "--csv", *options, str(tmp_path / "script.sql"), query]) == 0
+    # A dump selects the dialect only for itself.
+    assert capsys.readouterr().out.split()[-3:] == [rounded, "n", "4" if "postgres" in options else "3"]
+
+
+def test_errors_show_their_position_and_hint(capsys):
+    assert main(["sql", "--dialect", "postgres", "CREATE TABLE t (\n\ta numeric)"]) == 2
+    _, line, caret, hint = capsys.readouterr().err.splitlines()
+    assert (line, caret.index("^")) == ("LINE 2:  a numeric)", line.index("numeric"))
+    assert hint.startswith("HINT: Declare numeric(p,s)")
