@@ -4,6 +4,7 @@ import asyncio
 import datetime as dt
 import subprocess
 import sys
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -13,6 +14,7 @@ import pytest
 
 import crescando
 from crescando import DataType, dbapi
+from crescando.cli.main import main
 from crescando.errors import (
     ConstraintError,
     CrescandoError,
@@ -195,7 +197,7 @@ def test_transactions(store):
 
 
 def test_submitted_statements_follow_submitted_ddl(store):
-    async def main():
+    async def submit():
         handles = [
             store.sql_nowait(*each)
             for each in (
@@ -206,7 +208,7 @@ def test_submitted_statements_follow_submitted_ddl(store):
         ]
         return [await each for each in handles][-1].rows()
 
-    assert asyncio.run(main()) == [(3,)]
+    assert asyncio.run(submit()) == [(3,)]
 
 
 @pytest.mark.parametrize("how", ["sql", "sql_nowait", "sql_many", "unread"])
@@ -226,8 +228,9 @@ def test_a_statement_is_translated_again_after_ddl_of_another_session(store, how
             result = (session.sql if how == "sql" else session.sql_nowait)(insert, [Decimal("2.5")])
             if how == "sql_nowait":
                 result.result()
+        end_s = time.monotonic() + 30 * (how == "unread")
         while not (rows := store.sql("SELECT a FROM t").rows()):
-            assert how == "unread"
+            assert time.monotonic() < end_s
         assert rows == [(Decimal("2.5"),)]
         with pytest.raises(TableChangedError):
             session.sql_nowait("SELECT a FROM t", planned_for={"t": old["t"]}).result()
@@ -279,6 +282,18 @@ def test_dbapi(store):
         assert [each.execute(ROUNDED).fetchone() for each in (first, second)] == [(4,), (3,)]
     with pytest.raises(dbapi.ProgrammingError, match="dialect must be"):
         dbapi.connect(dialect="mysql")
+
+
+def test_the_server_does_not_translate_twice(store):
+    psycopg, plugin = pytest.importorskip("psycopg"), pytest.importorskip("crescando_postgres")
+    with plugin.ServerThread(store) as server, psycopg.connect(server.conninfo) as connection:
+        assert connection.execute("SELECT price::int FROM items WHERE id = 1").fetchall() == [(4,)]
+
+
+def test_a_client_of_a_served_store(store, tmp_path):
+    assert main(["certs", "init", "--dir", str(tmp_path)]) == 0
+    with crescando.connect(store.serve(tls=tmp_path), tls=tmp_path, dialect="postgres") as client:
+        assert client.sql(ROUNDED).rows() == [(4,)]
 
 
 def test_a_statement_must_be_a_string(shared):

@@ -339,7 +339,10 @@ class Connection(asyncio.BufferedProtocol):
         output.process_id = server.admit(self)
         output.write(messages.backend_key_data(output.process_id, self._cancel_key))
         is_read_only = parameters["user"] == auth.READ_ONLY_USER
-        subsession = server.store.subsession(timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only)
+        # The server translates statements itself, whatever the dialect of the store.
+        subsession = server.store.subsession(
+            timeout_s=_STORE_TIMEOUT_S, read_only=is_read_only, dialect="crescando"
+        )
         try:
             self._session = Session(subsession, output, parameters, is_read_only, server.shared)
         except BaseException:
