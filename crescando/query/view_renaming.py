@@ -97,8 +97,11 @@ class _Rewriter:
 
     def candidates(self) -> Iterator[TableSchema]:
         """Yield definitions, the most readable first."""
-        yield self._edited([*self._table_edits(), *self._column_edits(qualifies=False)])
-        yield self._edited([*self._table_edits(keeps_label=True), *self._column_edits(qualifies=True)])
+        # In a join, a bare name could be ambiguous to a new CREATE VIEW, which also sees unused columns.
+        is_alone = sum(each.key in ("from", "join") for each in self._nodes) == 1
+        for qualifies in (not is_alone, is_alone):
+            edits = list(self._column_edits(qualifies=qualifies))
+            yield self._edited([*self._table_edits(keeps_label=qualifies and bool(edits)), *edits])
         # Names that pass through *, USING or NATURAL need aliases in FROM, which are positional.
         names, visible = self._old.column_names, visible_names(self._old, self._catalog)
         last = max((names.index(each) for each in visible if self._names[each] != each), default=-1)
@@ -186,8 +189,8 @@ class _Rewriter:
         for node in path:
             clause = node.args.get("with_")
             for cte in clause.expressions if clause and not table.db else ():
-                is_visible = cte not in path or (clause.args.get("recursive") and cte.this.expression in path)
-                if is_visible and self._match(table.this, [cte.alias]):
+                is_step = cte.parent.args.get("recursive") and cte.this.expression in path
+                if (is_step or cte not in path) and self._match(table.this, [cte.alias]):
                     return True
                 if cte in path:
                     break

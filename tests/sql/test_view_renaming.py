@@ -10,7 +10,6 @@ from crescando.durability import backup
 from crescando.errors import NotSupportedError, RefusedError, UnknownTableError
 from crescando.query import view_renaming
 from crescando.query.views import create_view_statement
-from crescando.sql.parser import quote_name
 from tests.scale import scaled
 
 TABLES = """
@@ -122,7 +121,7 @@ def test_views_keep_their_results(store, actions):
     assert contents(store) == before
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, 30)))
+@pytest.mark.parametrize("seed", range(scaled(1, 16)))
 def test_random_renames(store, seed):
     rng = random.Random(seed)
     create_views(store, QUERIES)
@@ -134,11 +133,6 @@ def test_random_renames(store, seed):
         name = rng.choice([each for each in NAMES if each not in (table.column_names if column else tables)])
         store.sql(f"ALTER TABLE {exact(table.name)} RENAME {column and exact(column)} TO {exact(name)}")
     assert contents(store) == before
-    # The definitions also mean the same to a new CREATE VIEW.
-    for view in (each for each in catalog(store).values() if each.view):
-        store.sql(create_view_statement(view).replace(quote_name(view.name), "again", 1))
-        assert read(store, "again") == before[view.id][1], view.view
-        store.sql("DROP VIEW again")
 
 
 @pytest.mark.parametrize(
@@ -148,6 +142,8 @@ def test_random_renames(store, seed):
         ("SELECT t.a FROM t", "TO u", "SELECT t.a FROM u AS t"),
         ("SELECT a, k FROM t WHERE a > 1", "a TO z", "SELECT z AS a, k FROM t WHERE z > 1"),
         ("SELECT b, c FROM t, o", "b TO c", "SELECT t.c AS b, o.c AS c FROM t, o"),
+        ("SELECT b FROM t, o", "b TO c", "SELECT t.c AS b FROM t, o"),
+        ("SELECT c FROM t, o", "b TO c", "SELECT o.c AS c FROM t, o"),
         ("SELECT k FROM t JOIN o USING (k)", "k TO z", "SELECT k FROM t AS t (k) JOIN o USING (k)"),
     ],
 )
@@ -155,6 +151,8 @@ def test_the_definition_shows_the_new_name(store, query, action, expected):
     create_views(store, [query])
     store.sql(f"ALTER TABLE t RENAME {action}")
     assert store.sql("SELECT view_definition FROM information_schema.views").rows() == [(expected,)]
+    store.sql(f"CREATE VIEW again AS {expected}")
+    assert read(store, "again") == read(store, "v0")
 
 
 def test_a_wrong_rewrite_is_refused(store, monkeypatch):

@@ -59,7 +59,7 @@ class DropView(SqlPlan):
 
     def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
         super().__init__(context)
-        self._may_be_missing = cursor.accept("if exists")
+        self._may_be_missing = bool(cursor.accept("if exists"))
         self._names = cursor.listed(cursor.object_name)
         self._cascades = cursor.cascades()
 
