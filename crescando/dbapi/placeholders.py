@@ -23,7 +23,7 @@ def numbered(sql: str) -> str:
 def _numbered(sql: str) -> str:
     found = tokens(sql)
     # The lexer reads "=?" as one operator.
-    marks = [at for x in found if x.kind == "symbol" for at in range(x.start, x.end) if sql[at] == "?"]
+    marks = [at for x in found if x.kind == "operator" for at in range(x.start, x.end) if sql[at] == "?"]
     if marks and any(each.kind == "parameter" for each in found):
         raise PostgresError("42601", "the statement mixes ? and $1; use one style", position=marks[0] + 1)
     parts, copied = [], 0

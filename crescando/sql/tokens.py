@@ -41,6 +41,11 @@ class Token:
     value: str = ""
     """In PostgreSQL's dialect, the content of a string or quoted name, a word in lower case, or `text`."""
 
+    @property
+    def end(self) -> int:
+        """The offset after the token."""
+        return self.start + len(self.text)
+
     def is_word(self, *words: str) -> bool:
         """Return whether the token is one of these lower-case words, in any case."""
         return self.kind == "word" and self.text.lower() in words

@@ -104,7 +104,10 @@ class Expressions(Cursor, ABC):
                 return operand
             return Node("neg" if key == "-" else "plus", start, this=operand)
         if self.is_postgres and key and key[0] in "~!@#&|?":
-            raise self.unsupported(f"the operator {key:.60}")
+            refusal = self.unsupported(f"the operator {key:.60}")
+            self.at += 1
+            self.expression(Level.SIGN)  # Without an operand, it is a syntax error.
+            raise refusal
         node = self._primary()
         while self.keys[self.at] == "::":
             self.at += 1

@@ -1,14 +1,16 @@
-"""Translates PostgreSQL's SQL into the store's, keeping its meaning or refusing it.
+"""PostgreSQL's dialect. A statement keeps the meaning that it has in PostgreSQL, or is refused.
 
-A recursive-descent parser gives every expression its PostgreSQL type and writes the store's SQL as it goes;
-what it does not know is never passed on. Read `lexer`, `types`, `literals`, `values`, `operators` and
-`functions`, then the layers of the parser: `cursor`, `expressions`, `queries`, `writes`, `ddl` and
-`statements`. `translator` caches the results, and `syntax` checks a statement without its tables.
+`lexer` and `reader` set up the common parser. The binder resolves the names in its tree, gives every
+expression its PostgreSQL type and writes the store's SQL; what it does not know is never passed on.
+
+Entry point: `Translator`, which caches the results.
+Reading order: types, literals, values, operators, functions; the binder's layers expressions, calls, sources,
+queries and writes; the DDL in elements, alter and ddl; statements.
 """
 
-from crescando.sql.postgres.lexer import Token, split, tokens
-from crescando.sql.postgres.statements import Translated
-from crescando.sql.postgres.syntax import check_syntax
+from crescando.sql.postgres.lexer import split, tokens
+from crescando.sql.postgres.statements import Translated, check_syntax
 from crescando.sql.postgres.translator import Translator
+from crescando.sql.tokens import Token
 
 __all__ = ["Token", "Translated", "Translator", "check_syntax", "split", "tokens"]

@@ -1,4 +1,4 @@
-"""Parses ALTER TABLE. The actions are translated in the order in which PostgreSQL applies them.
+"""Parses ALTER TABLE. The actions are bound in the order in which PostgreSQL applies them.
 
 An expression is thus typed by the columns as its pass sees them, and the store cannot fall back on the
 written order, in which it accepts more than PostgreSQL.
@@ -6,41 +6,55 @@ written order, in which it accepts more than PostgreSQL.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
 
 from crescando.constraints import LENGTH_CHECK, Check
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema, dependent_views
 from crescando.sql.postgres import literals
-from crescando.sql.postgres.cursor import Scope, spaced
 from crescando.sql.postgres.defaults import default_sql, written_default
 from crescando.sql.postgres.elements import (
     CONSTRAINTS,
-    SERIALS,
+    SEQUENCE_OPTIONS,
+    Element,
     Elements,
+    Part,
+    bound,
+    bound_default,
     check_name,
     declaration,
     length_check,
 )
 from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.scope import Scope, spaced
 from crescando.sql.postgres.types import Type, type_of
-from crescando.sql.postgres.values import Value, assigned
+from crescando.sql.postgres.values import Value, assigned, converted
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tree import Node
 
 _DROP, _TYPE, _COLUMN, _NOT_NULL, _CONSTRAINT, _OTHER, _RENAME = range(7)
-_COLUMN_PASSES = {
-    "drop": _DROP,
-    "type": _TYPE,
-    "set data": _TYPE,
-    "set not": _NOT_NULL,
-    "set default": _CONSTRAINT,
-    "add": _CONSTRAINT,
-}
+
+# fmt: off
+_IGNORED = (
+    "owner to", "cluster", "set (", "set access", "set logged", "set schema", "set tablespace",
+    "set unlogged", "set without",
+)
+_UNSUPPORTED = (
+    "attach", "detach", "disable", "enable", "force", "inherit", "no", "not", "of", "options",
+    "replica", "reset",
+)
+# fmt: on
+_COLUMN_SETTINGS = [
+    f"set {x}" for x in ("(", "compression", "generated", "statistics", "storage", *SEQUENCE_OPTIONS)
+]
 
 
 @dataclass
 class _Table:
-    """What the translator must know of a table after the actions so far.
+    """What the binder must know of a table after the actions so far.
 
     Attributes
     ----------
@@ -56,6 +70,7 @@ class _Table:
         The stored checks that were not dropped.
     """
 
+    binder: Binder
     schema: TableSchema
     types: dict[str, Type]
     defaults: dict[str, ColumnDef]
@@ -66,11 +81,12 @@ class _Table:
     checks: list[Check]
 
     @classmethod
-    def of(cls, schema: TableSchema) -> _Table:
+    def of(cls, binder: Binder, schema: TableSchema) -> _Table:
         columns = schema.columns
         generated = {each.name for each in columns if each.identity}
         serials = {each.name for each in columns if each.is_serial}
         return cls(
+            binder,
             schema,
             {each.name: type_of(each) for each in columns},
             {each.name: each for each in columns if each.default},
@@ -88,199 +104,236 @@ class _Table:
         for names in (self.required, self.serials, self.identities):
             names.discard(name)
 
+    def declare(self, column: Element) -> None:
+        """Note a column that ADD COLUMN defines."""
+        if column.type is None or column.name in self.types:
+            return
+        self.types[column.name] = column.type
+        if column.is_serial or column.is_identity:
+            (self.serials if column.is_serial else self.identities).add(column.name)
+        if column.is_required:
+            self.required.add(column.name)
+
+    def see(self, types: Mapping[str, Type]) -> Binder:
+        """Return the binder, with these as the columns that expressions can name."""
+        self.binder.scope = Scope()
+        self.binder.scope.add(self.schema.name, [Value("", kind, name=name) for name, kind in types.items()])
+        return self.binder
+
+
+class _Action(NamedTuple):
+    """An action with its pass, and the column that it adds."""
+
+    order: int
+    write: Callable[[_Table], str]
+    column: Element | None = None
+
+
+_ColumnAction = Callable[[_Table, Value], str]
+
 
 class Alterations(Elements):
     """The part of the parser that reads ALTER TABLE."""
 
-    def _alter_table(self) -> str:
-        exists = self.accept("if exists")
+    def _alter_table(self, schemas: Mapping[str, TableSchema] | None) -> Part:
+        exists = self.accept("if exists").upper()
         self.accept("only")
-        self._table_name = self.object_name()
-        head = spaced("ALTER TABLE", exists, quoted_name(self._table_name))
-        if exists and self._table_name not in self.schemas:
-            self._verbatim(";")
+        position = self.peek().start + 1
+        name = self._table_name = self.object_name()
+        head = spaced("ALTER TABLE", exists, quoted_name(name))
+        if exists and schemas is not None and name not in schemas:  # Even unsupported actions are skipped.
+            self.verbatim(";")
             return f"{head} DROP CONSTRAINT IF EXISTS {quoted_name(LENGTH_CHECK)}"
-        table = _Table.of(self.schema_of(self._table_name))
-        found, end, actions = self.listed(self._skip_action), self.at, []
+        actions = self.listed(self._action)
         # PostgreSQL allows RENAME only alone. The store applies such a statement as it is written.
-        if all(order != _RENAME for order, _, _ in found):
-            found.sort()
-        additions = [start for order, start, _ in found if order == _COLUMN]
-        for order, start, stop in found:
-            while order == _COLUMN and additions:  # The constraints of a new column can name a later one.
-                self.at = additions.pop(0)
-                self._declare(table)
-            self.at = start
-            actions.append(self._action(table))
-            if self.at != stop:
-                raise self.error()
-        self.at = end
-        return f"{head} {', '.join(actions)}"
+        if all(each.order != _RENAME for each in actions):
+            actions.sort(key=lambda each: each.order)
 
-    def _skip_action(self) -> tuple[int, int, int]:
-        """Return the pass of the next action, and the positions of its start and end."""
-        start, stop = self.at, self.at + self.find(",", ";")
+        def write(binder: Binder) -> str:
+            table, written = _Table.of(binder, binder.schema_of(name, position)), []
+            additions = [each.column for each in actions if each.column]
+            for action in actions:
+                while action.column and additions:  # The constraints of a new column can name a later one.
+                    table.declare(additions.pop(0))
+                written.append(action.write(table))
+            return f"{head} {', '.join(written)}"
+
+        return write
+
+    def _action(self) -> _Action:
         if self.accept("add"):
-            order = _CONSTRAINT if self.key() in CONSTRAINTS else _COLUMN
-        elif self.key(1) != "constraint" and self.accept("alter column", "alter"):
-            order = _COLUMN_PASSES.get(
-                self.key(1), _COLUMN_PASSES.get(f"{self.key(1)} {self.key(2)}", _OTHER)
-            )
-        else:
-            order = {"drop": _DROP, "rename": _RENAME}.get(self.key(), _OTHER)
-        self.at = stop
-        return order, start, stop
-
-    def _declare(self, table: _Table) -> None:
-        """Note the column that ADD COLUMN defines."""
-        self.expect("add column", "add")
-        self.accept("if not exists")
-        words = {self.key(ahead) for ahead in range(1, self.find(",", ";"))}
-        is_serial = self.key(1) in SERIALS
-        if (column := self._declared()) is None or column.name in table.types:
-            return
-        table.types[column.name] = column.type
-        if is_serial or "generated" in words:
-            (table.serials if is_serial else table.identities).add(column.name)
-        if is_serial or words & {"generated", "primary"} or {"not", "null"} <= words:
-            table.required.add(column.name)
-
-    def _see(self, types: Mapping[str, Type]) -> None:
-        """Make these the columns that expressions can name."""
-        self.scope = Scope()
-        self.scope.add(self._table_name, [Value("", kind, name=name) for name, kind in types.items()])
-
-    def _action(self, table: _Table) -> str:
-        if self.accept("add"):
-            self._see(table.types)
-            if self.key() in CONSTRAINTS:
-                return f"ADD {self._constraint(is_column=False)}"
+            is_column = self.key() not in CONSTRAINTS
             self.accept("column")
-            return spaced("ADD COLUMN", self.accept("if not exists"), self._element())
-        if phrase := self.accept("validate constraint", "alter constraint"):
-            return spaced(phrase, self._constraint_name(), self._verbatim(",", ";"))
+            head = spaced("ADD COLUMN", self.accept("if not exists").upper()) if is_column else "ADD"
+            element = self._element()
+            return _Action(
+                _COLUMN if is_column else _CONSTRAINT,
+                lambda table: bound(table.see(table.types), head, *element.parts),
+                element if is_column else None,
+            )
         if phrase := self.accept("drop constraint", "drop column", "drop"):
-            return self._drop(table, is_constraint=phrase == "DROP CONSTRAINT")
+            return _Action(_DROP, self._drop(is_constraint=phrase == "drop constraint"))
         if self.accept("rename"):
-            return self._rename(table.schema)
-        if self.accept("alter column", "alter"):
-            self._see(table.types)
-            return self._alter_column(self.scope.column("", self.name(), self.peek(-1).start + 1), table)
-        if self.key() not in ("owner", "set", "cluster"):
-            raise unsupported(f"ALTER TABLE ... {self.take().value.upper():.60}")
-        return self._verbatim(",", ";")
-
-    def _drop(self, table: _Table, *, is_constraint: bool) -> str:
-        exists = self.accept("if exists")
-        if is_constraint:
-            target = self._constraint_name()
-            table.key = () if target == quoted_name(table.schema.key_name) else table.key
-            table.checks = [each for each in table.checks if quoted_name(each.name) != target]
-        elif (name := self.name()) in table.key:
-            raise unsupported("dropping a column of the primary key", "Drop the constraint first.")
+            return _Action(_RENAME, self._rename())
+        if phrase := self.accept("validate constraint", "alter constraint"):
+            sql = spaced(phrase.upper(), self._constraint_name(), self.verbatim(",", ";"))
+        elif self.accept("alter column", "alter"):
+            position, name = self.peek().start + 1, self.name()
+            order, write = self._alter_column()
+            return _Action(
+                order, lambda table: write(table, table.see(table.types).scope.column("", name, position))
+            )
+        elif self.key() in _UNSUPPORTED:
+            raise self.unsupported(f"ALTER TABLE ... {self.key().upper()}")
         else:
-            target = quoted_name(name)
-            table.drop(name)
-        # Without the word, the store would let a later action replace what another object depends on.
-        behavior = self.accept("cascade", "restrict") or "RESTRICT"
-        return spaced("DROP CONSTRAINT" if is_constraint else "DROP COLUMN", exists, target, behavior)
+            self.require(*_IGNORED)
+            sql = self.verbatim(",", ";")
+        return _Action(_OTHER, lambda _: sql)
 
-    def _rename(self, schema: TableSchema) -> str:
+    def _drop(self, *, is_constraint: bool) -> Callable[[_Table], str]:
+        exists = self.accept("if exists").upper()
+        name = "" if is_constraint else self.name()
+        target = self._constraint_name() if is_constraint else quoted_name(name)
+        # Without the word, the store would let a later action replace what another object depends on.
+        behavior = self.accept("cascade", "restrict").upper() or "RESTRICT"
+
+        def write(table: _Table) -> str:
+            if is_constraint:
+                table.key = () if target == quoted_name(table.schema.key_name) else table.key
+                table.checks = [each for each in table.checks if quoted_name(each.name) != target]
+            elif name in table.key:
+                raise unsupported("dropping a column of the primary key", "Drop the constraint first.")
+            else:
+                table.drop(name)
+            return spaced("DROP CONSTRAINT" if is_constraint else "DROP COLUMN", exists, target, behavior)
+
+        return write
+
+    def _rename(self) -> Callable[[_Table], str]:
         if self.accept("to"):
-            self._require_no_view(schema, None, "renaming a table")
-            if (new := self.name()) == schema.name:
-                raise PostgresError("42P07", f'relation "{new}" already exists')
-            return f"RENAME TO {quoted_name(new)}"
+            return partial(_rename_table, self.name())
         if self.accept("constraint"):
             old, _, new = self._constraint_name(), self.expect("to"), self._constraint_name()
-            if new == old:
-                raise PostgresError("42710", f"constraint {new} already exists")
-            return f"RENAME CONSTRAINT {old} TO {new}"
+            return partial(_rename_constraint, old, new)
         self.accept("column")
         old, _, new = self.name(), self.expect("to"), self.name()
-        self._require_no_view(schema, [old], "renaming a column")
-        actions = [f"RENAME COLUMN {quoted_name(old)} TO {quoted_name(new)}"]
-        if check := _existing_check(schema, old):
-            actions.append(f"RENAME CONSTRAINT {check} TO {check_name(new)}")
-        return ", ".join(actions)
+        return partial(_rename_column, old, new)
 
-    def _require_no_view(self, schema: TableSchema, columns: list[str] | None, what: str) -> None:
-        for view in dependent_views(self.schemas.values(), schema.name, columns)[:1]:
-            raise unsupported(f'{what} that view "{view.name}" uses', "Drop the view first.")
-
-    def _alter_column(self, column: Value, table: _Table) -> str:
-        head, name = f"ALTER COLUMN {column.sql}", column.name
+    def _alter_column(self) -> tuple[int, _ColumnAction]:
         if self.accept("set data type", "type"):
-            return self._change_type(column, table)
-        if phrase := self.accept("set default", "drop default"):
-            if name in table.identities:
-                raise PostgresError(
-                    "42601", f'column "{name}" is an identity column', hint="Use DROP IDENTITY."
-                )
-            table.defaults.pop(name, None)
-            table.serials.discard(name)
-            return spaced(head, phrase, self._default(column.type, name) if phrase == "SET DEFAULT" else "")
+            kind = self._column_type()
+            if self.key() == "collate":
+                self.collation()
+            return _TYPE, partial(_change_type, kind, self.expression() if self.accept("using") else None)
+        if self.accept("set default"):
+            return _CONSTRAINT, partial(_change_default, self.expression())
+        if self.accept("drop default"):
+            return _DROP, partial(_change_default, None)
         if phrase := self.accept("set not null", "drop not null"):
-            if phrase == "SET NOT NULL":
-                table.required.add(name)
-            elif name in table.serials:
-                raise unsupported("a serial column that allows NULL", "Drop its default first.")
-            else:
-                table.required.discard(name)
-            return f"{head} {phrase}"
+            is_required = phrase == "set not null"
+            return _NOT_NULL if is_required else _DROP, partial(_change_nullability, is_required)
         if self.accept("add"):
-            if name not in table.required:
-                raise PostgresError(
-                    "55000", f'column "{name}" must be declared NOT NULL before identity can be added'
-                )
-            table.identities.add(name)
-            return f"{head} ADD {self._identity()}"
+            return _CONSTRAINT, partial(_add_identity, self._identity())
         if phrase := self.accept("drop identity if exists", "drop identity"):
-            table.identities.discard(name)
-            if name in table.serials and phrase.endswith("EXISTS"):
-                return f"{head} SET NOT NULL"  # No effect, since PostgreSQL sees a default.
-            return f"{head} {phrase}"
+            return _DROP, partial(_drop_identity, phrase.upper())
         if self.accept("restart with", "restart"):
-            value = self._verbatim(",", ";").replace(" ", "")
-            if value and column.type.is_integer:
-                literals.reader(column.type)(
-                    column.type, value
-                )  # The store also accepts the first one beyond.
-            return spaced(head, "RESTART", value)
-        return spaced(head, self._verbatim(",", ";"))
+            return _OTHER, partial(_restart, self.verbatim(",", ";").replace(" ", ""))
+        self.require("drop expression", "reset", "options", *_COLUMN_SETTINGS)
+        sql = self.verbatim(",", ";")
+        return _OTHER, lambda _, column: f"ALTER COLUMN {column.sql} {sql}"
 
-    def _change_type(self, column: Value, table: _Table) -> str:
-        head, name, schema = f"ALTER COLUMN {column.sql}", column.name, table.schema
-        before = {each.name: type_of(each) for each in schema.columns}
-        if before.setdefault(name, column.type) != column.type:
-            raise PostgresError("0A000", f'cannot alter type of column "{name}" twice')
-        self._require_no_view(schema, [name], "changing the type of a column")
-        kind = table.types[name] = self._column_type()
-        if name in table.serials and not kind.is_integer:
-            raise unsupported(f"a serial column of type {kind}", "Drop its default first.")
-        if not kind.is_integer and any(
-            x.name == name and x.identity and not x.is_serial for x in schema.columns
-        ):
-            raise PostgresError("22023", "identity column type must be smallint, integer, or bigint")
-        for check in table.checks if {kind.category, column.type.category} == {"string", "time"} else ():
-            # The store would read its literals as the new type.
-            if name in check.columns and "'" in check.expression:
-                hint = "Drop it and add it again in the same statement."
-                raise unsupported(f'converting check "{check.name}" to type {kind}', hint)
-        if self.accept("collate"):
-            self.collation()
-        self._see(before)
-        value = assigned(self.expression() if self.accept("using") else column, kind, name)
-        default = ""
-        if (stored := table.defaults.get(name)) and kind != column.type:
-            default = default_sql(written_default(stored, self.inputs), kind, name)
-        actions = (
-            (old := _existing_check(schema, name)) and f"DROP CONSTRAINT IF EXISTS {old}",
-            spaced(head, "TYPE", declaration(kind), "" if value.sql == column.sql else f"USING {value.sql}"),
-            default and f"{head} SET DEFAULT {default}",
-            (check := length_check(name, kind)) and f"ADD {check}",
+
+def _rename_table(new: str, table: _Table) -> str:
+    if new == table.schema.name:
+        raise PostgresError("42P07", f'relation "{new}" already exists')
+    return f"RENAME TO {quoted_name(new)}"
+
+
+def _rename_constraint(old: str, new: str, _table: _Table) -> str:
+    if new == old:
+        raise PostgresError("42710", f"constraint {new} already exists")
+    return f"RENAME CONSTRAINT {old} TO {new}"
+
+
+def _rename_column(old: str, new: str, table: _Table) -> str:
+    actions = [f"RENAME COLUMN {quoted_name(old)} TO {quoted_name(new)}"]
+    if check := _existing_check(table.schema, old):
+        actions.append(f"RENAME CONSTRAINT {check} TO {check_name(new)}")
+    return ", ".join(actions)
+
+
+def _change_default(node: Node | None, table: _Table, column: Value) -> str:
+    if (name := column.name) in table.identities:
+        raise PostgresError("42601", f'column "{name}" is an identity column', hint="Use DROP IDENTITY.")
+    table.defaults.pop(name, None)
+    table.serials.discard(name)
+    action = f"SET DEFAULT {bound_default(node, column.type, name, table.binder)}" if node else "DROP DEFAULT"
+    return f"ALTER COLUMN {column.sql} {action}"
+
+
+def _change_nullability(is_required: bool, table: _Table, column: Value) -> str:
+    if is_required:
+        table.required.add(column.name)
+    elif column.name in table.serials:
+        raise unsupported("a serial column that allows NULL", "Drop its default first.")
+    else:
+        table.required.discard(column.name)
+    return f"ALTER COLUMN {column.sql} {'SET' if is_required else 'DROP'} NOT NULL"
+
+
+def _add_identity(clause: str, table: _Table, column: Value) -> str:
+    if column.name not in table.required:
+        message = f'column "{column.name}" must be declared NOT NULL before identity can be added'
+        raise PostgresError("55000", message)
+    table.identities.add(column.name)
+    return f"ALTER COLUMN {column.sql} ADD {clause}"
+
+
+def _drop_identity(phrase: str, table: _Table, column: Value) -> str:
+    table.identities.discard(column.name)
+    if column.name in table.serials and phrase.endswith("EXISTS"):
+        phrase = "SET NOT NULL"  # No effect, since PostgreSQL sees a default.
+    return f"ALTER COLUMN {column.sql} {phrase}"
+
+
+def _restart(value: str, _table: _Table, column: Value) -> str:
+    if value and column.type.is_integer:  # The store also accepts the first value beyond the type.
+        literals.reader(column.type)(column.type, value)
+    return spaced("ALTER COLUMN", column.sql, "RESTART", value)
+
+
+def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -> str:
+    head, name, schema = f"ALTER COLUMN {column.sql}", column.name, table.schema
+    before = {each.name: type_of(each) for each in schema.columns}
+    if before.setdefault(name, column.type) != column.type:
+        raise PostgresError("0A000", f'cannot alter type of column "{name}" twice')
+    for view in dependent_views(table.binder.schemas.values(), schema.name, [name])[:1]:
+        raise unsupported(
+            f'changing the type of a column that view "{view.name}" uses', "Drop the view first."
         )
-        return ", ".join(filter(None, actions))
+    table.types[name] = kind
+    if name in table.serials and not kind.is_integer:
+        raise unsupported(f"a serial column of type {kind}", "Drop its default first.")
+    if not kind.is_integer and any(x.name == name and x.identity and not x.is_serial for x in schema.columns):
+        raise PostgresError("22023", "identity column type must be smallint, integer, or bigint")
+    for check in table.checks if {kind.category, column.type.category} == {"string", "time"} else ():
+        # The store would read its literals as the new type.
+        if name in check.columns and "'" in check.expression:
+            hint = "Drop it and add it again in the same statement."
+            raise unsupported(f'converting check "{check.name}" to type {kind}', hint)
+    value = assigned(table.see(before).expression(using) if using else column, kind, name)
+    if value.literal and kind.is_integer:  # A constant must fit even if the table is empty.
+        value = converted(value, kind)
+    default = ""
+    if (stored := table.defaults.get(name)) and kind != column.type:
+        default = default_sql(written_default(stored, table.binder.inputs), kind, name)
+    actions = (
+        (old := _existing_check(schema, name)) and f"DROP CONSTRAINT IF EXISTS {old}",
+        spaced(head, "TYPE", declaration(kind), "" if value.sql == column.sql else f"USING {value.sql}"),
+        default and f"{head} SET DEFAULT {default}",
+        (limit := length_check(name, kind)) and f"ADD {limit}",
+    )
+    return ", ".join(filter(None, actions))
 
 
 def _existing_check(schema: TableSchema, column: str) -> str:

@@ -2,102 +2,185 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
+
 from msgspec.structs import replace
 
+from crescando.schema import TableSchema
 from crescando.sql.postgres.alter import Alterations
-from crescando.sql.postgres.cursor import columns_of, name_list, spaced
-from crescando.sql.postgres.literals import quoted_name, unsupported
-from crescando.sql.postgres.values import scalar
+from crescando.sql.postgres.elements import Part, bound, declaration
+from crescando.sql.postgres.literals import quoted, quoted_name
+from crescando.sql.postgres.scope import columns_of, is_column, name_list, spaced
+from crescando.sql.postgres.sources import renamed
+from crescando.sql.postgres.types import INT8
+from crescando.sql.postgres.values import Value, cast, scalar
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tree import Node
+
+# PostgreSQL's keywords, which distinguish an unsupported statement from a malformed one.
+# fmt: off
+_MODIFIERS = (
+    "or replace", "unique", "unlogged", "temp", "temporary", "global", "local", "materialized", "recursive",
+)
+_OBJECTS = (
+    "access", "aggregate", "cast", "collation", "constraint", "conversion", "database", "default", "domain",
+    "event", "extension", "foreign", "function", "group", "index", "language", "large", "operator", "owned",
+    "policy", "procedural", "procedure", "publication", "role", "routine", "rule", "schema", "sequence",
+    "server", "statistics", "subscription", "system", "table", "tablespace", "text", "transform", "trigger",
+    "trusted", "type", "user", "view",
+)
+# fmt: on
 
 
 class Definitions(Alterations):
-    """The part of the parser that reads DDL. Each public method returns the command tag and the SQL."""
+    """The part of the parser that reads DDL."""
 
-    def definition(self) -> tuple[str, str]:
-        """Read a DDL or maintenance statement."""
+    def definition(self, schemas: Mapping[str, TableSchema] | None) -> tuple[str, Part]:
+        """Read a DDL or maintenance statement, and return its command tag too.
+
+        `schemas` only decide whether ALTER TABLE IF EXISTS is read to its end; with None it is.
+        """
         if self.accept("create table", "create unlogged table"):
             return self._create_table()
         if phrase := self.accept("create index", "create unique index"):
-            return "CREATE INDEX", self._create_index(phrase)
+            return "CREATE INDEX", self._create_index(phrase.upper())
         if phrase := self.accept("create view", "create or replace view"):
-            name = quoted_name(self.object_name()) + (name_list(self.names()) if self.key() == "(" else "")
+            head = f"{phrase.upper()} {quoted_name(self.object_name())}"
+            names = self.names() if self.key() == "(" else []
             self.expect("as")
-            return "CREATE VIEW", f"{phrase} {name} AS {self._view_query()}"
+            return "CREATE VIEW", partial(_bound_view, head, names, self.query())
         if self.accept("alter table"):
-            return "ALTER TABLE", self._alter_table()
-        if tag := self.accept("alter index"):
-            head = spaced(tag, self.accept("if exists"), quoted_name(self.object_name()))
-            return tag, spaced(head, self.expect("rename to"), quoted_name(self.name()))
-        if tag := self.accept("drop table", "drop view", "drop index", "truncate table", "truncate"):
-            options = self.accept("concurrently"), self.accept("if exists"), self.accept("only")
-            names = ", ".join(map(quoted_name, self.listed(self.object_name)))
+            return "ALTER TABLE", self._alter_table(schemas)
+        if tag := self.accept("alter index", "alter view").upper():
+            head = spaced(tag, self.accept("if exists").upper(), quoted_name(self.object_name()))
+            if not self.accept("rename to"):
+                self.require("alter", "attach", "depends", "no", "owner", "rename", "reset", "set")
+                raise self.unsupported(f"{tag} other than RENAME TO")
+            return tag, f"{head} RENAME TO {quoted_name(self.name())}"
+        if tag := self.accept("drop table", "drop view", "drop index", "truncate table", "truncate").upper():
+            options = spaced(self.accept("concurrently"), self.accept("if exists"), self.accept("only"))
+            listed = ", ".join(map(quoted_name, self.listed(self.object_name)))
             ending = self.accept("restart identity", "continue identity"), self.accept("cascade", "restrict")
-            return "TRUNCATE TABLE" if tag == "TRUNCATE" else tag, spaced(tag, *options, names, *ending)
-        if verb := self.accept("vacuum", "analyze", "analyse", "reindex", "comment"):
-            return verb.replace("YSE", "YZE"), spaced(verb.replace("YSE", "YZE"), self._verbatim(";"))
-        words = [self.key(ahead).upper() for ahead in range(4) if self.peek(ahead).kind == "word"]
-        raise unsupported(" ".join(words[: 4 if words[1:2] == ["OR"] else 2]))
+            sql = spaced(tag, options.upper(), listed, spaced(*ending).upper())
+            return "TRUNCATE TABLE" if tag == "TRUNCATE" else tag, sql
+        if tag := self.accept("vacuum", "analyze", "analyse", "reindex").upper().replace("YSE", "YZE"):
+            return tag, spaced(tag, self.verbatim(";"))
+        if self.accept("comment"):
+            return "COMMENT", self._comment()
+        start = self.at
+        self.take()
+        while self.accept(*_MODIFIERS):
+            pass
+        self.expect(*_OBJECTS)
+        words, self.at = self.keys[start : self.at], start
+        raise self.unsupported(" ".join(words).upper())
 
-    def _view_query(self) -> str:
-        """Read a query without relying on NOT NULL, which can be dropped while the view exists."""
-        schemas = self.schemas
-        self.schemas = {
-            name: replace(schema, columns=tuple(replace(each, nullable=True) for each in schema.columns))
-            for name, schema in schemas.items()
-        }
-        try:
-            return self.query().finished()[0]
-        finally:
-            self.schemas = schemas
-            self.used.update({name: schemas.get(name) for name in self.used})
+    def _comment(self) -> str:
+        self.expect("on")
+        self.require("column", "materialized", *_OBJECTS)
+        subject = self.verbatim("is", ";")
+        self.expect("is")
+        if self.key() != "null" and self.peek().kind != "string":
+            raise self.error()
+        return f"COMMENT ON {subject} IS {'NULL' if self.accept('null') else quoted(self.take().value)}"
 
     def _storage_options(self) -> None:
         if self.accept("with"):
-            self.enclosed(self._verbatim)
+            self.enclosed(self.verbatim)
         if self.accept("tablespace"):
             self.name()
 
-    def _create_table(self) -> tuple[str, str]:
-        exists, self._table_name = self.accept("if not exists"), self.object_name()
+    def _create_table(self) -> tuple[str, Part]:
+        exists, self._table_name = self.accept("if not exists").upper(), self.object_name()
         head = spaced("CREATE TABLE", exists, quoted_name(self._table_name))
         if self.key(self.find("as")) == "as":
             names = self.names() if self.key() == "(" else []
             self._storage_options()
             self.expect("as")
-            sql = self.query().finished()[0]
-            is_empty = self.accept("with no data", "with data") == "WITH NO DATA"
-            if names or is_empty:
-                sql = f"SELECT * FROM ({sql}) AS q{name_list(names) if names else ''}{' LIMIT 0' * is_empty}"
-            return "SELECT", f"{head} AS {sql}"
+            query, is_empty = self.query(), self.accept("with no data", "with data") == "with no data"
+            return "SELECT", partial(_bound_copy, head, names, query, is_empty)
         self.refuse("partition of", "of")
-        # A check may name a column that is defined after it.
-        start = self.at
-        self.scope.add(self._table_name, [x for x in self.enclosed(lambda: self.listed(self._declared)) if x])
-        self.at = start
         elements = self.enclosed(lambda: self.listed(self._element))
         self.refuse("partition by", "inherits", "on commit", "using")
         self._storage_options()
-        return "CREATE TABLE", f"{head} ({', '.join(elements)})"
 
-    def _create_index(self, phrase: str) -> str:
-        def key() -> str:
-            value = scalar(self.expression())
-            if self.is_name() and self.key() != "nulls":
-                self.name()  # An operator class only chooses among index implementations.
-            order = self.accept("asc", "desc"), self.accept("nulls first", "nulls last")
-            return spaced(value.sql if value.sql == quoted_name(value.name) else f"({value.sql})", *order)
+        def write(binder: Binder) -> str:
+            binder.scope.add(self._table_name, [Value("", x.type, name=x.name) for x in elements if x.type])
+            return f"{head} ({', '.join(bound(binder, *each.parts) for each in elements)})"
 
-        options = self.accept("concurrently"), self.accept("if not exists")
-        name = "" if self.key() == "on" else quoted_name(self.name())
+        return "CREATE TABLE", write
+
+    def _index_key(self) -> Part:
+        node = self.expression()
+        if self.is_name() and self.key() != "nulls":
+            self.name()  # An operator class only chooses among index implementations.
+        order = spaced(self.accept("asc", "desc"), self.accept("nulls first", "nulls last")).upper()
+
+        def write(binder: Binder) -> str:
+            value = scalar(binder.expression(node))
+            return spaced(value.sql if value.sql == quoted_name(value.name) else f"({value.sql})", order)
+
+        return write
+
+    def _create_index(self, phrase: str) -> Part:
+        options = spaced(self.accept("concurrently"), self.accept("if not exists")).upper()
+        head = spaced(phrase, options, "" if self.key() == "on" else quoted_name(self.name()))
         self.expect("on")
         self.accept("only")
-        schema = self.schema_of(self.object_name())
-        self.scope.add(schema.name, columns_of(schema))
+        position, table = self.peek().start + 1, self.object_name()
         method = f"USING {quoted_name(self.name())}" if self.accept("using") else ""
-        keys = f"({', '.join(self.enclosed(lambda: self.listed(key)))})"
+        keys = self.enclosed(lambda: self.listed(self._index_key))
         if self.accept("include"):
             self.names()
         self.refuse("nulls not distinct")
         self.accept("nulls distinct")
         self._storage_options()
-        return spaced(phrase, *options, name, "ON", quoted_name(schema.name), method, keys, self.where())
+        where = self.clause("where")
+
+        def write(binder: Binder) -> str:
+            binder.scope.add(table, columns_of(binder.schema_of(table, position)))
+            listed = ", ".join(bound(binder, each) for each in keys)
+            return spaced(head, "ON", quoted_name(table), method, f"({listed})", binder.clause(where))
+
+        return write
+
+
+def _stored_query(node: Node, binder: Binder) -> tuple[str, list[Value]]:
+    """Bind a query whose outputs become columns. The store would make a bigint of a computed integer."""
+
+    def convert(_: int, value: Value) -> Value:
+        is_narrow = (
+            value.type.is_integer and value.type != INT8 and not (is_column(value) and any(value.origin))
+        )
+        return cast(value.sql, value.type) if is_narrow else scalar(value)
+
+    return binder.query(node).converted(convert)
+
+
+def _bound_copy(head: str, names: list[str], node: Node, is_empty: bool, binder: Binder) -> str:
+    sql = _stored_query(node, binder)[0]
+    if names or is_empty:
+        sql = f"SELECT * FROM ({sql}) AS q{name_list(names)}{' LIMIT 0' * is_empty}"
+    return f"{head} AS {sql}"
+
+
+def _bound_view(head: str, names: list[str], node: Node, binder: Binder) -> str:
+    # The query must not rely on NOT NULL, which can be dropped while the view exists.
+    schemas = binder.schemas
+    binder.schemas = {
+        name: replace(schema, columns=tuple(replace(each, nullable=True) for each in schema.columns))
+        for name, schema in schemas.items()
+    }
+    try:
+        sql, outputs = _stored_query(node, binder)
+    finally:
+        binder.schemas = schemas
+        binder.used.update({name: schemas.get(name) for name in binder.used})
+    columns = []
+    for each in renamed(outputs, names):
+        kind = each.type
+        is_lost = kind.name != "text" if kind.stored == "text" else kind.name == "numeric" and not kind.length
+        declared = declaration(kind) if kind.stored == "text" else kind.name
+        columns.append(quoted_name(each.name) + f" DECLARED {quoted(declared)}" * is_lost)
+    return f"{head} ({', '.join(columns)}) AS {sql}"

@@ -1,16 +1,27 @@
-"""Parses the columns and constraints that CREATE TABLE and ALTER TABLE share."""
+"""Parses the columns and constraints that CREATE TABLE and ALTER TABLE share.
+
+Reading DDL needs no tables. It yields a `Part`, which a binder later turns into the store's SQL.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 
 from crescando.constraints import LENGTH_CHECK
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres.cursor import Scope, name_list, spaced
+from crescando.sql import dialects
 from crescando.sql.postgres.defaults import default_sql
-from crescando.sql.postgres.literals import quoted, quoted_name, unsupported
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.reader import Reader
+from crescando.sql.postgres.scope import Scope, name_list, spaced
 from crescando.sql.postgres.types import INT2, INT4, INT8, NUMERIC, Type
-from crescando.sql.postgres.values import Level, Value
-from crescando.sql.postgres.writes import Writes
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tree import Node
+
+Part = str | Callable[[Binder], str]
 
 SERIALS = {
     "smallserial": INT2,
@@ -22,99 +33,146 @@ SERIALS = {
 }
 CONSTRAINTS = ("constraint", "primary", "unique", "check", "foreign")
 _ATTRIBUTES = ("not valid", "not deferrable", "deferrable", "initially deferred", "initially immediate")
+SEQUENCE_OPTIONS = (
+    "as",
+    "cache",
+    "cycle",
+    "increment",
+    "maxvalue",
+    "minvalue",
+    "no",
+    "owned",
+    "restart",
+    "start",
+)
 
 
-class Elements(Writes):
+def bound(binder: Binder, *parts: Part) -> str:
+    """Return the SQL of consecutive parts."""
+    return spaced(*(each if isinstance(each, str) else each(binder) for each in parts))
+
+
+@dataclass
+class Element:
+    """A column with its constraints, or else a table constraint, which has no `type`."""
+
+    parts: list[Part]
+    name: str = ""
+    type: Type | None = None
+    is_serial: bool = False
+    is_identity: bool = False
+    is_required: bool = False
+
+
+class Elements(Reader):
     """The part of the parser that reads the elements of a table."""
 
     _table_name = ""
 
-    def _verbatim(self, *stops: str) -> str:
-        """Copy tokens that contain no expression and no type, up to one of `stops`."""
-        quote = {"name": quoted_name, "string": quoted}
-        found = [self.take() for _ in range(self.find(*stops))]
-        return " ".join(quote.get(token.kind, str)(token.value) for token in found)
-
-    def _declared(self) -> Value | None:
-        """Skip an element of a table, and return the column that it defines."""
-        self.refuse("like", "exclude using")
-        column = None
-        if self.key() not in CONSTRAINTS:
-            name = self.name()
-            column = Value("", SERIALS.get(self.key()) or self._column_type(), name=name)
-        self.at += self.find(",", ";")
-        return column
-
     def _column_type(self) -> Type:
-        position, kind = self.peek().start + 1, self.type_name()
+        node = self.type_name()
+        kind: Type = node.value
         if kind == NUMERIC:
             hint = f"Declare numeric(p,s) with at most {DIGITS_MAX} digits, or double precision."
-            raise unsupported("a numeric column without a precision", hint, position)
-        if kind.is_array or kind.name == "interval" or self.key() == "array":
-            raise unsupported("an interval or array column", position=position)
+            raise unsupported("a numeric column without a precision", hint, node.start + 1)
+        if kind.is_array or kind.name == "interval":
+            raise unsupported("an interval or array column", position=node.start + 1)
         return kind
 
-    def _element(self) -> str:
+    def _element(self) -> Element:
+        self.refuse("like", "exclude using")
         if self.key() in CONSTRAINTS:
-            return self._constraint(is_column=False)
+            return Element(self._constraint(is_column=False))
         name = self.name()
+        column = Element([quoted_name(name)], name)
         if kind := SERIALS.get(self.key()):
             self.take()
-            parts = [{INT2: "smallserial", INT4: "serial", INT8: "bigserial"}[kind], "NOT NULL"]
+            column.is_serial = True
+            column.parts += {INT2: "smallserial", INT4: "serial", INT8: "bigserial"}[kind], "NOT NULL"
         else:
             kind = self._column_type()
-            parts = [declaration(kind)]
-        while self.key() not in (",", ")", ";") and self.peek().kind != "end":
+            column.parts.append(declaration(kind))
+        while self.key() not in (",", ")", ";", ""):
             if self.accept("default"):
-                parts.append(f"DEFAULT {self._default(kind, name)}")
-            elif self.accept("collate"):
+                value = self.expression(dialects.Level.IS)
+                column.parts += "DEFAULT", partial(bound_default, value, kind, name)
+            elif self.key() == "collate":
                 self.collation()
             elif self.key() == "generated":
-                parts.append(self._identity())
+                column.is_identity = True
+                column.parts.append(self._identity())
             else:
-                parts.append(self.accept("not null", "null") or self._constraint(is_column=True))
-        return spaced(quoted_name(name), *parts, length_check(name, kind))
-
-    def _default(self, kind: Type, column: str) -> str:
-        scope, self.scope = self.scope, Scope()
-        value = self.expression(Level.IS)
-        self.scope = scope
-        return default_sql(value, kind, column)
+                column.parts += self._constraint(is_column=True)
+        column.type = kind
+        column.is_required = column.is_identity or any(x in column.parts for x in ("NOT NULL", "PRIMARY KEY"))
+        column.parts.append(length_check(name, kind))
+        return column
 
     def _identity(self) -> str:
-        self.refuse("generated always as (", hint="Generated columns are not available; use a view.")
-        phrase = self.expect("generated always as identity", "generated by default as identity")
-        return phrase + (f" ({self.enclosed(self._verbatim)})" if self.key() == "(" else "")
+        self.refuse("generated always as (", hint="there are no generated columns; use a view")
+        phrase = self.expect("generated always as identity", "generated by default as identity").upper()
+        if not self.accept("("):
+            return phrase
+        start = self.at
+        while self.accept(*SEQUENCE_OPTIONS, "sequence", "by", "with", "-", "+") or self.key().isdecimal():
+            if self.key(-1) in ("as", "owned", "sequence"):
+                self.at += self.find()
+            self.at += self.key().isdecimal()
+        self.require(")")
+        self.at = start
+        options = self.verbatim()
+        self.expect(")")
+        return f"{phrase} ({options})"
 
     def _constraint_name(self) -> str:
         if (name := self.name()).startswith(LENGTH_CHECK):
             raise PostgresError("42939", f'the prefix "{LENGTH_CHECK}" of constraint names is reserved')
         return quoted_name(name)
 
-    def _constraint(self, *, is_column: bool) -> str:
-        parts = ["CONSTRAINT", self._constraint_name()] if self.accept("constraint") else []
+    def _constraint(self, *, is_column: bool) -> list[Part]:
+        parts: list[Part] = ["CONSTRAINT", self._constraint_name()] if self.accept("constraint") else []
         self.refuse("unique nulls not distinct", "exclude")
         if is_column and (nullability := self.accept("not null", "null")):
-            return nullability
+            return [nullability.upper()]
         kind = self.expect("primary key", "unique", "check", "references" if is_column else "foreign key")
-        parts.append(kind)
+        parts.append(kind.upper())
         self.accept("nulls distinct")
-        if kind == "CHECK":
-            parts.append(f"({self.enclosed(lambda: self.condition('CHECK'))})")
+        if kind == "check":
+            parts.append(partial(_bound_check, self.enclosed(self.expression)))
         elif not is_column:
             parts.append(name_list(self.names()))
-        if kind in ("REFERENCES", "FOREIGN KEY"):
-            parts.append("" if is_column else self.expect("references"))
-            if (table := self.object_name()) != self._table_name:
-                self.schema_of(table)
-            parts += quoted_name(table), name_list(self.names()) if self.key() == "(" else ""
+        if kind in ("references", "foreign key"):
+            parts += "" if is_column else self.expect("references").upper(), self._referenced()
+            parts.append(name_list(self.names()) if self.key() == "(" else "")
             self.refuse("match full", "match partial")
             self.accept("match simple")
             while event := self.accept("on delete", "on update"):
-                parts += event, self.expect("no action", "restrict", "cascade", "set null", "set default")
+                action = self.expect("no action", "restrict", "cascade", "set null", "set default")
+                parts.append(f"{event} {action}".upper())
         while attribute := self.accept(*_ATTRIBUTES):
-            parts.append(attribute)
-        return spaced(*parts)
+            parts.append(attribute.upper())
+        return parts
+
+    def _referenced(self) -> Part:
+        position, name = self.peek().start + 1, self.object_name()
+        if name == self._table_name:
+            return quoted_name(name)
+        return lambda binder: quoted_name(binder.schema_of(name, position).name)
+
+
+def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> str:
+    """Bind the default of a column, which can name no column."""
+    scope, binder.scope = binder.scope, Scope()
+    value = binder.expression(node)
+    binder.scope = scope
+    return default_sql(value, kind, column)
+
+
+def _bound_check(node: Node, binder: Binder) -> str:
+    binder.is_check = True
+    sql = binder.condition(node, "CHECK")
+    binder.is_check = False
+    return f"({sql})"
 
 
 def declaration(kind: Type) -> str:

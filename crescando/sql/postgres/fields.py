@@ -68,6 +68,8 @@ def data_type_of(oid: int) -> DataType | None:
 def field_of(column: ColumnDef) -> Field:
     """Return the field for a column, with the string type that it was declared with."""
     kind, name = column.type, column.name
+    if column.declared == "numeric":
+        return Field.of(name, oids.NUMERIC)
     if kind.is_decimal:
         return Field.of(name, oids.NUMERIC, oids.numeric_typmod(kind.precision, kind.scale))
     if kind is DataType.STRING and (declared := column.declared.lower()):

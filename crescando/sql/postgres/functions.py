@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
+from crescando.engine.functions import by_name
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import operators
@@ -13,7 +15,6 @@ from crescando.sql.postgres.literals import quoted, unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
-    BYTEA,
     DATE,
     FLOAT4,
     FLOAT8,
@@ -21,6 +22,7 @@ from crescando.sql.postgres.types import (
     INT8,
     INTERVAL,
     NUMERIC,
+    OF_STORED,
     RECORD,
     TEXT,
     TIMESTAMP,
@@ -40,40 +42,41 @@ from crescando.sql.postgres.values import (
     unified,
 )
 
-_ARGUMENTS = {"s": TEXT, "i": INT4, "f": FLOAT8, "b": BOOL, "y": BYTEA}
 _ALIASES = {
     "ceiling": "ceil",
     "pow": "power",
-    "char_length": "length",
-    "character_length": "length",
-    "substring": "substr",
-    "btrim": "trim",
-    "position": "strpos",
     "every": "bool_and",
     "transaction_timestamp": "now",
     "statement_timestamp": "now",
 }
-# Functions that mean the same in the store: the result type of each signature, a letter per argument.
-_PLAIN: dict[str, dict[str, Type]] = {
-    "length": {"s": INT4, "y": INT4},
-    **{name: {"s": TEXT} for name in ("lower", "upper", "reverse")},
-    **{name: {"s": TEXT, "ss": TEXT} for name in ("trim", "ltrim", "rtrim")},
-    **{name: {"si": TEXT} for name in ("left", "right", "repeat")},
-    **{name: {"si": TEXT, "sis": TEXT} for name in ("lpad", "rpad")},
-    "substr": {"si": TEXT, "sii": TEXT, "yi": BYTEA, "yii": BYTEA},
-    "replace": {"sss": TEXT},
-    "split_part": {"ssi": TEXT},
-    "strpos": {"ss": INT4},
-    "starts_with": {"ss": BOOL},
-    "now": {"": TIMESTAMPTZ},
-    **{name: {"b": BOOL} for name in ("bool_and", "bool_or")},
-    "string_agg": {"ss": TEXT},
-    **{name: {"ff": FLOAT8} for name in ("corr", "covar_pop", "covar_samp", "regr_slope", "regr_intercept")},
-    **{name: {"": INT8} for name in ("row_number", "rank", "dense_rank")},
-    **{name: {"": FLOAT8} for name in ("percent_rank", "cume_dist")},
-    "ntile": {"i": INT4},
+_PAIRED = ("corr", "covar_pop", "covar_samp", "regr_slope", "regr_intercept")
+# Beside the registered scalar functions, these mean the same in the store. Each has one signature.
+_PLAIN: dict[str, tuple[Sequence[Type], Type]] = {
+    "now": ((), TIMESTAMPTZ),
+    **dict.fromkeys(("bool_and", "bool_or"), ((BOOL,), BOOL)),
+    "string_agg": ((TEXT, TEXT), TEXT),
+    **dict.fromkeys(_PAIRED, ((FLOAT8, FLOAT8), FLOAT8)),
+    **dict.fromkeys(("row_number", "rank", "dense_rank"), ((), INT8)),
+    **dict.fromkeys(("percent_rank", "cume_dist"), ((), FLOAT8)),
+    "ntile": ((INT4,), INT4),
 }
 _MEANS = ("avg", "stddev", "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp")
+ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
+AGGREGATES = frozenset(
+    (
+        "count",
+        "sum",
+        "min",
+        "max",
+        "bool_and",
+        "bool_or",
+        "every",
+        "string_agg",
+        *_MEANS,
+        *_PAIRED,
+        *ORDERED_SETS,
+    )
+)
 _CLOCK_FIELDS = ("hour", "minute", "second", "milliseconds", "microseconds")
 _DATE_FIELDS = ("year", "quarter", "month", "day", "doy", "dow", "isodow", "week", "isoyear")
 _PATTERN_FIELDS = {"YYYY": "year", "MM": "month", "DD": "day", "HH24": "hour", "MI": "minute", "SS": "second"}
@@ -91,12 +94,15 @@ def plain_call(name: str, arguments: Sequence[Value]) -> str:
     return f"{name}({', '.join(each.sql for each in arguments)})"
 
 
+def is_known(name: str) -> bool:
+    """Return whether a function is supported."""
+    return any(name in names for names in (by_name("postgres"), _PLAIN, _SPECIAL, _ALIASES, ORDERED_SETS))
+
+
 def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
     """Translate a call."""
     own = _ALIASES.get(name, name)
-    if own not in _PLAIN and own not in _SPECIAL:
-        raise PostgresError("42883", f"function {name} does not exist or is not supported")
-    value = (_plain if own in _PLAIN else _SPECIAL[own])(own, arguments, call)
+    value = _SPECIAL.get(own, _plain)(own, arguments, call)
     if value is None:
         listed = ", ".join(str(each.type) for each in arguments)
         raise PostgresError("42883", f"function {name}({listed}) does not exist or is not supported")
@@ -107,12 +113,20 @@ def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     def fits(value: Value, kind: Type) -> bool:
         if value.type == UNKNOWN:
             # With a string as its second argument, substring matches a regular expression.
-            return not (name == "substr" and kind == INT4 and value.literal)
-        return value.type.is_integer if kind == INT4 else value.type.category == kind.category
+            return not (name == "substr" and kind.is_integer and value.literal)
+        return value.type.is_integer if kind.is_integer else value.type.category == kind.category
 
-    for letters, result in _PLAIN[name].items():
-        pairs = list(zip(arguments, map(_ARGUMENTS.__getitem__, letters), strict=False))
-        if len(letters) == len(arguments) and all(fits(*pair) for pair in pairs):
+    if name in _PLAIN:
+        signatures = [_PLAIN[name]]
+    else:
+        function = by_name("postgres")[name]
+        name = (function.names or (function.operator,))[0]
+        signatures = [
+            ([OF_STORED[x] for x in kinds], OF_STORED[result]) for kinds, result in function.signatures
+        ]
+    for kinds, result in signatures:
+        pairs = list(zip(arguments, kinds, strict=False))
+        if len(kinds) == len(arguments) and all(fits(*pair) for pair in pairs):
             return Value(call(name, [converted(x, k) if x.type == UNKNOWN else x for x, k in pairs]), result)
     return None
 
@@ -172,10 +186,10 @@ def _operator(name: str, arguments: Sequence[Value], _call: Call) -> Value | Non
 def _choice(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if not arguments:
         return None
-    values, kind = unified(arguments, name.upper())
-    if len(values) == 1:
-        return values[0]
-    return Value(call(name, values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
+    if len(arguments) == 1:
+        return scalar(arguments[0])
+    value = operators.chosen(arguments, name.upper(), partial(call, name))
+    return value if name == "coalesce" else replace(value, shown="")
 
 
 def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -233,9 +247,13 @@ def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None
 def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) != 1 or (x := scalar(arguments[0])).type.category not in ("number", "string", "time"):
         return None
-    # The result of a char(n) has no declared length, so it must carry its padding.
-    sql = operators.padded(Value(call(name, [x]), x.type)).sql
-    return Value(sql, TEXT if x.type.name == "varchar" else x.type.base, is_wide=x.is_wide)
+    kind = TEXT if x.type.name == "varchar" else _unsized(x.type)
+    return Value(call(name, [x]), kind, is_wide=x.is_wide)
+
+
+def _unsized(kind: Type) -> Type:
+    """Drop a type's modifiers, except the length of a char(n), by which its padding is restored."""
+    return kind if kind.name == "bpchar" else kind.base
 
 
 def _neighbor(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -244,7 +262,7 @@ def _neighbor(name: str, arguments: Sequence[Value], call: Call) -> Value | None
         return None
     values, kind = unified(arguments[::2], name)
     values[1:1] = [converted(each, INT4) for each in arguments[1:2]]
-    return Value(call(name, values), kind.base, is_wide=kind.is_integer and values[0].is_wide)
+    return Value(call(name, values), _unsized(kind), is_wide=kind.is_integer and values[0].is_wide)
 
 
 def _field(value: Value) -> str:
@@ -347,5 +365,3 @@ _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {
     "to_char": _to_char,
     "timezone": _timezone,
 }
-NAMES = frozenset({*_ALIASES, *_PLAIN, *_SPECIAL, "percentile_cont", "percentile_disc", "mode"})
-"""The functions that are translated."""

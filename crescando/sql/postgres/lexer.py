@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from crescando.errors import PostgresError
+from crescando.sql.tokens import Token
 
 NAME_BYTES_MAX = 63
 
@@ -38,31 +39,19 @@ _LOWER = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
 _JUNK = re.compile(f"[{_LETTER}]")
 
 
-class Token(NamedTuple):
-    """One token, found at ``text[start:end]``.
-
-    `kind` is "word" (a keyword or unquoted name; `value` is in lower case), "name" (a quoted name), "string"
-    (`value` is its content), "number", "parameter" (`value` is the digits) or "symbol".
-    """
-
-    kind: str
-    value: str
-    start: int
-    end: int
-
-
 def tokens(text: str) -> list[Token]:
     """Return the tokens of `text`, without comments. Raises `PostgresError` if a token is malformed."""
     return list(scan(text))
 
 
-def scan(text: str, at: int = 0) -> Iterator[Token]:
-    """Yield the tokens of `text` from offset `at`."""
-    while (found := _TOKEN.match(text, at)) and (kind := found.lastgroup):
+def scan(text: str, at: int = 0, stop: int = sys.maxsize) -> Iterator[Token]:
+    """Yield the tokens of `text` between two offsets."""
+    while (found := _TOKEN.match(text, at, stop)) and (kind := found.lastgroup):
         value, start, at = found[kind], found.start(kind), found.end()
         if kind == "word":
             value = _truncated(value.lower() if value.isascii() else value.translate(_LOWER))
         elif kind == "symbol":
+            kind = "operator"
             if value in "'\"":
                 raise _error("unterminated quoted " + ("string" if value == "'" else "identifier"), start)
         elif kind in ("number", "parameter"):
@@ -72,7 +61,7 @@ def scan(text: str, at: int = 0) -> Iterator[Token]:
         elif kind == "operator":
             if len(value) > 1 and not set(value) & set("~!@#%^&|`?"):
                 value = value.rstrip("+-") or value[0]
-            kind, at, value = "symbol", start + len(value), "<>" if value == "!=" else value
+            at, value = start + len(value), "<>" if value == "!=" else value
         elif kind == "string":
             parts = [value.lstrip("nN")]
             while more := _CONTINUATION.match(text, at):
@@ -80,7 +69,7 @@ def scan(text: str, at: int = 0) -> Iterator[Token]:
                 at = more.end()
             value = "".join(part[1:-1] for part in parts).replace("''", "'")
         elif kind == "name":
-            value = _truncated(value[1:-1].replace('""', '"'))
+            kind, value = "quoted", _truncated(value[1:-1].replace('""', '"'))
             if not value:
                 raise _error("zero-length delimited identifier", start)
         elif kind == "escaped":
@@ -98,7 +87,7 @@ def scan(text: str, at: int = 0) -> Iterator[Token]:
             if kind == "block" and (at := _comment_end(text, at)) < 0:
                 raise _error("unterminated /* comment", start)
             continue
-        yield Token(kind, value, start, at)
+        yield Token(kind, text[start:at], start, value)
 
 
 def split(text: str) -> list[str]:

@@ -154,7 +154,7 @@ _READERS: dict[str, Callable[[Type, str], str]] = {
     **dict.fromkeys(_BITS, _integer),
     **dict.fromkeys(("float4", "float8"), _float),
     **dict.fromkeys(("date", "timestamp", "timestamptz"), _moment),
-    **dict.fromkeys(("text", "varchar", "bpchar"), lambda kind, text: quoted(fitted(kind, text))),
+    **dict.fromkeys(("text", "varchar", "bpchar", "name"), lambda kind, text: quoted(fitted(kind, text))),
     **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: quoted(checked(kind, text))),
     "numeric": _numeric,
     "bool": lambda kind, text: "TRUE" if _decoded(kind, text) else "FALSE",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -13,6 +13,7 @@ from crescando.sql.postgres.literals import DAY_US, quoted, reader, unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
+    BPCHAR,
     BYTEA,
     DATE,
     FLOAT4,
@@ -39,6 +40,7 @@ from crescando.sql.postgres.values import (
     interval,
     number,
     scalar,
+    unified,
 )
 
 _ONE = Value("1", INT4)
@@ -51,6 +53,12 @@ def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
 def predicate(sql: str, level: Level = Level.COMPARISON) -> Value:
     """Return a boolean expression."""
     return Value(sql, BOOL, level)
+
+
+def ignores_spaces(values: Sequence[Value]) -> bool:
+    """Return whether strings are compared as ``character``, without their trailing spaces."""
+    names = {each.type.name for each in values}
+    return "bpchar" in names and names <= {"bpchar", "varchar", "unknown"}
 
 
 def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
@@ -69,7 +77,9 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         return [Value(microseconds(converted(each, kind)), INT8) for each in values]
     if kind.category in ("json", "array"):
         raise unsupported(f"comparison of {kind} values")
-    if kind.name == "varchar":
+    if ignores_spaces(values):
+        return [each if each.type.name == "bpchar" else converted(each, BPCHAR) for each in values]
+    if kind.category == "string":
         kind = TEXT
     kind = NUMERIC if kind == APPROXIMATE else kind
     is_time = kind.category == "time"
@@ -88,8 +98,22 @@ def compared(a: Value, symbol: str, b: Value) -> Value:
     return predicate(f" {symbol} ".join(operands((a, b), symbol)))
 
 
+def between(value: Value, low: Value, high: Value, negation: str) -> Value:
+    """Translate BETWEEN, whose comparisons are typed separately."""
+    (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
+    if x == y:
+        return predicate(f"{x} {negation}BETWEEN {a} AND {b}")
+    return predicate(f"{negation}({x} >= {a} AND {y} <= {b})", Level.NOT)
+
+
 def among(value: Value, items: Sequence[Value], *, is_negated: bool) -> Value:
     """Translate IN with a list."""
+    constants = [each for each in items if each.literal or each.parameter]
+    if value.type == FLOAT4 and len(constants) > 1 and all(x.type != FLOAT8 for x in constants):
+        # Several constants take their common type with the value, whereas a single one is a double.
+        items = [
+            converted(x, FLOAT4) if x.literal or (x.parameter and x.type == NUMERIC) else x for x in items
+        ]
     first, *rest = operands((value, *items), "=")
     return predicate(f"{first} {'NOT ' * is_negated}IN ({', '.join(rest)})")
 
@@ -128,7 +152,16 @@ def padded(value: Value) -> Value:
     """Restore the trailing spaces of a char(n), which the store omits."""
     if value.type.name == "bpchar" and value.type.length:
         return Value(f"rpad({value.sql}, {value.type.length})", TEXT)
-    return value
+    return Value(value.shown, TEXT) if value.shown else value
+
+
+def chosen(choices: Sequence[Value], place: str, write: Callable[[Sequence[Value]], str]) -> Value:
+    """Translate an expression that yields one of its operands, such as CASE."""
+    values, kind = unified(choices, place)
+    result = Value(write(values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
+    if kind == BPCHAR:
+        result.shown = write([converted(padded(each), TEXT) for each in choices])
+    return result
 
 
 def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Value:
@@ -141,7 +174,7 @@ def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Va
     # Only a pattern without ESCAPE becomes a range scan.
     is_plain = character == "\\" and pattern.literal and character not in pattern.literal.text
     suffix = f" ESCAPE {quoted(character)}" if character and not is_plain else ""
-    if character == "\\" and pattern.parameter:
+    if character == "\\" and pattern.parameter and pattern.parameter[1] < pattern.parameter[0].n_parameters:
         inputs, index = pattern.parameter
         inputs.patterns.append(index)
         suffix = Literal(inputs, suffix).marker(lambda clause: clause * inputs.has_escapes)

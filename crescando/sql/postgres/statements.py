@@ -1,21 +1,24 @@
-"""Classifies one statement and translates it, without a cache."""
+"""Parses, classifies and binds one statement, without a cache."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
-from crescando.sql.postgres.cursor import spaced
 from crescando.sql.postgres.ddl import Definitions
+from crescando.sql.postgres.elements import Part, bound
 from crescando.sql.postgres.fields import Field
-from crescando.sql.postgres.lexer import tokens
+from crescando.sql.postgres.lexer import scan, tokens
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.scope import Query
 from crescando.sql.postgres.types import TEXT
-from crescando.sql.postgres.values import Value, scalar
+from crescando.sql.postgres.values import Derivation, SessionFunction, Value, scalar
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tree import Node
 
 _WRITES = ("insert", "update", "delete")
 _QUERIES = ("select", "with", "values", "table", "(")
@@ -37,6 +40,10 @@ _SYSTEM_FUNCTION = re.compile(
     r"version|set_config|format_type|has_\w+_privilege|(?:obj|col|shobj)_description|inet_\w+"
     r"|quote_(?:ident|literal)|getdatabaseencoding"
 )
+
+
+def _no_session(name: str, _arguments: Sequence[Any]) -> None:
+    raise PostgresError("0A000", f"{name} is available only through the PostgreSQL server")
 
 
 @dataclass(slots=True)
@@ -64,6 +71,10 @@ class Translated:
     """The parameters that the client declared and `sql` lacks."""
     used: Mapping[str, TableSchema | None] = field(default_factory=dict)
     """The definitions that the translation depends on; None for a name that was unused."""
+    derived: Sequence[Derivation] = ()
+    """Compute the parameters that `sql` has after those of the client."""
+    is_locking: bool = False
+    """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth."""
 
     def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
         """Return whether the translation holds for these definitions."""
@@ -92,99 +103,151 @@ class Translated:
             return self.faster_sql
         return self.sql
 
-    def bind(self, parameters: Sequence[Any]) -> Sequence[Any] | dict[Any, Any]:
+    def bind(
+        self, parameters: Sequence[Any], session: SessionFunction = _no_session
+    ) -> Sequence[Any] | dict[Any, Any]:
         """Return the values to run the statement with; raise for those that PostgreSQL would reject."""
-        if not (self.checks or self.unused):
+        if not (self.checks or self.unused or self.derived):
             return self.constants or parameters
         values = list(parameters)
+        for derive in self.derived:
+            values.append(derive(values, session))
         for check in self.checks:
             check(values)
         return {n: x for n, x in enumerate(values) if n not in self.unused} if self.unused else values
 
 
-class Parser(Definitions):
-    """Parses one statement. In its translation, literals are still markers; see `Inputs`."""
+class Statement:
+    """A statement that is parsed on construction, which needs no tables; see `Definitions.definition`.
 
-    def statement(self) -> Translated:
-        """Read the whole text."""
-        while self.accept(";"):
+    Attributes
+    ----------
+    kind, tag : str
+        As in `Translated`, except that a catalog query is a "query".
+    """
+
+    def __init__(self, text: str, schemas: Mapping[str, TableSchema] | None = None) -> None:
+        self.text, self._body = text, cast("Node | Part", "")
+        verb = _first_word(text)
+        self.kind, self.tag = ("other", verb.upper()) if verb else ("empty", "")
+        if not verb or verb in _OTHERS:
+            return
+        reader = self.reader = Definitions(text)
+        while reader.accept(";"):
             pass
-        verb = self.key()
-        if self.peek().kind == "end":
-            return Translated("empty", "", "")
-        if verb in _OTHERS:
-            return Translated("other", verb.upper(), self.text)
         try:
-            kind, tag, sql, outputs = self._translated(verb)
-            while self.accept(";"):
-                if self.key() != ";" and self.peek().kind != "end":
-                    raise PostgresError("42601", "cannot insert multiple commands into a prepared statement")
-            if self.peek().kind != "end":
-                raise self.error()
+            if verb in _DEFINITIONS:
+                self.kind, (self.tag, self._body) = "ddl", reader.definition(schemas)
+            else:
+                self._read_data_statement()
         except RecursionError:
-            raise PostgresError("54001", "the statement is nested too deeply") from None
-        except PostgresError:
-            # Trying the user's tables first keeps a column such as pg_rating or oid from being mistaken.
-            if verb in _QUERIES and (catalog := self._catalog_query()):
-                return catalog
-            raise
-        fields = tuple(each.type.field(each.name, each.origin) for each in outputs)
-        oids, inputs = self._oids(), self.inputs
-        unused = set(range(len(oids))) - {int(x) - 1 for x in _PARAMETER.findall(sql) if x} if oids else set()
+            raise _too_deep() from None
+        while reader.accept(";"):
+            if reader.key() not in (";", ""):
+                raise PostgresError("42601", "cannot insert multiple commands into a prepared statement")
+        if reader.peek().kind != "end":
+            raise reader.error()
+
+    def _read_data_statement(self) -> None:
+        reader = self.reader
+        if is_explain := reader.accept("explain"):
+            hint = "use EXPLAIN without options"
+            if reader.key() in ("analyze", "analyse", "verbose"):
+                raise reader.unsupported(f"EXPLAIN {reader.key().upper()}", hint)
+            if reader.key() == "(" and not reader.is_query():
+                raise reader.unsupported("EXPLAIN with options", hint)
+        node = self._body = reader.data_statement()
+        self.kind = "explain" if is_explain else node.key if node.key in _WRITES else "query"
+        self.tag = "SELECT" if self.kind == "query" else self.kind.upper()
+
+    def bound(self, binder: Binder) -> Translated:
+        """Return the translation, in which literals are still markers; see `Inputs`."""
+        body, inputs = self._body, binder.inputs
+        outputs: list[Value] = []
+        try:
+            if not isinstance(body, Node):
+                sql = bound(binder, body)
+            else:
+                sql, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
+        except RecursionError:
+            raise _too_deep() from None
+        if self.kind == "explain":
+            sql, outputs = f"EXPLAIN {sql}", [Value("", TEXT, name="QUERY PLAN")]
+        elif self.kind == "ddl" and self.tag != "SELECT":  # The catalog would store the parameter.
+            if self.reader.n_parameters:
+                raise PostgresError("42P02", f"there is no parameter ${self.reader.n_parameters}")
+            if inputs.derived:
+                raise unsupported("a function of the session in a definition")
+        is_locking = self.kind == "query" and self.reader.locks
+        n = inputs.n_parameters + len(inputs.derived)
         return Translated(
-            kind, tag, sql, oids, fields, inputs.checks, inputs.patterns, unused=unused, used=self.used
+            self.kind,
+            self.tag,
+            sql + " FOR UPDATE" * is_locking,
+            _oids(binder),
+            tuple(each.type.field(each.name, each.origin) for each in outputs),
+            inputs.checks,
+            inputs.patterns,
+            unused=set(range(n)) - {int(x) - 1 for x in _PARAMETER.findall(sql) if x} if n else set(),
+            used=binder.used,
+            derived=inputs.derived,
+            is_locking=is_locking,
         )
 
-    def _translated(self, verb: str) -> tuple[str, str, str, list[Value]]:
-        if verb in _DEFINITIONS:
-            return "ddl", *self.definition(), []
-        if self.accept("explain"):
-            hint = "Use EXPLAIN without options."
-            if option := self.accept("analyze", "analyse", "verbose"):
-                raise unsupported(f"EXPLAIN {option}", hint)
-            if self.key() == "(" and not self.is_query():
-                raise unsupported("EXPLAIN with options", hint)
-            return (
-                "explain",
-                "EXPLAIN",
-                f"EXPLAIN {self._data_statement()[2]}",
-                [Value("", TEXT, name="QUERY PLAN")],
-            )
-        return self._data_statement()
 
-    def _data_statement(self) -> tuple[str, str, str, list[Value]]:
-        is_with = self.key() == "with"
-        if (verb := self.key(self.find("select", *_WRITES) if is_with else 0)) not in _WRITES:
-            query = self.query()
-            outputs = [replace(x, sql=x.bare) if x.is_total else scalar(x) for x in query.outputs]
-            return "query", "SELECT", query.write(outputs), outputs
-        prefix = self.with_clause()
-        self.expect(verb)
-        sql, outputs = {"insert": self.insert, "update": self.update, "delete": self.delete}[verb]()
-        return verb, verb.upper(), spaced(prefix, sql), outputs
+def check_syntax(text: str) -> None:
+    """Raise an error, with SQLSTATE 42601 or 0A000 only if the statement fails whatever the tables are."""
+    Statement(text)
 
-    def _oids(self) -> tuple[int, ...]:
-        declared, inferred = self.parameter_oids, self.inputs.parameters
-        oids = []
-        for index in range(max(len(declared), max(inferred, default=-1) + 1)):
-            oid = declared[index] if index < len(declared) and declared[index] != 705 else 0
-            if not oid and index not in inferred:
-                raise PostgresError("42P18", f"could not determine data type of parameter ${index + 1}")
-            oids.append(oid or inferred[index].oid or TEXT.oid)
-        return tuple(oids)
 
-    def _catalog_query(self) -> Translated | None:
-        """Return the statement as a catalog query if it names a system object and does not write."""
-        found = tokens(self.text)
-        is_system = False
-        for token, after in zip(found, [*found[1:], found[-1]], strict=True):
-            if token.kind == "word" and token.value in (*_WRITES, "into"):
-                return None
-            if token.kind in ("word", "name") and token.value not in self.schemas:
-                is_call = after.value == "(" and _SYSTEM_FUNCTION.fullmatch(token.value)
-                is_system |= bool(is_call or _SYSTEM_NAME.fullmatch(token.value))
-        numbers = [int(each.value[:9]) for each in found if each.kind == "parameter"]
-        if not is_system or max(numbers, default=0) > 65_535:
+def _too_deep() -> PostgresError:
+    return PostgresError("54001", "the statement is nested too deeply")
+
+
+def _first_word(text: str) -> str:
+    first = next((each for each in scan(text) if each.text != ";"), None)
+    return "" if first is None else first.value if first.kind == "word" else first.text
+
+
+def _returned(query: Query) -> tuple[str, list[Value]]:
+    """Write a query whose outputs go to the client."""
+    is_plain = not (query.is_distinct or query.is_grouped)
+    outputs = [
+        replace(x, sql=x.bare)
+        if x.is_total
+        else replace(x, sql=x.shown)
+        if x.shown and is_plain
+        else scalar(x)
+        for x in query.outputs
+    ]
+    return query.write(outputs), outputs
+
+
+def _oids(binder: Binder) -> tuple[int, ...]:
+    declared, inferred = binder.parameter_oids, binder.inputs.parameters
+    oids = []
+    for index in range(binder.inputs.n_parameters):
+        oid = declared[index] if index < len(declared) and declared[index] != 705 else 0
+        if not oid and index not in inferred:
+            raise PostgresError("42P18", f"could not determine data type of parameter ${index + 1}")
+        oids.append(oid or inferred[index].oid or TEXT.oid)
+    return tuple(oids)
+
+
+def catalog_query(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[int]) -> Translated | None:
+    """Return the statement as a catalog query if it names a system object and does not write."""
+    if _first_word(text) not in _QUERIES:
+        return None
+    found, is_system = tokens(text), False
+    names = {each.value for each in found if each.kind in ("word", "quoted")}
+    for token, after in zip(found, [*found[1:], found[-1]], strict=True):
+        if token.kind == "word" and token.value in (*_WRITES, "into"):
             return None
-        unknown = (0,) * (max(numbers, default=0) - len(self.parameter_oids))
-        return Translated("catalog", "SELECT", self.text, (*self.parameter_oids, *unknown), used=self.used)
+        if token.kind in ("word", "quoted") and token.value not in schemas:
+            is_call = after.value == "(" and _SYSTEM_FUNCTION.fullmatch(token.value)
+            is_system |= bool(is_call or _SYSTEM_NAME.fullmatch(token.value))
+    numbers = [int(each.value[:9]) for each in found if each.kind == "parameter"]
+    if not is_system or max(numbers, default=0) > 65_535:
+        return None
+    unknown = (0,) * (max(numbers, default=0) - len(oids))
+    return Translated("catalog", "SELECT", text, (*oids, *unknown), used={x: schemas.get(x) for x in names})

@@ -12,9 +12,11 @@ from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.postgres.lexer import NUMBER, STRING
 from crescando.sql.postgres.literals import number_type
-from crescando.sql.postgres.statements import Parser, Translated
-from crescando.sql.postgres.values import Render
-from crescando.sql.postgres.writes import TEMPLATE_LENGTH_MAX
+from crescando.sql.postgres.reader import TEMPLATE_LENGTH_MAX
+from crescando.sql.postgres.statements import Statement, Translated, catalog_query
+from crescando.sql.postgres.values import Inputs, Render
+from crescando.sql.postgres.writes import Binder
+from crescando.sql.tokens import Token
 
 T = TypeVar("T")
 
@@ -65,44 +67,66 @@ class Translator:
                 return _filled(template, sources)
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
-        parser = Parser(text, schemas, oids)
-        marked = parser.statement()
-        template = None
-        if marked.kind not in ("ddl", "catalog", "other") and shape and not marked.patterns:
-            template = self._new_template(parser, marked, shape, fragments)
-        sql = parser.inputs.resolved(marked.sql)
-        translated = _filled(template, sources) if template else replace(marked, sql=sql)
-        if marked.patterns:
-            parser.inputs.has_escapes = False
-            translated.faster_sql = parser.inputs.resolved(marked.sql)
-        if marked.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
+        try:
+            translated = self._translated(Statement(text, schemas), schemas, oids, shape, fragments)
+        except PostgresError as error:
+            # Trying the user's tables first keeps a column such as pg_rating or oid from being mistaken.
+            if error.sqlstate == "54001" or not (found := catalog_query(text, schemas, oids)):
+                raise
+            translated = found
+        if translated.kind != "ddl" and len(text) <= CACHED_LENGTH_MAX:
             _keep(self._exact, (text, oids), translated)
         return translated
 
+    def _translated(
+        self,
+        statement: Statement,
+        schemas: Mapping[str, TableSchema],
+        oids: Sequence[int],
+        shape: Hashable,
+        fragments: list[str],
+    ) -> Translated:
+        if statement.kind in ("empty", "other"):
+            return Translated(statement.kind, statement.tag, statement.text if statement.tag else "")
+        binder = Binder(statement.text, schemas, oids, statement.reader.n_parameters)
+        marked, inputs = statement.bound(binder), binder.inputs
+        if marked.kind != "ddl" and shape and not marked.patterns:
+            template = self._new_template(statement.reader.tokens, inputs, marked, shape, fragments)
+            if template:
+                return _filled(template, fragments[1::2])
+        translated = replace(marked, sql=inputs.resolved(marked.sql))
+        if marked.patterns:
+            inputs.has_escapes = False
+            translated.faster_sql = inputs.resolved(marked.sql)
+        return translated
+
     def _new_template(
-        self, parser: Parser, marked: Translated, shape: Hashable, fragments: list[str]
+        self, tokens: list[Token], inputs: Inputs, marked: Translated, shape: Hashable, fragments: list[str]
     ) -> _Template | None:
         spans, at = [], 0
         for between, source in zip(fragments[::2], fragments[1::2], strict=False):
             spans.append((at + len(between), at := at + len(between) + len(source)))
         # The pattern knows nothing of comments, quoted names or other kinds of strings.
-        if spans != [(x.start, x.end) for x in parser.tokens if x.kind in ("number", "string")]:
+        if spans != [(x.start, x.end) for x in tokens if x.kind in ("number", "string")]:
             return None
         indexes = {start: n for n, (start, _) in enumerate(spans)}
         parts, slots = marked.sql.split("\0"), []
         for place in range(1, len(parts), 2):
-            literal, render = parser.inputs.slots[int(parts[place])]
+            literal, render = inputs.slots[int(parts[place])]
             if literal.start in indexes:
                 slots.append((place, indexes[literal.start], render))
             else:
                 parts[place] = render(literal.text)
-        pinned = tuple(n for start, n in indexes.items() if start in parser.inputs.pinned)
+        pinned = tuple(
+            n for start, n in indexes.items() if start in inputs.pinned or start not in inputs.free
+        )
         _keep(self._pinned, shape, pinned)
         # With parameters, the store finds its plan without searching the statement for literals again.
         lifted = parts.copy()
         for number, (place, _, _) in enumerate(slots, 1):
             lifted[place] = f"${number}"
-        is_lifted = not marked.parameter_oids and _takes_parameters(marked, parts, [x[0] for x in slots])
+        has_parameters = marked.parameter_oids or marked.derived
+        is_lifted = not has_parameters and _takes_parameters(marked, parts, [x[0] for x in slots])
         template = _Template(marked, parts, slots, "".join(lifted) * is_lifted)
         _keep(self._templates, (shape, pinned, *[fragments[2 * n + 1] for n in pinned]), template)
         return template
@@ -126,7 +150,7 @@ def _takes_parameters(marked: Translated, parts: list[str], places: list[int]) -
 
 
 def _class_of(source: str) -> str | bool:
-    """Return what the parser may know of a literal without pinning it."""
+    """Return what the binder may know of a literal without pinning it."""
     return "\\" in source if source[0] == "'" else number_type(source)
 
 
@@ -144,6 +168,8 @@ def _filled(template: _Template, sources: list[str]) -> Translated:
         marked.checks,
         unused=marked.unused,
         used=marked.used,
+        derived=marked.derived,
+        is_locking=marked.is_locking,
     )
     if template.lifted_sql:
         written = [parts[place] for place, _, _ in template.slots]

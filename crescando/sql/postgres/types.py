@@ -1,4 +1,4 @@
-"""PostgreSQL's types as the translator tracks them, and how the store represents each."""
+"""PostgreSQL's types as the binder tracks them, and how the store represents each."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ _FACTS = {
     "bpchar": _Facts(1042, 1014, -1, "string", "text", "character"),
     "varchar": _Facts(1043, 1015, -1, "string", "text", "character varying"),
     "text": _Facts(25, 1009, -1, "string", "text", "text"),
+    "name": _Facts(19, 1003, 64, "string", "text", "name"),
     "bytea": _Facts(17, 1001, -1, "bytea", "bytes", "bytea"),
     "date": _Facts(1082, 1182, 4, "time", "date", "date"),
     "timestamp": _Facts(1114, 1115, 8, "time", "timestamp_ntz", "timestamp without time zone"),
@@ -101,6 +102,7 @@ BOOL, INT2, INT4, INT8 = Type("bool"), Type("int2"), Type("int4"), Type("int8")
 NUMERIC, APPROXIMATE = Type("numeric"), Type("numeric", is_approximate=True)
 FLOAT4, FLOAT8, TEXT, BYTEA = Type("float4"), Type("float8"), Type("text"), Type("bytea")
 DATE, TIMESTAMP, TIMESTAMPTZ = Type("date"), Type("timestamp"), Type("timestamptz")
+BPCHAR, NAME = Type("bpchar"), Type("name")
 INTERVAL, RECORD, UNKNOWN = Type("interval"), Type("record"), Type("unknown")
 
 BY_OID = {
@@ -111,7 +113,7 @@ BY_OID = {
     26: INT8,  # unknown, name and oid
 }
 SPELLINGS = {
-    **{name: name for name in _FACTS if name not in ("record", "unknown")},
+    **{name: name for name in _FACTS if name not in ("record", "unknown", "name")},
     "boolean": "bool",
     "smallint": "int2",
     "int": "int4",
@@ -126,7 +128,8 @@ SPELLINGS = {
     "character": "bpchar",
     "nchar": "bpchar",
 }
-_OF_STORED = {
+OF_STORED = {
+    DataType.STRING: TEXT,
     DataType.BOOL: BOOL,
     DataType.INT8: INT2,
     DataType.INT16: INT2,
@@ -139,14 +142,16 @@ _OF_STORED = {
     DataType.TIMESTAMP: TIMESTAMPTZ,
     DataType.TIMESTAMP_NTZ: TIMESTAMP,
 }
-_DECLARED = re.compile(r"n?(varchar|char|uuid|jsonb?)(?:\((\d+)\))?")
+_DECLARED = re.compile(r"n?(varchar|char|bpchar|uuid|jsonb?)(?:\((\d+)\))?")
 
 
 def type_of(column: ColumnDef) -> Type:
     """Return the PostgreSQL type of a stored column."""
+    if column.declared == "numeric":  # A view's column that has no precision.
+        return NUMERIC if column.type.is_decimal else APPROXIMATE
     if column.type.is_decimal:
         return Type("numeric", column.type.precision, column.type.scale)
     if column.type is not DataType.STRING:
-        return _OF_STORED[column.type]
+        return OF_STORED[column.type]
     found = _DECLARED.fullmatch(column.declared)
     return Type(SPELLINGS[found[1]], int(found[2] or 0)) if found else TEXT

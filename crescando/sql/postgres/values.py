@@ -29,6 +29,9 @@ from crescando.sql.postgres.types import (
 SQL_LENGTH_MAX = 1 << 24
 
 Render = Callable[[str], str]
+SessionFunction = Callable[[str, Sequence[Any]], Any]
+"""Evaluates a function such as ``current_user``, given its name and arguments."""
+Derivation = Callable[[list[Any], SessionFunction], Any]
 
 
 def check_length(length: int, limit: int = SQL_LENGTH_MAX) -> None:
@@ -64,15 +67,24 @@ class Inputs:
     """
 
     parameters: dict[int, Type]
+    n_parameters: int = 0
+    derived: list[Derivation] = field(default_factory=list)
     slots: list[tuple[Literal, Render]] = field(default_factory=list)
+    free: set[int] = field(default_factory=set)
+    """The offsets of the literals that were bound as values."""
     pinned: set[int] = field(default_factory=set)
-    """The offsets of the literals on whose values the translation depends."""
+    """Those of them on whose values the translation depends."""
     checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
     """Functions that validate or convert the parameter values in place."""
     patterns: list[int] = field(default_factory=list)
     """The parameters that are LIKE patterns with the default escape character."""
     has_escapes: bool = True
     """Whether `resolved` writes the ESCAPE clauses of those patterns."""
+
+    def derive(self, derivation: Derivation) -> int:
+        """Add a parameter that is computed from the others or from the session, and return its index."""
+        self.derived.append(derivation)
+        return self.n_parameters + len(self.derived) - 1
 
     def resolved(self, sql: str) -> str:
         """Replace the markers in `sql`, which pins their literals."""
@@ -116,6 +128,8 @@ class Value:
     is_name_weak: bool = False
     bare: str = ""
     """A literal without its cast, for places where the store infers the type and shares the plan."""
+    shown: str = ""
+    """For a character string whose rows differ in padding, the SQL that keeps the padding."""
     literal: Literal | None = None
     parameter: tuple[Inputs, int] | None = None
     items: Sequence[Value] = ()
@@ -273,7 +287,7 @@ def converted(value: Value, kind: Type) -> Value:
             return cast(value.sql, kind)
         if kind.name == "bpchar" and source.name != "bpchar":
             return Value(f"rtrim({value.sql})", kind)
-        return replace(value, type=kind)
+        return replace(value, type=kind, shown="")
     if (source.name, kind.name) == ("jsonb", "json"):
         return replace(value, type=kind)
     if (
@@ -281,8 +295,9 @@ def converted(value: Value, kind: Type) -> Value:
         and kind.category in ("uuid", "json")
         and value.parameter
     ):
-        value.parameter[0].checks.append(partial(_check_document, kind, value.parameter[1]))
-        return replace(value, type=kind)
+        inputs = value.parameter[0]
+        index = inputs.derive(partial(_document, kind, value.parameter[1]))
+        return Value(f"${index + 1}", kind, parameter=(inputs, index))
     if (source, kind) == (INT4, BOOL):
         return Value(f"{value.at(Level.SUM)} <> 0", BOOL, Level.COMPARISON)
     if source.category == "string" and kind.category in ("number", "time") and kind != NUMERIC:
@@ -296,9 +311,9 @@ def converted(value: Value, kind: Type) -> Value:
     raise PostgresError("42846", f"cannot cast type {source} to {kind}")
 
 
-def _check_document(kind: Type, index: int, parameters: list[Any]) -> None:
-    if isinstance(parameters[index], str):
-        parameters[index] = literals.checked(kind, parameters[index])
+def _document(kind: Type, index: int, parameters: list[Any], _session: SessionFunction) -> Any:
+    value = parameters[index]
+    return literals.checked(kind, value) if isinstance(value, str) else value
 
 
 def _number(value: Value, kind: Type) -> Value:
@@ -366,13 +381,14 @@ def common_type(values: Sequence[Value], place: str) -> Type:
     return APPROXIMATE if widest == NUMERIC and APPROXIMATE in kinds else widest
 
 
+def widened(value: Value, kind: Type) -> Value:
+    """Convert a value to a common type, except for a number that the store widens itself."""
+    if value.type.category == "number" and kind != FLOAT4 and value.type.is_integer == kind.is_integer:
+        return value
+    return scalar(converted(value, NUMERIC if kind == APPROXIMATE else kind))
+
+
 def unified(values: Sequence[Value], place: str) -> tuple[list[Value], Type]:
-    """Convert values to their common type, except for numbers that the store widens itself."""
+    """Convert values to their common type."""
     kind = common_type(values, place)
-
-    def one(value: Value) -> Value:
-        if value.type.category == "number" and kind != FLOAT4 and value.type.is_integer == kind.is_integer:
-            return value
-        return scalar(converted(value, NUMERIC if kind == APPROXIMATE else kind))
-
-    return list(map(one, values)), kind
+    return [widened(each, kind) for each in values], kind

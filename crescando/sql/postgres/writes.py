@@ -1,10 +1,9 @@
-"""Parses INSERT, UPDATE and DELETE."""
+"""Binds INSERT, UPDATE and DELETE."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -12,77 +11,106 @@ from crescando.constraints import Unique
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
 from crescando.sql.postgres import literals
-from crescando.sql.postgres.cursor import Scope, columns_of, name_list, spaced
-from crescando.sql.postgres.literals import quoted_name
+from crescando.sql.postgres.literals import quoted_name, unsupported
 from crescando.sql.postgres.queries import Queries
+from crescando.sql.postgres.reader import FURTHER_ROW, Reader
+from crescando.sql.postgres.scope import (
+    Scope,
+    columns_of,
+    name_list,
+    position_of,
+    relation_name,
+    select_list,
+    spaced,
+)
 from crescando.sql.postgres.types import UNKNOWN, type_of
-from crescando.sql.postgres.values import Value, assigned
-
-TEMPLATE_LENGTH_MAX = 8192
-"""The length up to which a translation is reused for other literals."""
+from crescando.sql.postgres.values import Value, assigned, scalar
+from crescando.sql.tree import Node
 
 _DEFAULT = Value("DEFAULT", UNKNOWN)
-_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 
 
-class Writes(Queries):
-    """The part of the parser that reads writes. Each method returns the SQL and the returned columns."""
+class Binder(Queries):
+    """Binds the tree of one statement. In the SQL that it returns, literals are markers; see `Inputs`."""
 
-    def insert(self) -> tuple[str, list[Value]]:
-        """Read an INSERT after its first word."""
-        self.expect("into")
-        schema = self.schema_of(self.object_name())
-        alias = self.name() if self.accept("as") else schema.name
-        names = self.names() if self.key() == "(" and not self.is_query() else []
+    def write(self, node: Node) -> tuple[str, list[Value]]:
+        """Bind a write, and return its SQL and the returned columns."""
+        prefix, table = self.with_clause(node), node.this
+        schema = self.schema_of(relation_name(table), position_of(table))
+        if table.alias and table.args["alias"].columns:
+            raise PostgresError("42601", 'syntax error at or near "("', position=position_of(table))
+        alias = table.alias or schema.name
+        sql = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
+        if "returning" not in node.args:
+            return spaced(prefix, sql), []
+        outputs, stars = self.outputs(node.args["returning"].expressions)
+        outputs = list(map(scalar, outputs))
+        return spaced(prefix, sql, "RETURNING", select_list(outputs, stars)), outputs
+
+    def _change(self, node: Node, schema: TableSchema, alias: str) -> str:
+        self.scope = Scope(self.scope)
+        self.scope.add(alias, columns_of(schema))
+        others = self.sources(node.args["sources"]) if node.args["sources"] else ""
+        if node.key == "delete":
+            sql = spaced("DELETE FROM", _target(schema, alias), others and f"USING {others}")
+        else:
+            assignments = self._assignments(node, schema)
+            sql = spaced("UPDATE", _target(schema, alias), "SET", assignments, others and f"FROM {others}")
+        return spaced(sql, self.clause(node.args["where"]))
+
+    def _insert(self, node: Node, schema: TableSchema, alias: str) -> str:
+        args, source = node.args, node.expression
+        names = [each.name for each in node.columns]
         columns = [_column(schema, name) for name in names] or list(schema.columns)
-        overriding = self.accept("overriding system value", "overriding user value")
         rows: list[list[Value]] = []
-        if not (source := self.accept("default values")):
-            if self.accept("values"):
-                source, width = self._rows(schema, columns, rows)
-            else:
-                query = self.query()
-                width = len(query.outputs)
-                pairs = zip(query.outputs, columns, strict=False)
-                outputs = [replace(self._stored(x, schema, column), name=x.name) for x, column in pairs]
-                source = query.write(outputs) if width <= len(columns) else ""
+
+        def check_width(width: int) -> None:
             if width > len(columns):
                 raise PostgresError("42601", "INSERT has more expressions than target columns")
             if width < len(names):
                 raise PostgresError("42601", "INSERT has more target columns than expressions")
-            names = [each.name for each in columns[:width]]
-        outer = self.scope
-        self.scope = Scope(outer)
+            del columns[width:]
+
+        if source is None:
+            sql = "DEFAULT VALUES"
+        elif source.key == "values" and list(source.args) == ["expressions"]:
+            check_width(len(source.expressions[0].expressions))
+            sql = (
+                f"VALUES {', '.join(self._rows(each, schema, columns, rows) for each in source.expressions)}"
+            )
+        else:
+            query = self.query(source.this if list(source.args) == ["this"] else source)
+            check_width(len(query.outputs))
+            sql = query.converted(lambda n, value: self._stored(value, schema, columns[n]))[0]
+        names = names if source is None else [each.name for each in columns]
+        self.scope = Scope(self.scope)
         self.scope.add(alias, columns_of(schema))
-        conflict = self._conflict(schema, alias, names, rows) if self.accept("on conflict") else ""
-        returning, outputs = self.returning()
-        target = _target(schema, alias), name_list(names) if names else ""
-        return spaced("INSERT INTO", *target, overriding, source, conflict, returning), outputs
+        conflict = self._conflict(args["conflict"], schema, alias, names, rows) if "conflict" in args else ""
+        overriding = args["overriding"] and f"OVERRIDING {args['overriding'].upper()} VALUE"
+        return spaced("INSERT INTO", _target(schema, alias), name_list(names), overriding, sql, conflict)
 
     def _rows(
-        self, schema: TableSchema, columns: Sequence[ColumnDef], rows: list[list[Value]]
-    ) -> tuple[str, int]:
-        """Return the rows of VALUES and their width; add those that were translated to `rows`."""
-        parts: list[str] = []
-        plain: re.Pattern[str] | None = None
-        while not parts or self.accept(","):
-            row = self.enclosed(lambda: self.listed(self._value))
-            if rows and len(row) != len(rows[0]):
+        self, node: Node, schema: TableSchema, columns: Sequence[ColumnDef], rows: list[list[Value]]
+    ) -> str:
+        """Return the SQL of a row or of a span of rows; add those that were bound to `rows`."""
+        if node.key == "tuple":
+            if len(node.expressions) != len(columns):
                 raise PostgresError("42601", "VALUES lists must all be the same length")
-            if len(row) > len(columns):
-                return "", len(row)
-            rows.append([self._stored(x, schema, column) for x, column in zip(row, columns, strict=False)])
-            parts.append(f"({', '.join(each.bare or each.sql for each in rows[-1])})")
-            if len(rows) == 1 and len(self.text) > TEMPLATE_LENGTH_MAX and not _UPSERT.search(self.text):
-                plain = _plain_rows(columns[: len(row)])
-            # Rows that mean the same in the store are copied without being tokenized.
-            if plain and (found := plain.match(self.text, self.peek(-1).end)):
-                parts[-1] += found[0]
-                self.jump(found.end())
-        return f"VALUES {', '.join(parts)}", len(rows[0])
+            pairs = zip(node.expressions, columns, strict=True)
+            rows.append([self._stored(self._value(x), schema, column) for x, column in pairs])
+            return f"({', '.join(each.bare or each.sql for each in rows[-1])})"
+        (at, end), plain, parts = node.value, _plain_rows(columns), []
+        # Rows that mean the same in the store are copied without being parsed.
+        while found := plain.match(self.text, at, end) or FURTHER_ROW.match(self.text, at, end):
+            at = found.end()
+            if found.re is plain:
+                parts.append(found[0].partition(",")[2].lstrip())
+            else:
+                parts.append(self._rows(Reader(self.text, *found.span("row")).row(), schema, columns, rows))
+        return ", ".join(parts)
 
-    def _value(self) -> Value:
-        return _DEFAULT if self.accept("default") else self.expression()
+    def _value(self, node: Node) -> Value:
+        return _DEFAULT if node.key == "default" else self.expression(node)
 
     def _stored(self, value: Value, schema: TableSchema, column: ColumnDef) -> Value:
         if value is _DEFAULT:
@@ -96,19 +124,17 @@ class Writes(Queries):
         return value
 
     def _conflict(
-        self, schema: TableSchema, alias: str, names: Sequence[str], rows: Sequence[list[Value]]
+        self, node: Node, schema: TableSchema, alias: str, names: Sequence[str], rows: Sequence[list[Value]]
     ) -> str:
-        key: Sequence[str] = ()
-        target = ""
-        if self.key() == "(":
-            key = [_column(schema, name).name for name in self.names()]
-            target = name_list(key)
-            self.refuse("where", hint="There are no partial unique indexes.")
-        elif self.accept("on constraint"):
-            name = self.name()
+        keys = node.args.get("keys", ())
+        if any(each.key != "column" or each.table for each in keys):
+            raise unsupported("an expression as a conflict target", position=position_of(node))
+        key: Sequence[str] = [_column(schema, each.name).name for each in keys]
+        target = name_list(key)
+        if name := node.text("constraint"):
             unique = (x.columns for x in schema.constraints if isinstance(x, Unique) and x.name == name)
             key, target = next(unique, schema.primary_key), f"ON CONSTRAINT {quoted_name(name)}"
-        if self.expect("do nothing", "do update set") == "DO NOTHING":
+        if not node.expressions:
             return spaced("ON CONFLICT", target, "DO NOTHING")
         if not target:
             raise PostgresError(
@@ -120,7 +146,7 @@ class Writes(Queries):
         self.scope = Scope(outer.parent)
         for name in (alias, "excluded"):
             self.scope.add(name, columns_of(schema))
-        action = spaced(self._assignments(schema), self.where())
+        action = spaced(self._assignments(node, schema), self.clause(node.args["where"]))
         self.scope = outer
         return f"ON CONFLICT {target} DO UPDATE SET {action}"
 
@@ -136,70 +162,27 @@ class Writes(Queries):
         else:
             _check_distinct(sources, [])
 
-    def _assignments(self, schema: TableSchema) -> str:
-        def stored(name: str, value: Value) -> str:
-            column = _column(schema, name)
-            value = value if value is _DEFAULT else assigned(value, type_of(column), name)
-            return f"{quoted_name(name)} = {value.bare or value.sql}"
+    def _assignments(self, node: Node, schema: TableSchema) -> str:
+        return ", ".join(self._assignment(each, schema) for each in node.expressions)
 
-        def one() -> str:
-            if self.key() != "(":
-                name = self.name()
-                self.expect("=")
-                return stored(name, self._value())
-            names = self.names()
-            self.expect("=")
-            query = self.enclosed(self.query) if self.is_query() else None
-            self.accept("row")
-            row = query.outputs if query else self.enclosed(lambda: self.listed(self._value))
-            if len(row) != len(names):
-                raise PostgresError("42601", "number of columns does not match number of values")
-            if not query:
-                return ", ".join(map(stored, names, row))
-            pairs = zip(row, names, strict=True)
-            outputs = [
-                replace(assigned(x, type_of(_column(schema, name)), name), name=x.name) for x, name in pairs
-            ]
-            return f"{name_list(names)} = ({query.write(outputs)})"
+    def _assignment(self, node: Node, schema: TableSchema) -> str:
+        columns, source = [_column(schema, each.name) for each in node.columns], node.expression
 
-        return ", ".join(self.listed(one))
+        def stored(index: int, value: Value) -> Value:
+            column = columns[index]
+            return value if value is _DEFAULT else assigned(value, type_of(column), column.name)
 
-    def _written_table(self) -> tuple[TableSchema, str]:
-        self.accept("only")
-        schema = self.schema_of(self.object_name())
-        alias = self.name() if self.accept("as") or (self.is_name() and self.key() != "set") else schema.name
-        self.scope = Scope(self.scope)
-        self.scope.add(alias, columns_of(schema))
-        return schema, _target(schema, alias)
-
-    def update(self) -> tuple[str, list[Value]]:
-        """Read an UPDATE after its first word."""
-        schema, target = self._written_table()
-        self.expect("set")
-        start = self.at
-        self.at += self.find("from", "where", "returning", ";")
-        middle = self.at
-        source = f"FROM {self.sources()}" if self.accept("from") else ""
-        end, self.at = self.at, start
-        assignments = self._assignments(schema)
-        if self.at != middle:
-            raise self.error()
-        self.at = end
-        return self._ended(spaced("UPDATE", target, "SET", assignments, source))
-
-    def delete(self) -> tuple[str, list[Value]]:
-        """Read a DELETE after its first word."""
-        self.expect("from")
-        target = self._written_table()[1]
-        return self._ended(
-            spaced("DELETE FROM", target, f"USING {self.sources()}" if self.accept("using") else "")
-        )
-
-    def _ended(self, sql: str) -> tuple[str, list[Value]]:
-        self.refuse("where current of")
-        where = self.where()
-        returning, outputs = self.returning()
-        return spaced(sql, where, returning), outputs
+        is_row = node.args["is_row"]
+        query = self.query(source.this) if is_row and source.key == "subquery" else None
+        if is_row and not query and source.key != "tuple":
+            raise unsupported("a source other than a subquery or row for several columns")
+        row = query.outputs if query else list(map(self._value, source.expressions if is_row else [source]))
+        if len(row) != len(columns):
+            raise PostgresError("42601", "number of columns does not match number of values")
+        if query:
+            return f"{name_list([each.name for each in columns])} = ({query.converted(stored)[0]})"
+        pairs = zip(columns, (stored(*each) for each in enumerate(row)), strict=True)
+        return ", ".join(f"{quoted_name(column.name)} = {x.bare or x.sql}" for column, x in pairs)
 
 
 def _target(schema: TableSchema, alias: str) -> str:

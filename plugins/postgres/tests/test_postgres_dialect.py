@@ -284,10 +284,11 @@ def test_writes_that_differ_in_literals_share_a_plan(ours, server):
 
 def test_classification(ours, server):
     kinds = {
-        "SELECT version()": "catalog",
+        "SELECT version()": "query",
+        "SELECT pg_sleep(0)": "catalog",
         "SELECT relname FROM pg_class JOIN item ON true": "catalog",
         "SELECT 'pg_class', 'version()', 1 AS pg_rating, pg_catalog.abs(1)": "query",
-        "(SELECT current_user)": "catalog",
+        "(SELECT 'item'::regclass)": "catalog",
         "WITH x AS (SELECT 1) DELETE FROM part": "delete",
         "/* c */ BEGIN": "other",
         " ; -- c": "empty",
@@ -295,7 +296,7 @@ def test_classification(ours, server):
     schemas = server.store.schemas()
     assert {text: Translator().translate(text, schemas).kind for text in kinds} == kinds
     with pytest.raises(PgError):
-        Translator().translate("WITH x AS (SELECT version()) DELETE FROM part", schemas)
+        Translator().translate("WITH x AS (SELECT pg_sleep(0)) DELETE FROM part", schemas)
     translator, text = Translator(), "SELECT id AS oid FROM item"
     assert [translator.translate(text, each).kind for each in ({}, schemas)] == ["catalog", "query"]
 

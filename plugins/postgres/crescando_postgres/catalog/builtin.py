@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from crescando.sql.postgres import scope
 from crescando_postgres.errors import PgError
 
-DATABASE = OWNER = "crescando"
+DATABASE = OWNER = scope.DATABASE
 OWNER_OID, DATABASE_OID = 10, 16383
 NAMESPACES = {"pg_catalog": 11, "public": 2200, "information_schema": 13000}
 HEAP, BTREE = 2, 403

@@ -13,7 +13,8 @@ import crescando
 from crescando.sql.postgres import tokens
 from crescando_postgres.catalog import builtin
 from crescando_postgres.catalog.builtin import NAMESPACES, quote_ident
-from crescando_postgres.catalog.context import Scope
+from crescando_postgres.catalog.context import Context, Scope
+from crescando_postgres.catalog.snapshot import Snapshot
 from crescando_postgres.errors import PgError
 
 SERIES_MAX = 100_000
@@ -40,8 +41,15 @@ class Function(NamedTuple):
     reads_schemas: bool
 
 
+_NO_TABLES = Snapshot({})
+
 FUNCTIONS: dict[str, Function] = {}
 """By name. Names with a space are for the rewriter; a query cannot call them."""
+
+
+def session_value(context: Context, name: str, arguments: Sequence[Any]) -> Any:
+    """Evaluate a function that reads only the session, such as ``current_user``."""
+    return FUNCTIONS[name].body(Scope(context, _NO_TABLES), *arguments)
 
 
 def _function(
@@ -90,7 +98,9 @@ def find_oid(scope: Scope, name: str, kind: str) -> int | None:
         found = builtin.type_named(" ".join(plain.split()).replace(" [", "["))
         return found.oid if found else None
     parts = tokens(name)
-    is_name = all(x.kind in ("word", "name") for x in parts[::2]) and all(x.value == "." for x in parts[1::2])
+    is_name = all(x.kind in ("word", "quoted") for x in parts[::2]) and all(
+        x.value == "." for x in parts[1::2]
+    )
     if not is_name or len(parts) % 2 == 0:
         raise PgError("42602", "invalid name syntax")
     *qualifiers, last = (each.value for each in parts[::2])

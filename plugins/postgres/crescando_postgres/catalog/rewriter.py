@@ -89,7 +89,7 @@ class _Rewriter:
     def __init__(self, text: str) -> None:
         literal(text)  # NUL, which this refuses, delimits the parameters in the result.
         self._text, self._tokens = text, tokens(text)
-        while self._tokens and self._tokens[-1][:2] == ("symbol", ";"):
+        while self._tokens and self._tokens[-1].text == ";":
             self._tokens.pop()
         self._at = self._depth = 0
         self._parameters: dict[int, str] = {}
@@ -111,12 +111,12 @@ class _Rewriter:
 
     def _token(self, ahead: int = 0) -> Token:
         at, end = self._at + ahead, len(self._text)
-        return self._tokens[at] if 0 <= at < len(self._tokens) else Token("end", "", end, end)
+        return self._tokens[at] if 0 <= at < len(self._tokens) else Token("end", "", end)
 
     def _peek(self, ahead: int = 0) -> str:
         """Return a word or symbol, or the empty string for any other token."""
         token = self._token(ahead)
-        return token.value if token.kind in ("word", "symbol") else ""
+        return token.value if token.kind in ("word", "operator") else ""
 
     def _take(self, *values: str) -> bool:
         if found := all(self._peek(n) == value for n, value in enumerate(values)):
@@ -129,15 +129,11 @@ class _Rewriter:
 
     def _error(self) -> PgError:
         token = self._token()
-        near = (
-            f'or near "{self._text[token.start : token.end][:100]}"'
-            if token.kind != "end"
-            else "end of input"
-        )
+        near = f'or near "{token.text[:100]}"' if token.kind != "end" else "end of input"
         return PgError("42601", f"syntax error at {near}", position=token.start + 1)
 
     def _name(self) -> str:
-        if (token := self._token()).kind not in ("word", "name"):
+        if (token := self._token()).kind not in ("word", "quoted"):
             raise self._error()
         self._at += 1
         return token.value
@@ -199,7 +195,7 @@ class _Rewriter:
                 )
                 clause = word if is_clause else clause
                 expects_table = word in ("join", "table", "lateral") or (is_clause and word == "from")
-            elif self._token().kind == "symbol" and word != "(":
+            elif self._token().kind == "operator" and word != "(":
                 parts.append(self._operator())
                 expects_table = word == "," and clause == "from"
             elif clause == "with" and before in ("with", "recursive", ","):
@@ -226,7 +222,7 @@ class _Rewriter:
         else:
             self._take("(", ")")
             sql, default = self._relation(path), f" AS {quoted(path[-1])}"
-        if self._take("as") or (self._token().kind in ("word", "name") and not self._is_keyword()):
+        if self._take("as") or (self._token().kind in ("word", "quoted") and not self._is_keyword()):
             return Term(f"{sql} AS {self._declaration()}")
         return Term(sql + default)
 
@@ -359,7 +355,7 @@ class _Rewriter:
 
     def _type(self) -> tuple[str, str]:
         """Read a type, and return its name and modifiers."""
-        is_quoted, path = self._token().kind == "name", self._path()
+        is_quoted, path = self._token().kind == "quoted", self._path()
         name, modifiers = quoted(path[-1]) if is_quoted or len(path) > 1 else path[-1], []
         while self._peek() in _TYPE_WORDS or self._peek() == "(":
             if self._take("("):

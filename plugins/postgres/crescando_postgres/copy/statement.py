@@ -62,7 +62,7 @@ def parse_copy(text: str) -> Copy:
 class _Parser:
     def __init__(self, text: str) -> None:
         self._text, self._at = text, 0
-        self._tokens = [*tokens(text), Token("end", "", len(text), len(text))]
+        self._tokens = [*tokens(text), Token("end", "", len(text))]
         self._options: dict[str, str | tuple[str, ...] | None] = {}
 
     def statement(self) -> Copy:
@@ -98,7 +98,7 @@ class _Parser:
 
     def _accept(self, *words: str) -> bool:
         ahead = self._tokens[self._at : self._at + len(words)]
-        is_found = tuple(each.value for each in ahead if each.kind in ("word", "symbol")) == words
+        is_found = tuple(each.value for each in ahead if each.kind in ("word", "operator")) == words
         self._at += len(words) * is_found
         return is_found
 
@@ -114,9 +114,7 @@ class _Parser:
 
     def _syntax_error(self) -> PgError:
         token = self._tokens[self._at]
-        near = (
-            f'or near "{self._text[token.start : token.end]:.100}"' if token.kind != "end" else "end of input"
-        )
+        near = f'or near "{token.text:.100}"' if token.kind != "end" else "end of input"
         return PgError("42601", f"syntax error at {near}", position=token.start + 1)
 
     def _query(self) -> str:
@@ -125,28 +123,28 @@ class _Parser:
         while depth:
             self._expect_more(";")
             token = self._tokens[self._at]
-            depth += {"(": 1, ")": -1}.get(token.value, 0) if token.kind == "symbol" else 0
+            depth += {"(": 1, ")": -1}.get(token.value, 0) if token.kind == "operator" else 0
             self._at += 1
         return self._text[start : token.start]
 
     def _expect_more(self, forbidden: str) -> None:
         token = self._tokens[self._at]
-        if token.kind == "end" or (token.kind, token.value) == ("symbol", forbidden):
+        if token.kind == "end" or (token.kind, token.value) == ("operator", forbidden):
             raise self._syntax_error()
 
     def _table(self) -> str:
-        parts = [self._take("word", "name")]
+        parts = [self._take("word", "quoted")]
         while self._accept("."):
-            parts.append(self._take("word", "name"))
+            parts.append(self._take("word", "quoted"))
         if parts[:-1] not in ([], ["public"], ["crescando", "public"]):
             hint = "COPY names a table of the schema public; for a system catalog, copy a query."
             raise PgError("42P01", f'relation "{".".join(parts)}" does not exist', hint=hint)
         return parts[-1]
 
     def _names(self, closing: str = "") -> tuple[str, ...]:
-        names = [self._take("word", "name")]
+        names = [self._take("word", "quoted")]
         while self._accept(","):
-            names.append(self._take("word", "name"))
+            names.append(self._take("word", "quoted"))
         if closing:
             self._expect(closing)
         ((name, count),) = Counter(names).most_common(1)
@@ -167,15 +165,15 @@ class _Parser:
 
     def _option_list(self) -> None:
         while True:
-            name = self._take("word", "name")
+            name = self._take("word", "quoted")
             if self._accept("("):
                 self._set(name, self._names(")"))
             elif self._accept("*"):
                 self._set(name, ALL)
-            elif self._tokens[self._at].kind == "symbol":
+            elif self._tokens[self._at].kind == "operator":
                 self._set(name, None)
             else:
-                self._set(name, self._take("word", "name", "string", "number"))
+                self._set(name, self._take("word", "quoted", "string", "number"))
             if not self._accept(","):
                 return self._expect(")")
 

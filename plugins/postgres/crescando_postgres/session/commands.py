@@ -122,7 +122,7 @@ Command = (
 class _Reader:
     def __init__(self, text: str) -> None:
         self.text, self._at = text, 0
-        self._tokens = [*tokens(text), Token("end", "", len(text), len(text))]
+        self._tokens = [*tokens(text), Token("end", "", len(text))]
 
     def peek(self, ahead: int = 0) -> Token:
         return self._tokens[min(self._at + ahead, len(self._tokens) - 1)]
@@ -132,7 +132,7 @@ class _Reader:
         for phrase in phrases:
             words = phrase.split()
             if all(
-                (token := self.peek(i)).value == word and token.kind in ("word", "symbol")
+                (token := self.peek(i)).value == word and token.kind in ("word", "operator")
                 for i, word in enumerate(words)
             ):
                 self._at += len(words)
@@ -151,7 +151,7 @@ class _Reader:
         return token.value
 
     def name(self) -> str:
-        return self.take("word", "name")
+        return self.take("word", "quoted")
 
     def rest(self) -> str:
         if (token := self.peek()).kind == "end":
@@ -168,7 +168,7 @@ class _Reader:
             while depth or not (separator := self.accept(",", ")")):
                 if (token := self.peek()).kind == "end":
                     raise self.error()
-                if token.kind == "symbol":
+                if token.kind == "operator":
                     depth += (token.value in ("(", "[")) - (token.value in (")", "]"))
                 self._at += 1
             if self._at == first + 1:
@@ -179,9 +179,7 @@ class _Reader:
 
     def error(self) -> PgError:
         token = self.peek()
-        where = (
-            "end of input" if token.kind == "end" else f'or near "{self.text[token.start : token.end]:.100}"'
-        )
+        where = "end of input" if token.kind == "end" else f'or near "{token.text:.100}"'
         return PgError("42601", f"syntax error at {where}", position=token.start + 1)
 
 
@@ -280,7 +278,7 @@ def _set(reader: _Reader, verb: str) -> Command:
 def _value(reader: _Reader) -> str:
     if sign := reader.accept("-", "+"):
         return sign.strip("+") + reader.take("number")
-    return reader.take("word", "name", "string", "number")
+    return reader.take("word", "quoted", "string", "number")
 
 
 def _reset(reader: _Reader, verb: str) -> Command:
@@ -340,7 +338,7 @@ def _fetch(reader: _Reader, verb: str) -> Command:
     elif word in ("absolute", "relative"):
         direction, count = word, _count(reader)
     else:
-        has_count = reader.peek().kind in ("number", "symbol")
+        has_count = reader.peek().kind in ("number", "operator")
         direction, count = "forward", ALL if reader.accept("all") else _count(reader) if has_count else 1
         count = -count if word == "backward" else count
     reader.accept("from", "in")

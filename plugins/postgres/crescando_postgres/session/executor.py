@@ -12,6 +12,7 @@ from crescando.sql.postgres.lexer import scan
 from crescando.sql.postgres.literals import quoted_name
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
+from crescando_postgres.catalog.functions import session_value
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session import commands
@@ -100,7 +101,7 @@ class Executor:
         """Return whether the statement must join the store's transaction, unless it runs alone."""
         translated = plan.translated
         if translated.kind == "query":
-            return self.transaction.reads_snapshot or plan.is_locking
+            return self.transaction.reads_snapshot or translated.is_locking
         return translated.kind in _WRITES or translated.tag in ("TRUNCATE TABLE", "EXECUTE")
 
     # Statements
@@ -121,7 +122,7 @@ class Executor:
             query = self._shared.catalog.query(plan.text, parameters, self._context(), plan.parameter_oids)
             fields, rows = await self.interrupts.run(query)
             return Result("SELECT", plan.fields or tuple(fields), rows, True)
-        if transaction.is_read_only and plan.is_locking:
+        if transaction.is_read_only and translated.is_locking:
             transaction.check_writable("SELECT FOR UPDATE")
         if (
             (transaction.is_explicit or not is_last)
@@ -155,7 +156,7 @@ class Executor:
     async def _attempt(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated = plan.translated
         if translated.kind == "ddl":
-            return await self._change_schema(plan)
+            return await self._change_schema(plan, parameters)
         self.interrupts.is_changing = translated.is_write and not self.transaction.is_open
         outcome = await self.interrupts.wait(self._submit(plan, parameters))
         if translated.kind not in _WRITES:
@@ -163,23 +164,29 @@ class Executor:
         tag = f"{'INSERT 0' if translated.kind == 'insert' else translated.tag} {outcome.affected}"
         return Result(tag) if outcome.returned is None else Result(tag, plan.fields, outcome.returned)
 
+    def _bound(self, plan: Plan, parameters: tuple[Any, ...]) -> Sequence[Any] | dict[Any, Any]:
+        return plan.translated.bind(parameters[: plan.translated.n_parameters], self._evaluate)
+
+    def _evaluate(self, function: str, arguments: Sequence[Any]) -> Any:
+        return session_value(self._context(), function, arguments)
+
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated
-        values = translated.bind(parameters[: len(translated.parameter_oids)])
+        values = self._bound(plan, parameters)
         return self._store.sql_nowait(translated.sql_for(parameters), values, planned_for=translated.used)
 
-    async def _change_schema(self, plan: Plan) -> Result:
+    async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
         before = self._store.schemas()
         self.interrupts.is_changing = True
         try:
-            await self.interrupts.wait(self._submit(plan, ()))
+            await self.interrupts.wait(self._submit(plan, parameters))
         except TableInUseError:
             # The store cannot change a table under uncommitted writes, which migrations often ask for.
             if not transaction.is_open:
                 raise
             await transaction.commit_early(translated.tag)
-            await self.interrupts.wait(self._store.sql_nowait(translated.sql))
+            await self.interrupts.wait(self._store.sql_nowait(translated.sql, self._bound(plan, parameters)))
         # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
         if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
             transaction.record_schema_change()
@@ -377,7 +384,7 @@ class Executor:
 
 def _target(plan: Plan) -> str:
     """Return the table that a statement writes or creates, which its translation names first."""
-    return next((each.value for each in scan(plan.translated.sql) if each.kind == "name"), "")
+    return next((each.value for each in scan(plan.translated.sql) if each.kind == "quoted"), "")
 
 
 def _only_query(plan: Plan) -> Plan:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -23,8 +22,6 @@ Schemas = Mapping[str, crescando.TableSchema]
 Fields = tuple[Field, ...]
 Rows = crescando.Answer | Sequence[Sequence[Any]]
 
-_QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
-
 
 class Plan:
     """A statement translated for one version of the schemas. Sessions share prepared plans.
@@ -42,14 +39,6 @@ class Plan:
     @property
     def size(self) -> int:
         return len(self.text)
-
-    @property
-    def is_locking(self) -> bool:
-        """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth; both have one translation."""
-        sql = self.translated.sql
-        return (
-            self.translated.kind == "query" and "FOR UPDATE" in sql and "FOR UPDATE" in _QUOTED.sub("", sql)
-        )
 
 
 Replan = Callable[[], Awaitable[tuple[Plan, tuple[Any, ...]]]]

@@ -1,0 +1,128 @@
+"""The parser, set up for PostgreSQL's dialect, with what its DDL reads besides expressions and queries."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from crescando.errors import PostgresError
+from crescando.schema import DIGITS_MAX
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import Parameter
+from crescando.sql.parser import Parser
+from crescando.sql.postgres.lexer import NUMBER, STRING, scan
+from crescando.sql.postgres.literals import quoted, quoted_name, unsupported
+from crescando.sql.postgres.scope import relation_name
+from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, Type
+from crescando.sql.tokens import Token
+from crescando.sql.tree import Node
+
+TOKENS_MAX = 1_000_000
+PARAMETERS_MAX = 65_535
+TEMPLATE_LENGTH_MAX = 8192
+"""The length up to which a translation is reused for other literals."""
+WIDE_SCALE_MAX = 9
+"""The largest scale of a numeric with more than 18 digits; a larger one would leave too few whole digits."""
+
+_CONSTANT = rf"\s*+(?:-?{NUMBER}|[nN]?{STRING}|(?i:null|true|false))\s*+"
+FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>\({_CONSTANT}(?:,{_CONSTANT})*+\))", re.ASCII)
+_FURTHER_ROWS = re.compile(f"(?:{FURTHER_ROW.pattern.replace('?P<row>', '?:')})++", re.ASCII)
+_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
+
+
+class Reader(Parser):
+    """Parses ``text[start:end]``. The `value` of a ``type`` node is its `Type`.
+
+    In a long INSERT, consecutive rows of constants become one ``rows`` node, whose value is their span.
+    """
+
+    def __init__(self, text: str, start: int = 0, end: int | None = None) -> None:
+        self.n_parameters = 0
+        self._values: dict[int, Parameter | tuple[int, int]] = {}
+        end = len(text) if end is None else end
+        tokens = self._tokenized(text, start, end)
+        super().__init__(text, [*tokens, Token("end", "", end)], POSTGRES, self._values)
+
+    def _tokenized(self, text: str, at: int, end: int) -> list[Token]:
+        tokens: list[Token] = []
+        # The last word outside parentheses, while the statement can still be a long INSERT ... VALUES.
+        word = "" if end - at > TEMPLATE_LENGTH_MAX and not _UPSERT.search(text) else None
+        depth, scanner = 0, scan(text, at, end)
+        while token := next(scanner, None):
+            tokens.append(token)
+            if token.kind == "parameter":
+                self._note_parameter(token)
+            if len(tokens) > TOKENS_MAX:
+                raise PostgresError("54001", f"the statement has more than {TOKENS_MAX:,} tokens")
+            if word is None:
+                continue
+            depth += (token.text == "(") - (token.text == ")")
+            if not depth and token.kind == "word":
+                is_other = word == "values" or token.value == "select" or tokens[0].value != "insert"
+                word = None if is_other else token.value
+            elif not depth and word == "values" and (rows := _FURTHER_ROWS.match(text, token.end)):
+                self._values[token.end] = rows.span()
+                tokens += Token("operator", ",", token.end, ","), Token("constants", "(", token.end)
+                scanner = scan(text, rows.end(), end)
+        return tokens
+
+    def _note_parameter(self, token: Token) -> None:
+        if len(token.value) > 9 or not 1 <= (number := int(token.value)) <= PARAMETERS_MAX:
+            message = f"there is no parameter ${token.value:.20}"
+            raise PostgresError("42P02", message, position=token.start + 1)
+        self._values[token.start] = Parameter(number - 1)
+        self.n_parameters = max(self.n_parameters, number)
+
+    def type_name(self) -> Node:
+        """Read the name of a type, and resolve it."""
+        node = super().type_name()
+        word = node.this
+        if word not in SPELLINGS or (node.quoted and SPELLINGS[word] != word):
+            raise unsupported(f'the type "{word}"', position=node.start + 1)
+        node.value = _sized(word, SPELLINGS[word], node.value)._replace(is_array=node.args["is_array"])
+        return node
+
+    def require(self, *phrases: str) -> None:
+        """Like `expect`, but consume nothing."""
+        at = self.at
+        self.expect(*phrases)
+        self.at = at
+
+    def name(self) -> str:
+        """Consume a name."""
+        return self.identifier().name
+
+    def names(self) -> list[str]:
+        """Read a list of names in parentheses."""
+        return [each.name for each in self.identifiers()]
+
+    def object_name(self) -> str:
+        """Consume the name of a table, view or index, with its qualifiers."""
+        return relation_name(self.table_name())
+
+    def verbatim(self, *stops: str) -> str:
+        """Copy tokens that contain no expression and no type, up to one of `stops`."""
+        quote = {"quoted": quoted_name, "string": quoted}
+        found = [self.take() for _ in range(self.find(*stops))]
+        return " ".join(quote.get(token.kind, str)(token.value) for token in found)
+
+
+def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:
+    """Return the type `name`, spelled `word`, with its modifiers."""
+    if not sizes:
+        return Type(name, int(name == "bpchar" != word))
+    size, scale = sizes[0], sizes[-1] * (len(sizes) > 1)
+    if name == "numeric" and len(sizes) <= 2 and size:
+        if scale > size or (size > DIGITS_MAX and scale > WIDE_SCALE_MAX):
+            raise unsupported(f"numeric({size},{scale})", f"A numeric holds at most {DIGITS_MAX} digits.")
+        return Type(name, min(size, DIGITS_MAX), scale)
+    if len(sizes) == 1:
+        if name in ("varchar", "bpchar") and 1 <= size <= 10_485_760:
+            return Type(name, size)
+        if word == "float" and 1 <= size <= 53:
+            return FLOAT4 if size <= 24 else FLOAT8
+        if name in ("timestamp", "timestamptz"):
+            if size < 6:
+                raise unsupported(f"{name}({size})", "Omit the precision; timestamps keep microseconds.")
+            return Type(name)
+    raise PostgresError("22023", f"invalid modifier for type {Type(name)}")

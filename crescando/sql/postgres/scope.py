@@ -1,0 +1,206 @@
+"""The names that a part of a statement can refer to, and bound queries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+
+from crescando.errors import PostgresError
+from crescando.schema import TableSchema
+from crescando.sql.postgres.fields import table_oid
+from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.types import UNKNOWN, type_of
+from crescando.sql.postgres.values import Value, range_checked, scalar
+from crescando.sql.tree import Node, start_of
+
+DATABASE = "crescando"
+"""The name of the only database."""
+
+Stars = Sequence[tuple[int, str, list[Value]]]
+"""The index, the SQL and the columns of each ``*`` in a select list."""
+
+
+@dataclass(eq=False)
+class Scope:
+    """The columns that one query level can name."""
+
+    parent: Scope | None = None
+    tables: dict[str, list[Value]] = field(default_factory=dict)
+    columns: list[Value] = field(default_factory=list)
+    """What ``*`` selects; the SQL of each is qualified unless USING merged it."""
+    queries: dict[str, list[Value]] = field(default_factory=dict)
+    """The output columns of each WITH query."""
+    has_null_rows: bool = False
+    """Whether an outer join or grouping sets can put NULL into any column."""
+    is_qualifying: bool = False
+    """Whether columns must be written with their table, because an output could hide them."""
+    n_references: int = 0
+    """How often its columns have been resolved."""
+    recursive: str = ""
+    """The WITH query whose recursive term is being bound."""
+    is_recursive_term: bool = False
+    has_aggregate: bool = False
+    has_outer_aggregate: bool = False
+    """Whether it contains an aggregate that belongs to an enclosing query."""
+
+    def levels(self) -> list[Scope]:
+        """Return this scope and those that enclose it, innermost first."""
+        found = [self]
+        while parent := found[-1].parent:
+            found.append(parent)
+        return found
+
+    def add(self, alias: str, columns: Sequence[Value]) -> list[Value]:
+        """Add a table, and return its columns."""
+        if alias in self.tables:
+            raise PostgresError("42712", f'table name "{alias}" specified more than once')
+        prefix = quoted_name(alias)
+        self.tables[alias] = [
+            Value(
+                f"{prefix}.{quoted_name(x.name)}",
+                x.type,
+                name=x.name,
+                is_required=x.is_required,
+                origin=x.origin,
+            )
+            for x in columns
+        ]
+        self.columns += self.tables[alias]
+        return self.tables[alias]
+
+    def owner(self, alias: str, position: int) -> Scope:
+        """Return the innermost level that has a table."""
+        for scope in self.levels():
+            if alias in scope.tables:
+                return scope
+        raise PostgresError("42P01", f'missing FROM-clause entry for table "{alias}"', position=position)
+
+    def column(self, alias: str, name: str, position: int) -> Value:
+        """Resolve a column; `alias` is empty if the reference is unqualified."""
+        for scope in [self.owner(alias, position)] if alias else self.levels():
+            found = [x for x in (scope.tables[alias] if alias else scope.columns) if x.name == name]
+            if len(found) > 1:
+                raise PostgresError("42702", f'column reference "{name}" is ambiguous', position=position)
+            if found:
+                scope.n_references += 1
+                is_short = not alias and scope is self and not self.is_qualifying and is_column(found[0])
+                return replace(found[0], sql=quoted_name(name)) if is_short else found[0]
+        shown = f"{alias}.{name}" if alias else f'"{name}"'
+        raise PostgresError("42703", f"column {shown} does not exist", position=position)
+
+    def with_query(self, name: str) -> list[Value] | None:
+        """Return the columns of a WITH query, if one has this name."""
+        for scope in self.levels():
+            if name in scope.queries:
+                self.is_recursive_term |= scope.recursive == name
+                return scope.queries[name]
+        return None
+
+
+@dataclass
+class Query:
+    """A bound query. `write` returns its SQL for the outputs."""
+
+    outputs: list[Value]
+    write: Callable[[Sequence[Value]], str]
+    keys: set[int] = field(default_factory=set)
+    """The indexes of the outputs whose values decide which rows it returns, or their order."""
+    scope: Scope | None = None
+    """The scope of a SELECT."""
+    is_distinct: bool = False
+    is_grouped: bool = False
+
+    def converted(self, convert: Callable[[int, Value], Value]) -> tuple[str, list[Value]]:
+        """Return the SQL and the outputs after a conversion, which follows sorting and DISTINCT."""
+        old = self.outputs
+        new = [replace(convert(n, x), name=x.name) for n, x in enumerate(old)]
+        late = {n for n in self.keys if old[n].sql != new[n].sql and old[n].type != UNKNOWN}
+        if not late:
+            return self.write(new), new
+        inner = [old[n] if n in late else x for n, x in enumerate(new)]
+        columns = numbered(inner)
+        new = [replace(convert(n, x), name=x.name) if n in late else x for n, x in enumerate(columns)]
+        return selected_from(self.write(inner), columns, new), new
+
+    def finished(self) -> tuple[str, list[Value]]:
+        """Return the SQL and the outputs, in which what has no type yet is a string."""
+        return self.converted(lambda _, value: scalar(value))
+
+
+def numbered(outputs: Sequence[Value]) -> list[Value]:
+    """Return references to the outputs of a query by their positions."""
+    return [Value(f'"column{n}"', x.type, name=x.name) for n, x in enumerate(outputs, 1)]
+
+
+def selected_from(sql: str, columns: Sequence[Value], outputs: Sequence[Value]) -> str:
+    """Write a query that computes `outputs` from the `numbered` columns of another."""
+    return f"SELECT {select_list(outputs)} FROM ({sql}) AS q ({', '.join(x.sql for x in columns)})"
+
+
+def is_column(value: Value) -> bool:
+    """Return whether the SQL of a value is a reference to the column of its name."""
+    return value.sql[:1] == '"' and value.sql.endswith(quoted_name(value.name))
+
+
+def select_list(outputs: Sequence[Value], stars: Stars = ()) -> str:
+    """Write a select list, with ``*`` where its columns were not converted."""
+    parts = []
+    for value in map(range_checked, outputs):
+        name = quoted_name(value.name)
+        is_named = value.sql == name or (value.sql.endswith(f'".{name}') and value.sql.count('"') == 4)
+        parts.append(value.sql if is_named and value.sql[0] == '"' else f"{value.sql} AS {name}")
+    for index, sql, columns in stars:
+        is_unchanged = [x.sql for x in outputs[index : index + len(columns)]] == [x.sql for x in columns]
+        if is_unchanged and all(map(is_column, columns)):
+            parts[index : index + len(columns)] = [sql] + [""] * (len(columns) - 1)
+    return ", ".join(filter(None, parts))
+
+
+def columns_of(schema: TableSchema) -> list[Value]:
+    """Return the columns of a table or view."""
+    is_table, oid = not schema.view, table_oid(schema)
+    return [
+        Value(
+            quoted_name(x.name),
+            type_of(x),
+            name=x.name,
+            is_required=is_table and not x.nullable,
+            origin=(oid, n),
+        )
+        for n, x in enumerate(schema.columns, 1)
+    ]
+
+
+def position_of(node: Node) -> int:
+    """Return the position of a node for an error."""
+    return start_of(node) + 1
+
+
+def check_qualifiers(node: Node) -> None:
+    """Check the database and schema before the name of a table or column."""
+    if (database := node.text("catalog")) and database != DATABASE:
+        raise unsupported(f'a reference to the database "{database}"', position=position_of(node))
+    if node.db in ("pg_catalog", "information_schema"):
+        raise unsupported(f"the schema {node.db} in this statement", position=position_of(node))
+    if node.db in ("", "public"):
+        return
+    if node.key == "column":
+        message = f'invalid reference to table "{node.table}"'
+        raise PostgresError("42P01", message, position=position_of(node))
+    raise PostgresError("3F000", f'schema "{node.db}" does not exist', position=position_of(node))
+
+
+def relation_name(node: Node) -> str:
+    """Return the name of a table, view or index without its qualifiers."""
+    check_qualifiers(node)
+    return node.name
+
+
+def name_list(names: Sequence[str]) -> str:
+    """Write names in parentheses, or nothing if there are none."""
+    return f"({', '.join(map(quoted_name, names))})" if names else ""
+
+
+def spaced(*parts: str) -> str:
+    """Join the parts that are not empty."""
+    return " ".join(filter(None, parts))
