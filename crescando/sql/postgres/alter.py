@@ -14,6 +14,7 @@ from typing import NamedTuple
 from crescando.constraints import LENGTH_CHECK, Check
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema, dependent_views
+from crescando.sql.parser import parse
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.defaults import default_sql, written_default
 from crescando.sql.postgres.elements import (
@@ -33,7 +34,7 @@ from crescando.sql.postgres.scope import Scope, spaced
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, converted
 from crescando.sql.postgres.writes import Binder
-from crescando.sql.tree import Node
+from crescando.sql.tree import BINARY, Node
 
 _DROP, _TYPE, _COLUMN, _NOT_NULL, _CONSTRAINT, _OTHER, _RENAME = range(7)
 
@@ -109,6 +110,9 @@ class _Table:
         if column.type is None or column.name in self.types:
             return
         self.types[column.name] = column.type
+        if column.default and column.type.category == "string":  # It must fit even if the table is empty.
+            value = self.see({}).expression(column.default)
+            self.binder.inputs.resolved(assigned(value, column.type, column.name).sql)
         if column.is_serial or column.is_identity:
             (self.serials if column.is_serial else self.identities).add(column.name)
         if column.is_required:
@@ -321,6 +325,10 @@ def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -
         if name in check.columns and "'" in check.expression:
             hint = "Drop it and add it again in the same statement."
             raise unsupported(f'converting check "{check.name}" to type {kind}', hint)
+    for check in table.checks if {kind.category, column.type.category} == {"bool", "number"} else ():
+        if _has_constant_operand(check, name):  # The store would compare a boolean with a number.
+            message = f'operator does not exist: check "{check.name}" cannot apply to type {kind}'
+            raise PostgresError("42883", message, hint="Drop the check first.")
     value = assigned(table.see(before).expression(using) if using else column, kind, name)
     if value.literal and kind.is_integer:  # A constant must fit even if the table is empty.
         value = converted(value, kind)
@@ -334,6 +342,18 @@ def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -
         (limit := length_check(name, kind)) and f"ADD {limit}",
     )
     return ", ".join(filter(None, actions))
+
+
+def _has_constant_operand(check: Check, column: str) -> bool:
+    """Return whether a check compares or computes a column with a constant."""
+    operators = (
+        x for x in parse(f"SELECT {check.expression}").tree.walk() if x.key in (*BINARY, "in", "between")
+    )
+    return any(
+        any(x.key == "column" and x.name == column and x.parent is node for x in node.walk())
+        and any(x.key == "literal" for x in node.walk())
+        for node in operators
+    )
 
 
 def _existing_check(schema: TableSchema, column: str) -> str:

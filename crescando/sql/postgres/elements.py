@@ -59,6 +59,7 @@ class Element:
     parts: list[Part]
     name: str = ""
     type: Type | None = None
+    default: Node | None = None
     is_serial: bool = False
     is_identity: bool = False
     is_required: bool = False
@@ -94,8 +95,8 @@ class Elements(Reader):
             column.parts.append(declaration(kind))
         while self.key() not in (",", ")", ";", ""):
             if self.accept("default"):
-                value = self.expression(dialects.Level.IS)
-                column.parts += "DEFAULT", partial(bound_default, value, kind, name)
+                column.default = self.expression(dialects.Level.IS)
+                column.parts += "DEFAULT", partial(bound_default, column.default, kind, name)
             elif self.key() == "collate":
                 self.collation()
             elif self.key() == "generated":

@@ -35,6 +35,11 @@ DOCUMENTED_REFUSALS = {
     "foreign key between different types": "cannot link column",
     "dropping the only column": "is the only column",
 }
+DOCUMENTED_SUCCESSES = {
+    "identity counter beyond its new type": "RESTART value",
+    "SET NULL or CASCADE on an identity that is always generated": 'SQL statement "UPDATE ONLY',
+}
+"""Parts of PostgreSQL's errors for statements that succeed here. The sequence cannot continue after them."""
 
 _KINDS = {21: "integer", 23: "integer", 20: "integer", 1700: "fraction", 700: "fraction", 701: "fraction"}
 _KINDS |= {16: "bool", 25: "string", 1043: "string", 1082: "time", 1114: "time", 1184: "time"}
@@ -64,6 +69,10 @@ ORDER BY 1, 2
 
 
 class DifferenceError(Exception):
+    pass
+
+
+class DocumentedDifferenceError(Exception):
     pass
 
 
@@ -192,10 +201,16 @@ class Sequence:
         ours = _error(self._connections[number], sql)
         self.log.append(f"{sql};  -- server {number}: {ours.sqlstate if ours else 'ok'}")
         refusal = next((name for name, part in DOCUMENTED_REFUSALS.items() if part in str(ours)), "")
+        if ours and ours.sqlstate == "23503" and re.search(r"ADD [^,]* AS IDENTITY [^,]*REFERENCES", sql):
+            refusal = "rows that violate the foreign key of a new identity column"
         if ours and (refusal or ours.sqlstate == "0A000"):
             self._counts[f"skipped: {refusal or '0A000'}"] += 1
         else:
             theirs = self._in_postgres(sql) if is_ddl else _error(self._referee, sql)
+            if not ours and theirs and theirs.sqlstate in ("22023", "428C9"):
+                for label, part in DOCUMENTED_SUCCESSES.items():
+                    if part in str(theirs):
+                        raise DocumentedDifferenceError(label)
             if bool(ours) != bool(theirs) and self._is_idle_update(sql, name, ours or theirs):
                 self._counts["skipped: invalid constant in an UPDATE of no rows"] += 1
             elif bool(ours) != bool(theirs) or (ours and ours.sqlstate == "XX000"):
@@ -295,6 +310,8 @@ def compare(referee, store, connections, seeds, log=lambda text: None):
         except DifferenceError as difference:
             report.differences.append("\n".join([f"seed {seed}:", *sequence.log, f"{difference}\n"]))
             log(report.differences[-1])
+        except DocumentedDifferenceError as difference:
+            report.counts[f"ended early: {difference}"] += 1
         finally:
             sequence.clear()
         report.counts["sequences"] += 1

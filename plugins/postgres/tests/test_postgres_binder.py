@@ -105,12 +105,15 @@ def test_each_use_of_a_parameter_has_its_own_conversion(both):
 def test_definitions_keep_their_meaning(both):
     def outcomes(connection):
         connection.execute("CREATE TABLE big AS SELECT i FROM n WHERE i > %s", [10])
-        connection.execute("CREATE TABLE kg (x numeric(6,2), y int, CHECK (x / 10 <= 2), CHECK (x / y <> 0))")
+        connection.execute(
+            "CREATE TABLE kg (x numeric(6,2), y int, CHECK (x / 10 <= 2), CHECK (x / y <> 0), CHECK (y > 0))"
+        )
         connection.execute("ALTER TABLE kg ALTER x TYPE int")
         connection.execute("CREATE VIEW heavy AS TABLE big; ALTER TABLE big RENAME TO huge")
         connection.execute("ALTER VIEW heavy RENAME TO heavier; ALTER TABLE huge RENAME i TO j")
         statements = """INSERT INTO kg VALUES (29, 1) | INSERT INTO kg VALUES (1, 2) | TABLE heavier ORDER BY 1
-            ALTER TABLE kg ALTER y TYPE smallint USING 40000"""
+            ALTER TABLE kg ALTER y TYPE smallint USING 40000 | ALTER TABLE kg ADD z varchar(1) DEFAULT 'ab'
+            ALTER TABLE kg ALTER y TYPE boolean USING y::boolean"""
         return [_outcome(connection, each) for each in cases.cases(statements)]
 
     assert outcomes(both[0]) == outcomes(both[1])
