@@ -6,6 +6,7 @@ it is allocated.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
@@ -168,6 +169,11 @@ register(
     Function(
         "reverse", "s", "The characters in reverse order.",
         takes(STRING, returns=STRING), lambda s: s[::-1], postgres=("reverse",), can_fail=False,
+    ),
+    Function(
+        "md5", "s", "The MD5 hash of the UTF-8 encoding, in hexadecimal.", takes(STRING, returns=STRING),
+        lambda s: hashlib.md5(s.encode(errors="surrogatepass"), usedforsecurity=False).hexdigest(),
+        postgres=("md5",), can_fail=False, size=lambda s: s * 0 + 32, duckdb="md5({all})",
     ),
     Function(
         "repeat", "s, n", "`n` copies; empty unless `n` is positive.", takes(STRING, INTEGER, returns=STRING),

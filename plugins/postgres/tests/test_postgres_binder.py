@@ -39,6 +39,9 @@ SELECT coalesce(c, 'x') LIKE 'ab', coalesce(c, 'x') || '|', coalesce(c, 'x') = '
 SELECT i FROM n WHERE r IN (0.1, 0.2) ORDER BY 1 | SELECT i FROM n WHERE r IN (0.1) | SELECT i FROM n WHERE r NOT IN (0.1, '0.2')
 SELECT i FROM n WHERE d BETWEEN '2024-01-31 10:00' AND now() ORDER BY 1 | SELECT i FROM n WHERE d NOT BETWEEN '2024-02-01 10:00' AND now()
 """,
+    "a registered function": """
+SELECT md5(''), md5('é'), md5(NULL) | SELECT md5(t), md5(c) FROM n ORDER BY i | SELECT md5(t), rank() OVER (ORDER BY i) FROM n ORDER BY i
+""",
     "positions": """
 SELECT i FROM n ORDER BY (1) DESC | SELECT i AS k FROM n ORDER BY ((k)) | SELECT m, count(*) FROM n GROUP BY (1) ORDER BY 1
 SELECT i FROM n ORDER BY -1 | SELECT i FROM n ORDER BY ('a') | SELECT i, m FROM n GROUP BY (1, 2) ORDER BY 1 | SELECT i FROM n ORDER BY 1::int, 1
