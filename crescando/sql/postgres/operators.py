@@ -100,6 +100,8 @@ def compared(a: Value, symbol: str, b: Value) -> Value:
 
 def between(value: Value, low: Value, high: Value, negation: str) -> Value:
     """Translate BETWEEN, whose comparisons are typed separately."""
+    if value.type.is_integer:  # Released programs can pass an untyped fraction beside a numeric bound.
+        low, high = comparable((value, low, high), ">=")[1:]
     (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
     if x == y:
         return predicate(f"{x} {negation}BETWEEN {a} AND {b}")
