@@ -89,10 +89,9 @@ def backup(store: Session, path: str | os.PathLike[str]) -> Backup:
         If the directory holds something else or cannot be written.
     """
     _check_session(store)
-    # Counters are not pinned. The later reading covers every pinned row, unless its table is gone by then.
-    counters = _counters(store)
     with pin_all(store._dispatcher) as pinned, locked(path) as disk:
-        state = _pinned_state(pinned, counters | _counters(store))
+        # Counters are not pinned. If a table is gone by now, a restore derives its counters from its keys.
+        state = _pinned_state(pinned, _counters(store))
         found = read_marker(disk)
         if found is not None and (found.kind, found.generation) != ("backup", 0):
             raise DiskError(str(disk.root), "already holds a store or a backup; choose a new directory")
@@ -191,7 +190,9 @@ def restore(store: Session, path: str | os.PathLike[str]) -> Backup:
         targets = {x.id: catalog[x.name] for x in schemas if not x.view}
         _restore_counters(store, manifest.state, targets)
         for schema in _parents_first([x for x in empty if not x.view], targets):
-            _load(store, schema, targets[schema.id], job, _rows(disk, manifest, schema, targets))
+            counted = {each.column for each in manifest.state.counters if each.table == schema.id}
+            saved = {targets[schema.id].column(x.name).id for x in schema.columns if x.id in counted}
+            _load(store, schema, saved, job, _rows(disk, manifest, schema, targets))
         _add_constraints(store, [x for x in schemas if not x.view], targets)
         for schema in (x for x in new if x.view):
             store.create_table(schema)
@@ -303,15 +304,14 @@ def _rows(
 
 
 def _load(
-    store: Session, schema: TableSchema, table: TableSchema, job: str, rows: Iterable[Sequence[Column]]
+    store: Session, schema: TableSchema, saved: set[int], job: str, rows: Iterable[Sequence[Column]]
 ) -> None:
     with store.begin_load(schema.name, job=job, lease_s=_LEASE_S) as load:
         with store.stage(load.ticket, 0, 0) as part:
             for columns in rows:
                 _retry_if_full(partial(part.write, arrow_table(schema.column_names, columns)))
             receipt = _retry_if_full(part.finish)
-        # The backup has the counters of its identity columns, which may be behind their keys after a restart.
-        saved = {table.column(x.name).id for x in schema.columns if x.identity}
+        # The counters of the `saved` columns are restored as they were, even if a restart left them behind.
         load.commit([replace(receipt, supplied=tuple(x for x in receipt.supplied if x[0] not in saved))])
 
 
