@@ -132,7 +132,8 @@ class Lexer:
                 return typed_literal(text)
             return _WORDS[text.casefold()] if text[0].isalpha() else number(text)
         except StatementError as error:
-            raise SqlError(str(error), self.text, at) from None
+            sqlstate = "42601" if error.sqlstate == StatementError.sqlstate else error.sqlstate
+            raise SqlError(str(error), self.text, at, sqlstate) from None
 
     def _parameter(self, text: str) -> Parameter:
         style = text if text == "?" else ":name" if text[0] == ":" else "$1"
@@ -176,7 +177,7 @@ class Scanner(Lexer):
     def __init__(self, text: str) -> None:
         if len(text) > LENGTH_MAX:
             problem = f"the statement has more than {LENGTH_MAX:,} characters; split it, or use parameters"
-            raise SqlError(problem, text, LENGTH_MAX)
+            raise SqlError(problem, text, LENGTH_MAX, "54001")
         if not text.isascii() and (found := re.search(r"[\ud800-\udfff]", text)):
             raise SqlError("the statement is not valid Unicode: it has a lone surrogate", text, found.start())
         self._in_values = False
@@ -193,7 +194,7 @@ class Scanner(Lexer):
 
     def _too_many_tokens(self, token: Token) -> SqlError:
         problem = f"the statement has more than {TOKENS_MAX:,} tokens; pass a long list as IN ?"
-        return SqlError(problem, self.text, token.start)
+        return SqlError(problem, self.text, token.start, "54001")
 
     def _read_constants(self, previous: Token, depth: int, start: int) -> int:
         if depth == 0 and previous.kind == "word":

@@ -177,6 +177,9 @@ class QueryCompiler:
                 cte, "a recursive query must have the form: start UNION [ALL] step", "42P19"
             )
         self._only(body, "this", "expression", "distinct")
+        if not body.args["distinct"] and _always_has_a_row(body.expression):
+            problem = "a recursive step that aggregates without GROUP BY never ends; add HAVING"
+            raise self._parsed.error(body.expression, problem, "42P19")
         start = self._query(body.this, scope)
         known = Query(relation, self._shared(body, [start.fields]))
         while True:
@@ -477,6 +480,20 @@ class QueryCompiler:
         if len(set(pairs)) < len(pairs):
             raise self._parsed.error(node, "USING names a column twice", "42701")
         return pairs
+
+
+def _always_has_a_row(query: Node) -> bool:
+    """Return whether a query aggregates all its rows into one, which it returns even if there are none."""
+    while query.key == "subquery" and "limit" not in query.args:
+        query = query.this
+    if query.key != "select" or any(
+        query.args.get(x) for x in ("group", "having", "qualify", "limit", "offset")
+    ):
+        return False
+    parts = (
+        x for each in query.expressions for x in each.walk(lambda node: node.key in ("subquery", "exists"))
+    )
+    return any(is_aggregate(each) and "over" not in each.args for each in parts)
 
 
 def _set_operator(node: Node) -> str:
