@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from crescando.client.alteration import truncation
 from crescando.client.alteration.attempts import SchemaChange
 from crescando.client.bulk.validation import Validation
 from crescando.client.execution.claims import Claims, supplied_keys
 from crescando.client.execution.generation import Generation
+from crescando.query.ddl import truncation
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.constraints import CONSTRAINT_SITUATIONS
 from crescando.transactions import update_guards as updates

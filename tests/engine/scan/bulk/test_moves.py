@@ -13,7 +13,7 @@ from crescando.engine.kv import range_snapshot as kv_pieces
 from crescando.engine.kv import table as kv_tables
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.statement import owned_ranges
-from crescando.engine.storage import segment as segments
+from crescando.engine.storage import segment_data
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage import table as tables
 from crescando.engine.storage.segment import Segment, SegmentSnapshot
@@ -157,7 +157,7 @@ def border_twice(patch: pytest.MonkeyPatch) -> None:
             position, tuple((low, min(high + 1, (1 << 64) - 1)) for low, high in scope)
         )
 
-    patch.setattr(segments, "in_scope", planted)
+    patch.setattr(segment_data, "in_scope", planted)
 
 
 def border_nowhere(patch: pytest.MonkeyPatch) -> None:
