@@ -60,7 +60,7 @@ class ConflictScope(WriteScope):
                     constraint, f"table {schema.name!r} has no enforced unique constraint {name!r}", "42704"
                 )
             return (keys[name],)
-        targets = (clause.args.get("keys") if clause else None) or ()
+        targets: list[Node] = clause.args.get("keys", []) if clause else []
         names = {self.column_name(each.this if each.key == "column" else each) for each in targets}
         found = tuple(dict.fromkeys(key for key in keys.values() if not names or set(key) == names))
         if names and not found:

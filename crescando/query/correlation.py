@@ -10,7 +10,9 @@ from crescando.sql.tree import Node
 _SET_OPERATIONS = ("union", "intersect", "except")
 
 
-def outer_column(query: Node, catalog: Catalog, labels: Collection[str], names: Collection[str]) -> Node:
+def outer_column(
+    query: Node, catalog: Catalog, labels: Collection[str], names: Collection[str]
+) -> Node | None:
     """Return a column in `query` that may belong to an outer table with these labels and names, or None."""
     labels, names = {each.lower() for each in labels}, {each.lower() for each in names}
     for column in query.walk():

@@ -229,8 +229,9 @@ class _Compiler(QueryCompiler):
         source = target = self._item(node.this, NameScope(self._parsed))
         if node.key == "insert":
             self._inserted(node.expression, self._column_types(node.columns, target), outer)
-            if not (node := node.args.get("conflict")):
+            if "conflict" not in node.args:
                 return
+            node = node.args["conflict"]
             outer = outer.over(FromItem(tables=(("excluded", target.fields),)))
         if other := node.args.get("sources"):
             source = source.joined(",", self._item(other, outer))

@@ -139,7 +139,7 @@ class InsertPlan(WritePlan):
         if action == "REPLACE" and primary:
             self._kind, self._columns = Kind.UPSERT, self.schema.columns
         self.skips_duplicates = action != "REPLACE" and self._arbiters is None
-        if action != "DO UPDATE":
+        if clause is None or action != "DO UPDATE":
             return
         if not keys:
             raise error(

@@ -20,7 +20,7 @@ from crescando.engine.columns.frame_of_reference import FrameOfReference
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.strings import compact_codes
 from crescando.engine.statement.shape import Column
-from crescando.engine.storage.segment import SegmentData
+from crescando.engine.storage.segment_data import SegmentData
 from crescando.engine.storage.segment_set import SegmentSet
 from crescando.engine.storage.table import ScanTable, StagedRows
 from crescando.schema import DataType

@@ -147,7 +147,7 @@ class QueryCompiler:
             query = Query(f"SELECT * FROM {inner.source.sql}{tail}", query.fields)
         return Query(bounded(ctes + query.sql), query.fields)
 
-    def _with(self, node: Node, outer: NameScope) -> tuple[str, NameScope]:
+    def _with(self, node: Node | None, outer: NameScope) -> tuple[str, NameScope]:
         if not node:
             return "", outer
         self._only(node, "expressions", "recursive")
@@ -356,7 +356,7 @@ class QueryCompiler:
         source = self._joins(source, node.args["joins"], outer)
         return source._replace(sql=f"({source.sql})")
 
-    def _table(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
+    def _table(self, node: Node, alias: Node | None, scope: NameScope) -> FromItem:
         if not node.db and (cte := scope.cte(node.this)):
             return self._aliased(cte.sql, cte.fields, alias, node.name)
         schema = named_table(self._parsed, node, self._catalog)
@@ -401,7 +401,7 @@ class QueryCompiler:
         finally:
             self._parsed, self._catalog = outer
 
-    def _series(self, node: Node, alias: Node, scope: NameScope) -> FromItem:
+    def _series(self, node: Node, alias: Node | None, scope: NameScope) -> FromItem:
         if node.this != "generate_series":
             raise self._parsed.unsupported(node, f"the table function {node.name}() is not supported in FROM")
         bounds = list(map(ScalarCompiler(self._context, scope.over(FromItem())).value, node.expressions))
@@ -412,15 +412,17 @@ class QueryCompiler:
         source = self._aliased(f"generate_series({', '.join(b.sql for b in bounds)})", [field], alias, name)
         return source._replace(sql=f"{source.sql}({field.sql})")
 
-    def _aliased(self, sql: str, fields: Sequence[CompiledField], alias: Node, name: str = "") -> FromItem:
+    def _aliased(
+        self, sql: str, fields: Sequence[CompiledField], alias: Node | None, name: str = ""
+    ) -> FromItem:
         relation = next(self._relations)
         renamed = self._renamed(fields, alias)
         visible = tuple(each.seen_as(f"{relation}.{each.sql}") for each in renamed)
         return FromItem(f"{sql} AS {relation}", visible, ((alias.name if alias else name, visible),))
 
-    def _renamed(self, fields: Sequence[CompiledField], alias: Node) -> list[CompiledField]:
+    def _renamed(self, fields: Sequence[CompiledField], alias: Node | None) -> list[CompiledField]:
         names = [name_of(self._parsed, each).name for each in alias.columns] if alias else []
-        if len(names) > len(fields):
+        if alias and len(names) > len(fields):
             raise self._parsed.error(
                 alias, f"{alias.name!r} has only {counted(len(fields), 'column')}", "42P10"
             )

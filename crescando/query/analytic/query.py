@@ -81,7 +81,7 @@ class AnalyticQuery:
     It is compiled at each execution, because its types depend on the catalog and the parameters.
     """
 
-    def __init__(self, parsed: Parsed, node: Node = None) -> None:
+    def __init__(self, parsed: Parsed, node: Node | None = None) -> None:
         self._parsed = parsed
         self._node = parsed.tree if node is None else node
 

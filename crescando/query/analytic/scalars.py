@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import compress
-from typing import cast
+from typing import Any, cast
 
 from crescando.client.binder.bind import Binder
 from crescando.client.expressions.exact import SCALE_MAX, compared
@@ -386,7 +386,7 @@ class ScalarCompiler(StatementTranslator):
         return list(map(self._context.coerced, values, kinds)), kinds, result or kinds[0]
 
     def _window(self, node: Node) -> str:
-        parts: dict[str, Node] = {}
+        parts: dict[str, Any] = {}
         windows = self.scope.windows
         while True:
             for name in ("partition_by", "order", "frame"):

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from crescando.client.expressions.expression import ColumnName, Identifier
 from crescando.constraints import quoted
-from crescando.errors import SqlError
+from crescando.errors import StatementError
 from crescando.sql.dialects import CRESCANDO
 from crescando.sql.parser import SCHEMAS
 from crescando.sql.tokens import Token, TokenCursor, unquoted
@@ -123,7 +123,7 @@ class DdlCursor(TokenCursor):
         """Consume CASCADE or RESTRICT, and return whether it was CASCADE."""
         return self.accept("cascade", "restrict") == "cascade"
 
-    def unexpected(self) -> SqlError:
+    def unexpected(self) -> StatementError:
         """Return the error for the next token: a refusal if it begins a known clause."""
         token = self.peek()
         if token.is_word("without", "on", "with", "not", "primary", "nulls"):

@@ -98,7 +98,7 @@ class DropIndex(SqlPlan):
     def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
         super().__init__(context)
         cursor.accept("concurrently")
-        self._may_be_missing = cursor.accept("if exists")
+        self._may_be_missing = bool(cursor.accept("if exists"))
         self._names = cursor.listed(cursor.object_name)
         self._table = cursor.object_name() if cursor.accept("on") else None
         self._cascades = cursor.cascades()
@@ -134,7 +134,7 @@ class RenameIndex(SqlPlan):
 
     def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
         super().__init__(context)
-        self._may_be_missing = cursor.accept("if exists")
+        self._may_be_missing = bool(cursor.accept("if exists"))
         self._old = cursor.object_name()
         cursor.expect("rename to")
         self._new = cursor.name().name

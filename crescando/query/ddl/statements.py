@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crescando.errors import SqlError
+from crescando.errors import StatementError
 from crescando.query.ddl.alter import AlterTable, AlterView
 from crescando.query.ddl.create import CreateTable
 from crescando.query.ddl.cursor import DdlCursor
@@ -65,7 +65,7 @@ def _is_owner_change(cursor: DdlCursor) -> bool:
     return words[0] == "alter" and words[-4:-2] == ["owner", "to"] and is_alone
 
 
-def _refusal(cursor: DdlCursor) -> SqlError:
+def _refusal(cursor: DdlCursor) -> StatementError:
     verb = cursor.take().text.upper()
     n_modifiers = next((n for n in range(_MODIFIERS_MAX) if cursor.peek(n).is_word(*_OTHER_OBJECTS)), None)
     if n_modifiers is None:
