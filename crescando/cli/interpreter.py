@@ -35,6 +35,7 @@ COMMANDS = {
 _KEYS = "End a statement with a semicolon. Tab completes, Ctrl-R searches the history and Ctrl-C cancels."
 _READ_DEPTH_MAX = 16
 _EXCERPT_CHARS = 40
+_UNSIZED_NUMERIC = re.compile(r"\snumeric(?![\w(])")
 
 
 def report(message: str) -> None:
@@ -164,12 +165,22 @@ class Interpreter:
         try:
             return self._sql(statement, POSTGRES)
         except StatementError as error:
-            refusal = str(error)
-        result = self._sql(statement, NATIVE)
+            refusal = error
+        try:
+            result = self._sql(statement, NATIVE)
+        except StatementError:
+            if depends_on_dialect(statement):  # The store's dialect may stop at an expression that is valid.
+                raise refusal from None
+            raise
+        warning = f"crescando: warning: {' '.join(statement[:200].split()):.60} ..."
         if depends_on_dialect(statement):
             report(
-                f"crescando: warning: {' '.join(statement[:200].split()):.60} ... ran in the store's own "
-                f"dialect, where its expressions can have other results than in PostgreSQL: {refusal}"
+                f"{warning} ran in the store's own dialect, where its expressions can have other results "
+                f"than in PostgreSQL: {refusal}"
+            )
+        if _UNSIZED_NUMERIC.search(statement):
+            report(
+                f"{warning} rounds a numeric without a precision to 3 decimal places; declare numeric(p,s)"
             )
         return result
 

@@ -143,10 +143,15 @@ CREATE VIEW grouped AS
     SELECT f.id, f.name, f.price, count(*) AS n, sum(f.price) AS total, avg(f.small) AS mean
     FROM fares f JOIN "Loose" l ON l.fare = f.id GROUP BY f.id;
 CREATE VIEW "Of grouped" AS SELECT total::integer AS total FROM grouped;
+CREATE VIEW dated AS
+    SELECT date_trunc('month', at) AS month, date_part('year', at) AS year, to_char(at, 'YYYY-MM') AS label,
+        at AT TIME ZONE 'UTC' AS utc, name || '%' LIKE 'a!%' ESCAPE '!' AS is_a
+    FROM fares;
 """
 PROBES = (
     "SELECT * FROM whole",
     "SELECT * FROM cheapest",
+    "SELECT * FROM dated ORDER BY is_a",
     "SELECT * FROM grouped",
     'SELECT * FROM "Of grouped"',
     "SELECT id, code, length(code) FROM fares WHERE code = 'ab'",
@@ -181,7 +186,9 @@ def test_the_output_of_pg_dump_keeps_its_meaning(tmp_path, capsys):
         with crescando.open(timeout_s=60) as store, store.subsession(dialect="postgres") as session:
             load(store, tmp_path, dump)
             assert [outcome(lambda x: session.sql(x).rows(), each) for each in PROBES] == expected
-        (warning,) = capsys.readouterr().err.splitlines()
+        loose, warning, checked = capsys.readouterr().err.splitlines()
+        assert '"Loose"' in loose
+        assert all("to 3 decimal places" in each for each in (loose, checked))
         assert "warning: CREATE TABLE public.checked" in warning
         assert "without a precision" in warning
 
@@ -202,6 +209,13 @@ def test_the_dialect_of_a_script(header, options, rounded, tmp_path, capsys):
     assert main(["sql", "--csv", *options, str(tmp_path / "script.sql"), query]) == 0
     # A dump selects the dialect only for itself.
     assert capsys.readouterr().out.split()[-3:] == [rounded, "n", "4" if "postgres" in options else "3"]
+
+
+def test_a_dumped_view_that_both_dialects_refuse_has_the_error_of_postgresql(tmp_path, capsys):
+    view = "CREATE VIEW v AS SELECT (now() + '1 mon'::interval) AS a, initcap('x'::text) AS b;"
+    (tmp_path / "dump.sql").write_text(f"--\n-- PostgreSQL database dump\n--\n{view}")
+    assert main(["sql", str(tmp_path / "dump.sql")]) == 2
+    assert "function initcap does not exist" in capsys.readouterr().err
 
 
 def test_errors_show_their_position_and_hint(capsys):

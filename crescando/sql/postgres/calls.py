@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from crescando.errors import PostgresError
 from crescando.sql.postgres import functions, values
-from crescando.sql.postgres.expressions import Expressions
+from crescando.sql.postgres.expressions import Expressions, without_text_cast
 from crescando.sql.postgres.literals import quoted_name, unsupported
 from crescando.sql.postgres.scope import spaced
 from crescando.sql.postgres.types import DATE, FLOAT8, INT4, INT8, NAME, TEXT, TIMESTAMP, TIMESTAMPTZ, UNKNOWN
@@ -20,6 +20,7 @@ _CLOCKS = {
     "localtimestamp": values.cast("now()", TIMESTAMP),
     "current_date": Value("current_date", DATE),
 }
+_WITH_LITERAL = ("date_trunc", "date_part", "to_char", "timezone")
 _SESSION = {
     **dict.fromkeys(("current_user", "session_user", "current_role", "user"), NAME),
     **dict.fromkeys(("current_database", "current_catalog", "current_schema"), NAME),
@@ -55,17 +56,19 @@ class Calls(Expressions, ABC):
         return value
 
     def _of_session(self, name: str, node: Node) -> Value:
-        kinds = [each.key for each in node.expressions]
+        nodes = list(map(without_text_cast, node.expressions))
+        kinds = [each.key for each in nodes]
         if kinds not in ((["string"], ["string", "literal"]) if name == "current_setting" else ([],)):
             raise unsupported(f"{name} with these arguments")
-        arguments = [each.value for each in node.expressions]
+        arguments = [each.value for each in nodes]
         index = self.inputs.derive(lambda _, session: session(name, arguments))
         return replace(values.cast(f"${index + 1}", _SESSION[name]), name=name)
 
     def _called(self, name: str, node: Node) -> Value:
         args = node.args
         is_star = name == "count" and [each.key for each in node.expressions] == ["star"]
-        arguments = [Value("*", INT8)] if is_star else self.listed(node.expressions)
+        nodes = list(map(without_text_cast, node.expressions)) if name in _WITH_LITERAL else node.expressions
+        arguments = [Value("*", INT8)] if is_star else self.listed(nodes)
         clauses = (
             f" FILTER (WHERE {self.condition(args['filter'].this, 'FILTER')})" if "filter" in args else ""
         )

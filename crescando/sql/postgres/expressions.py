@@ -12,11 +12,13 @@ from crescando.sql.postgres import literals, operators, values
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.operators import predicate
 from crescando.sql.postgres.scope import Query, Scope, check_qualifiers, position_of
-from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, INTERVAL, NUMERIC, RECORD, UNKNOWN
+from crescando.sql.postgres.types import BOOL, BPCHAR, BY_OID, INT8, INTERVAL, NUMERIC, RECORD, TEXT, UNKNOWN
 from crescando.sql.postgres.values import NULL, Inputs, Level, Literal, Value, converted, required, scalar
 from crescando.sql.tree import BINARY, COMPARISONS, Node
 
 _LIKES = {"~~": "LIKE", "~~*": "ILIKE", "!~~": "NOT LIKE", "!~~*": "NOT ILIKE"}
+_ESCAPED = ("like_escape", 2)
+"""The call as which pg_dump writes a pattern with ESCAPE."""
 _NEGATABLE = ("is", "in", "between", "like", "ilike")
 _LENGTH_PER_NODE = 600
 
@@ -153,6 +155,9 @@ class Expressions(ABC):
             return operators.quantified(left, symbol, self.expression(other.this), is_all=other.key == "all")
         if symbol not in (*BINARY.values(), "^", *_LIKES):
             raise unsupported(f"the operator {symbol:.60}")
+        if symbol in _LIKES and other.key == "function" and (other.this, len(other.expressions)) == _ESCAPED:
+            pattern, escape = self.listed(list(map(without_text_cast, other.expressions)))
+            return operators.like(left, _LIKES[symbol], pattern, escape)
         right = self.expression(other)
         if node.key in COMPARISONS:
             return operators.compared(left, symbol, right)
@@ -248,3 +253,9 @@ class Expressions(ABC):
         is_weak = other.is_name_weak or not other.name
         value = operators.chosen([other, *results], "CASE", write)
         return replace(value, name="case" if is_weak else other.name, is_name_weak=is_weak)
+
+
+def without_text_cast(node: Node) -> Node:
+    """Return a string without the cast that pg_dump adds, for a place that needs a literal."""
+    is_cast = node.key == "cast" and node.this.key == "string" and node.args["to"].value == TEXT
+    return node.this if is_cast else node
