@@ -92,7 +92,7 @@ CRESCANDO = Dialect(
 
 EXPRESSION = replace(
     CRESCANDO,
-    reserved=_words("and as between case cast else end false from in is like not null or then true when"),
+    reserved=_words("and as between case else end false from in like not null or then true when"),
     levels={
         word: level
         for word, level in CRESCANDO.levels.items()

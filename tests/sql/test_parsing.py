@@ -4,6 +4,7 @@ import pickle
 
 import pytest
 
+import crescando
 from crescando.errors import SqlError
 from crescando.sql.lexer import LENGTH_MAX, TOKENS_MAX
 from crescando.sql.parser import parse
@@ -80,3 +81,14 @@ def test_scripts():
     assert split_statements(script) == ["SELECT ';''', \";\" /* ; */ - 1", "SELECT 2"]
     assert is_complete(script)
     assert not any(map(is_complete, ["", "SELECT 1", "SELECT ';", "SELECT 1; /* ;", "SELECT 1 -- ;"]))
+
+
+def test_keywords_that_released_programs_can_use_as_names():
+    with crescando.open() as store:
+        store.sql('CREATE TABLE films (id INT PRIMARY KEY, "cast" INT, "is" INT)')
+        store.sql("INSERT INTO films VALUES (1, 7, 8), (2, 7, NULL)")
+        assert (
+            len(store.table("films").select(where="cast = 7 AND is IS NOT NULL AND CAST(cast AS INT) < is"))
+            == 1
+        )
+        assert store.sql("SELECT id AS default FROM films WHERE id = 2").dicts() == [{"default": 2}]

@@ -126,7 +126,7 @@ class Queries(Calls):
                 token = self.take()
                 name = Node("identifier", token.start, this=self.content(token), quoted=True)
             else:
-                name = self.identifier(is_label=self.is_postgres)
+                name = self.identifier(is_label=self.is_postgres or self.key() == "default")
             node = Node("alias", this=node, alias=name)
         elif self.is_name() and not self._is_window_clause():
             node = Node("alias", this=node, alias=self.identifier())
