@@ -88,6 +88,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         super().close()
 
 
+_CLIENT_PACKAGES = ("crescando.client.", "crescando.query.", "crescando.session.", "crescando.transactions.")
+
+
 @contextmanager
 def client_clock(clock: VirtualTime) -> Iterator[None]:
     """Make the imported client modules use virtual time, in this thread and in its blocking calls only."""
@@ -108,7 +111,7 @@ def client_clock(clock: VirtualTime) -> Iterator[None]:
     )
     with ExitStack() as patches:
         for module in [
-            each for name, each in sys.modules.copy().items() if name.startswith("crescando.client.")
+            each for name, each in sys.modules.copy().items() if name.startswith(_CLIENT_PACKAGES)
         ]:
             for name, original, replacement in replaced:
                 if vars(module).get(name) is original:
