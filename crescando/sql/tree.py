@@ -7,8 +7,8 @@ and ``expressions`` a list. Nodes are built without parents, so a builder may us
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from crescando.errors import NotSupportedError, SqlError
@@ -187,11 +187,6 @@ def literal(value: object) -> Node:
     return Node("null") if value is None else Node("literal", -1, value)
 
 
-def function(name: str, *arguments: Node) -> Node:
-    """Return a call."""
-    return Node("function", this=name, expressions=list(arguments))
-
-
 def table_alias(name: str, columns: Sequence[str] = ()) -> Node:
     """Return the alias of a FROM item."""
     return Node("tablealias", this=identifier(name), columns=list(map(identifier, columns)))
@@ -211,8 +206,6 @@ class Parsed:
     """The tokens of a DDL or utility statement, up to the AS of CREATE TABLE AS."""
     locks: bool = False
     """Whether it has FOR UPDATE or FOR SHARE, which are not part of the tree."""
-    declared: Mapping[int, str] = field(default_factory=dict)
-    """For the query of a new table or view, `ColumnDef.declared` by the index of an output."""
 
     def error(self, node: Node | None, message: str, sqlstate: str = "42601") -> SqlError:
         """Return an error with a caret at `node`."""

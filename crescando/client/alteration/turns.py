@@ -1,4 +1,4 @@
-"""Give writers a turn between the schema changes that lock their table.
+"""Prevent schema changes that lock a table from starving its writers.
 
 Writers poll for the end of a lock, so back-to-back rewrites would starve them. A session that has locked a
 table for `HELD_S` in total therefore waits until that table has stayed unlocked for `QUIET_S`. If another

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, cast
 
 from crescando.errors import PostgresError
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import TableSchema
 from crescando.sql.postgres.ddl import Definitions
 from crescando.sql.postgres.elements import Part, bound
 from crescando.sql.postgres.fields import Field
@@ -92,10 +92,6 @@ class Translated:
     def is_write(self) -> bool:
         """Whether the statement can change the store."""
         return self.kind in _WRITES or self.kind == "ddl"
-
-    def fields(self, _columns: Sequence[ColumnDef] = ()) -> tuple[Field, ...]:
-        """Return PostgreSQL's names and types for the columns of the result."""
-        return self.outputs
 
     def sql_for(self, parameters: Sequence[Any]) -> str:
         """Return the fastest SQL that is right for these values, to be run with the result of `bind`."""
