@@ -13,7 +13,7 @@ from crescando.query.ddl.changes import base_table, find_column
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.schema import ColumnDef
 from crescando.sql.lexer import QUOTED, Scanner
-from crescando.sql.tokens import unescaped
+from crescando.sql.lexicon import unescaped
 
 HEADER = re.compile(
     rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"
@@ -69,7 +69,11 @@ def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object
         )
     for field, (name, read) in zip(fields, readers, strict=True):
         try:
-            values.append(None if field == r"\N" else read(unescaped(field) if "\\" in field else field))
+            values.append(
+                None
+                if field == r"\N"
+                else read(unescaped(field.encode()).decode() if "\\" in field else field)
+            )
         except (ValueError, KeyError, ArithmeticError, StatementError):
             raise StatementError(
                 f"row {number} of COPY: {field!r:.80} does not fit column {name!r}", sqlstate="22P02"

@@ -12,8 +12,8 @@ from crescando.query.ddl.columns import read_sequence_options
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.schema import dependent_views
 from crescando.sql.lexer import QUOTED, STRING, Scanner
+from crescando.sql.lexicon import OPAQUE
 from crescando.sql.parser import quote_name
-from crescando.sql.scripts import OPAQUE
 from crescando.sql.tokens import unquoted
 
 _SKIPPED = re.compile(

@@ -14,7 +14,9 @@ from contextlib import suppress
 
 from crescando.cli import copying
 from crescando.errors import SpecError
-from crescando.sql.scripts import OPAQUE, is_complete, split_statements
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexicon import OPAQUE
+from crescando.sql.scripts import is_complete, located_statements
 
 _DOT_LINE = re.compile(r"^[ \t]*([.\\][A-Za-z].*)", re.MULTILINE)
 _KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
@@ -119,10 +121,9 @@ def split_commands(script: str) -> Iterator[tuple[int, str]]:
 def _split_sql(script: str, line: int) -> Iterator[tuple[int, str]]:
     for sql, dot_command in _sections(script):
         end = 0
-        for statement in split_statements(sql):
-            after = sql.index(statement, end) + len(statement)
-            line, end = line + sql.count("\n", end, after), after
-            yield line - statement.count("\n"), statement
+        for statement, start in located_statements(sql, CRESCANDO):
+            line, end = line + sql.count("\n", end, start), start
+            yield line, statement
         line += sql.count("\n", end)
         if dot_command:
             yield line, dot_command

@@ -11,8 +11,8 @@ from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.lexicon import OPAQUE
 from crescando.sql.parser import quote_name
-from crescando.sql.scripts import OPAQUE
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
 _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')

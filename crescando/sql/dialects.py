@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
+from crescando.errors import PostgresError, SqlError, StatementError
+from crescando.sql.lexicon import POSTGRES_LEXICON, STORE_LEXICON, Lexicon
+
 
 class Level(IntEnum):
     """How tightly an operator binds."""
@@ -35,6 +38,8 @@ class Dialect:
     ----------
     name : str
         As the argument ``dialect`` spells it.
+    lexicon : Lexicon
+        The rules of the lexer.
     reserved : frozenset
         The words that are names only in double quotes or after a dot.
     levels : mapping
@@ -43,21 +48,31 @@ class Dialect:
         The levels whose operators cannot follow each other without parentheses.
     nesting_max : int
         The deepest nesting of parentheses, CASE and prefix operators.
+    tokens_max : int
+        The most tokens in a statement. INSERT rows of constants do not count.
     has_queries : bool
         False for an expression string.
     """
 
     name: str
+    lexicon: Lexicon
     reserved: frozenset[str]
     levels: Mapping[str, Level]
     unchained: frozenset[Level]
     nesting_max: int
+    tokens_max: int
     has_queries: bool = True
 
     @property
     def is_postgres(self) -> bool:
         """Whether this is PostgreSQL's dialect."""
         return self.name == "postgres"
+
+    def error(self, message: str, text: str, start: int, sqlstate: str = "42601") -> StatementError:
+        """Return an error at an offset of a statement, of the class that the dialect raises."""
+        if self.is_postgres:
+            return PostgresError(sqlstate, message, position=start + 1)
+        return SqlError(message, text, start, sqlstate)
 
 
 def _words(words: str) -> frozenset[str]:
@@ -79,6 +94,7 @@ _LEVELS = {
 
 CRESCANDO = Dialect(
     "crescando",
+    STORE_LEXICON,
     _words(
         "all and any as asc between case cast collate cross default desc distinct else end except false "
         "fetch for from group having ilike in inner intersect into is join lateral like limit not null "
@@ -87,7 +103,8 @@ CRESCANDO = Dialect(
     ),
     {**_LEVELS, "==": Level.EQUALITY, **dict.fromkeys(("glob", "regexp"), Level.LIKE)},
     frozenset(),
-    32,
+    nesting_max=32,
+    tokens_max=100_000,
 )
 
 EXPRESSION = replace(
@@ -100,12 +117,14 @@ EXPRESSION = replace(
     },
     # Python would read 0 < a < 1 differently.
     unchained=frozenset({Level.EQUALITY, Level.ORDERING, Level.LIKE}),
+    tokens_max=1_000,  # Each costs about 20 µs in a scan.
     has_queries=False,
 )
 """The strings of the table API, in which a column named ``order`` needs no quotes."""
 
 POSTGRES = Dialect(
     "postgres",
+    POSTGRES_LEXICON,
     _words(
         "all analyse analyze and any array as asc asymmetric authorization binary both case cast check "
         "collate column concurrently constraint create cross current_catalog current_date current_role "
@@ -118,7 +137,8 @@ POSTGRES = Dialect(
     ),
     {**_LEVELS, **dict.fromkeys(("<", "<=", ">", ">="), Level.EQUALITY), "^": Level.POWER},
     frozenset({Level.EQUALITY}),
-    100,
+    nesting_max=100,
+    tokens_max=1_000_000,
 )
 
 INTERVAL_UNITS = _words("year quarter month week day hour minute second millisecond microsecond")

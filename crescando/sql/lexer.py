@@ -1,57 +1,50 @@
-"""The tokenizer of the store's statements, and of the expression strings of the table API.
+"""The tokenizer of both dialects, and of the expression strings of the table API.
 
-Oversized input raises an error before any parser runs. The subclasses `Scanner` and
-`ExpressionLexer` supply the limits, and read long lists of constants as single tokens.
+`scan` yields plain tokens. `Scanner` prepares them for the parser: it applies the limits, numbers the
+parameters, and reads long lists of constants as single tokens.
 """
 
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
-from typing import Any, ClassVar
+from typing import Any
 
 from crescando.errors import PredicateError, SqlError, StatementError
 from crescando.sql.constant import AssumedUtc, Numeral, parse_date, parse_datetime
-from crescando.sql.tokens import Token, syntax_error, unquoted
+from crescando.sql.dialects import CRESCANDO, Dialect
+from crescando.sql.lexicon import CELL, NUMBER, QUOTED, STRING, unescaped
+from crescando.sql.tokens import Token, syntax_error
+
+__all__ = ["NUMBER", "QUOTED", "STRING"]
+
+TOKENS_MAX = CRESCANDO.tokens_max
+
+LENGTH_MAX = 16 << 20
+"""Characters of one statement in the store's dialect; more raise `SqlError`."""
 
 NUMBER_MAX = 1_100
 """Maximum characters in a number. The longest float has about 1,080 when written in full."""
 
-SPACE = r"(?:[\s\ufeff]++|--[^\r\n]*+|/\*(?:[^*]++|\*(?!/))*+\*/)"
-STRING = r"'(?:[^']++|'')*+'"
-ESCAPED = r"[Ee]'(?:[^'\\]++|\\[\s\S]|'')*+'"
-DOLLAR_TAG = r"\$(?:[^\W\d]\w*+)?\$"
-_BEFORE_NAME = "|".join(
-    rf"(?<=\b{word}\[)"
-    for word in ("as", "by", "exists", "from", "into", "join", "on", "references", "select", "table", "view")
-)
-# A subscript or a list of constants is an error, not a name.
-BRACKETED = rf"""\[(?:(?<![\w)\]"]\[)|(?i:{_BEFORE_NAME}))(?![-+0-9\s,.:]*+\]|\s*+['?])[^\][\r\n]++\]"""
-QUOTED = rf'(?:"(?:[^"]++|"")++"|`(?:[^`]++|``)++`|{BRACKETED})'
-NUMBER = r"(?>(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?![\w.])"
-TYPED = rf"(?i:x|(?:date|timestamp|timestamptz)\s*+){STRING}"
-PARAMETER = r"(?:[?$][1-9][0-9]{0,6}|\?|:[^\W\d]\w*+)(?![0-9])"
+NAME_BYTES_MAX = 63
+"""PostgreSQL truncates a longer name."""
 
-_TOKEN = re.compile(
-    rf"{SPACE}*+(?:(?P<string>[Nn]?{STRING}|{ESCAPED}|(?P<tag>{DOLLAR_TAG})[\s\S]*?(?P=tag))"
-    rf"|(?P<quoted>{QUOTED})|(?P<number>{NUMBER})|(?P<typed>{TYPED})"
-    rf"|(?P<parameter>{PARAMETER})|(?P<word>[^\W\d]\w*)|(?P<end>(?:;{SPACE}*+)*+\Z)"
-    r"|(?P<operator>(?!/\*|//|<<|>>|->)(?:<>|<=|>=|==|!=|\|\||::|[-+*/%=<>(),.]))"
-    rf"|(?P<other>/\*|//|<<|>>|->|{DOLLAR_TAG}|.))"
-)
+PARAMETERS_MAX = 65_535
+"""The highest number of a parameter in PostgreSQL's dialect."""
+
+TEMPLATE_LENGTH_MAX = 8192
+"""The length up to which a statement of PostgreSQL's dialect is reused for other literals."""
+
 _WORDS = {"null": None, "true": True, "false": False}
-
-
-LENGTH_MAX = 16 << 20
-"""Characters of one statement; more raise `SqlError`."""
-
-TOKENS_MAX = 100_000
-"""Tokens of one statement; more raise `SqlError`. INSERT rows of constants and parameters do not count."""
-
-_CELL = re.compile(rf"[-+]?{NUMBER}|[Nn]?{STRING}|{ESCAPED}|{PARAMETER}|(?i:null|true|false)|{TYPED}")
-_ROW = re.compile(rf"\s*+(,?)\s*+\(\s*+(?:{_CELL.pattern})(?:\s*+,\s*+(?:{_CELL.pattern}))*+\s*+\)")
+_LOWER = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
+_CELL = re.compile(CELL)
+_COMMENT_MARK = re.compile(r"/\*|\*/")
+_STRING_PART = re.compile(rf"--[^\r\n]*+|({STRING})")
+_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +54,87 @@ class Parameter:
     key: int | str
 
 
-class Lexer:
-    """Tokenizes a string on construction, or raises `SqlError`.
+def scan(text: str, dialect: Dialect, at: int = 0, stop: int = sys.maxsize) -> Iterator[Token]:
+    """Yield the tokens between two offsets, without comments.
+
+    A malformed token raises an error in PostgreSQL's dialect, and has the kind ``other`` in the store's.
+    """
+    match, errors, is_postgres = dialect.lexicon.token.match, dialect.lexicon.errors, dialect.is_postgres
+    while (found := match(text, at, stop)) and (kind := found.lastgroup) and kind != "end":
+        start, at = found.span(kind)
+        value = source = text[start:at]
+        if kind == "word":
+            if is_postgres:
+                value = (
+                    source.lower()[:NAME_BYTES_MAX]
+                    if source.isascii()
+                    else _truncated(source.translate(_LOWER))
+                )
+        elif kind == "operator":
+            value = "<>" if source == "!=" else source
+        elif kind == "string":
+            value = _string(source, dialect, text, start)
+        elif kind == "quoted":
+            value = source[1:-1].replace(2 * source[-1], source[-1])
+            value = _truncated(value) if is_postgres else value
+        elif kind == "parameter":
+            value = source[1:]
+        elif kind == "comment":
+            if (at := comment_end(text, at)) < 0:
+                raise dialect.error("unterminated /* comment", text, start)
+            continue
+        elif kind in errors:
+            sqlstate, message = errors[kind]
+            raise dialect.error(message.format(source), text, start, sqlstate)
+        yield Token(kind, source, start, value)
+
+
+def comment_end(text: str, at: int) -> int:
+    """Return the end of the nested comment that is open at `at`, or -1."""
+    depth = 1
+    for mark in _COMMENT_MARK.finditer(text, at):
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return -1
+
+
+def _truncated(name: str) -> str:
+    if len(name) <= NAME_BYTES_MAX // 4:
+        return name
+    return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
+
+
+def _string(source: str, dialect: Dialect, text: str, start: int) -> str:
+    """Return the content of a string literal."""
+    if source[0] == "$":
+        width = source.index("$", 1) + 1
+        return source[width:-width]
+    if source[0] not in "Ee":
+        if source[0] == "'" and source.count("'") == 2:
+            return source[1:-1]
+        # In PostgreSQL's dialect, a string can continue on another line.
+        value = "".join(part[1:-1].replace("''", "'") for part in _STRING_PART.findall(source))
+        # N'...' is a CHAR value, which has no trailing spaces. PostgreSQL's dialect casts it instead.
+        return value if source[0] == "'" or dialect.is_postgres else value.rstrip(" ")
+    try:
+        value = unescaped(source[2:-1].encode(), dialect.lexicon.escape).decode(errors="surrogatepass")
+        value = value.encode("utf-16", "surrogatepass").decode("utf-16")  # Joins surrogate pairs.
+    except KeyError:
+        raise dialect.error("invalid Unicode escape", text, start, "22025") from None
+    except ValueError:
+        if not dialect.is_postgres:
+            raise dialect.error("the escapes in the string do not form valid Unicode", text, start) from None
+        value = "\0"
+    if dialect.is_postgres and "\0" in value:
+        raise dialect.error('invalid byte sequence for encoding "UTF8"', text, start, "22021")
+    return value
+
+
+class Scanner:
+    """Tokenizes ``text[start:end]`` on construction, or raises the dialect's error.
+
+    Consecutive rows of constants in an INSERT become one token, which keeps bulk inserts fast.
 
     Attributes
     ----------
@@ -74,46 +146,96 @@ class Lexer:
         The index of each parameter's position or name.
     """
 
-    tokens_max: ClassVar[int]
-
-    def __init__(self, text: str, first_positional: int = 0) -> None:
-        self.text = text
+    def __init__(
+        self,
+        text: str,
+        dialect: Dialect = CRESCANDO,
+        start: int = 0,
+        end: int | None = None,
+        first_positional: int = 0,
+    ) -> None:
+        self.text, self.dialect = text, dialect
         self.tokens: list[Token] = []
         self.values: dict[int, Any] = {}
         self.keys: dict[int | str, int] = {}
-        self._positions = count(first_positional)
-        self._style = ""
-        at = depth = 0
-        while found := _TOKEN.match(text, at):
-            kind = str(found.lastgroup)
-            if kind == "end":
-                self.tokens.append(Token(kind, "", at))
-                return
-            token = Token(kind, found[kind], found.start(kind))
-            if kind == "other":
-                if not self._keeps(token):
+        self._positions, self._style, self._clause = count(first_positional), "", ""
+        self._end = len(text) if end is None else end
+        if dialect is CRESCANDO:
+            self._check_text()
+        self._read(start)
+
+    def _read(self, at: int) -> None:
+        text, dialect, tokens = self.text, self.dialect, self.tokens
+        scanned, has_lists, depth = scan(text, dialect, at, self._end), True, 0
+        while token := next(scanned, None):
+            if token.kind in {"typed", "parameter", "other"}:
+                if token.kind != "other":
+                    self.values[token.start] = self._value(token.text, token.start)
+                elif not self._keeps(token):
                     raise syntax_error(text, token)
-            elif kind == "string" and token.text[0] in "Ee":
-                self._value(token.text, token.start)  # Reports an invalid escape with its position.
-            if len(self.tokens) >= self.tokens_max:
+            if len(tokens) >= dialect.tokens_max:
                 raise self._too_many_tokens(token)
-            self.tokens.append(token)
-            if kind in ("typed", "parameter"):
-                self.values[token.start] = self._value(token.text, token.start)
-            depth += (token.text == "(") - (token.text == ")")
-            at = self._read_constants(token, depth, found.end())
+            tokens.append(token)
+            if has_lists and (len(tokens) > 1 or (has_lists := self._may_have_lists(token))):
+                depth += (token.text == "(") - (token.text == ")")
+                if (resumed := self._read_constants(token, depth)) > token.end:
+                    at, scanned = resumed, scan(text, dialect, resumed, self._end)
+        # Errors at the end of the store's statements point before any final semicolon or comment.
+        end = self._end if dialect.is_postgres else max(at, tokens[-1].end) if tokens else at
+        tokens.append(Token("end", "", end))
+
+    def _check_text(self) -> None:
+        text = self.text
+        if len(text) > LENGTH_MAX:
+            problem = f"the statement has more than {LENGTH_MAX:,} characters; split it, or use parameters"
+            raise SqlError(problem, text, LENGTH_MAX, "54001")
+        if not text.isascii() and (found := re.search(r"[\ud800-\udfff]", text)):
+            raise SqlError("the statement is not valid Unicode: it has a lone surrogate", text, found.start())
+        if "\0" in text:  # Planners prefix their internal names with NUL.
+            for token in scan(text, self.dialect):
+                if token.kind == "quoted" and "\0" in token.text:
+                    raise SqlError("the quoted name contains NUL", text, token.start)
 
     def _keeps(self, token: Token) -> bool:
         """Return whether a token of the kind ``other`` is left for the parser to report."""
-        return False
+        # A trigger or function is refused by name, whatever the syntax of its body.
+        is_unclosed = token.text in ("'", '"', "`", "/*") or (len(token.text) > 1 and token.text[0] == "$")
+        is_ddl = bool(self.tokens) and self.tokens[0].is_word("create", "drop", "alter")
+        return is_ddl and self.dialect.has_queries and not is_unclosed
 
-    def _too_many_tokens(self, token: Token) -> SqlError:
-        """Return the error for the first token above `tokens_max`."""
-        raise NotImplementedError
+    def _too_many_tokens(self, token: Token) -> StatementError:
+        problem = f"the statement has more than {self.dialect.tokens_max:,} tokens"
+        fix = "" if self.dialect.is_postgres else "; pass a long list as IN ?"
+        return self.dialect.error(problem + fix, self.text, token.start, "54001")
 
-    def _read_constants(self, previous: Token, depth: int, start: int) -> int:
-        """Read any list of constants at `start` that may bypass the parser; return where to resume."""
-        raise NotImplementedError
+    def _may_have_lists(self, first: Token) -> bool:
+        if not first.is_word("insert", "replace"):
+            return False
+        # PostgreSQL's binder needs each row of an upsert, and each literal of a template.
+        is_long = self._end - first.start > TEMPLATE_LENGTH_MAX
+        return not self.dialect.is_postgres or (is_long and not _UPSERT.search(self.text))
+
+    def _read_constants(self, previous: Token, depth: int) -> int:
+        """Read any constants after a token that may bypass the parser; return where to resume."""
+        at, pattern = previous.end, self.dialect.lexicon.rows
+        if not depth and previous.kind == "word":
+            is_query = self._clause in ("select", "values")
+            self._clause = "select" if is_query else previous.text.lower()
+        if depth or self._clause != "values":
+            return at
+        if self.dialect.is_postgres:  # The binder converts the rows, since it knows their types.
+            if found := pattern.match(self.text, at, self._end):
+                self.tokens.append(Token("operator", ",", at, ","))
+                self._add_constants(at, found.span())
+            return found.end() if found else at
+        rows: list[list[Any]] = []
+        while previous.text != ")" and (row := pattern.match(self.text, at)) and bool(row[1]) == bool(rows):
+            cells = _CELL.finditer(self.text, at, row.end())
+            rows.append([self._value(cell[0], cell.start()) for cell in cells])
+            at = row.end()
+        if rows:
+            self._add_constants(previous.end, rows)
+        return at
 
     def _add_constants(self, start: int, value: object) -> None:
         start = self.text.index("(", start)
@@ -121,13 +243,15 @@ class Lexer:
         self.values[start] = value
 
     def _value(self, text: str, at: int) -> Any:
+        if text[0] == "'":
+            return text[1:-1].replace("''", "'")
+        if text.isdecimal() and len(text) < 20:
+            return int(text)
+        if text[0] in "?:$":
+            return self._parameter(text, at)
+        if text[0] in "NnEe" and text[1] == "'":
+            return _string(text, self.dialect, self.text, at)
         try:
-            if text[0] == "'":
-                return text[1:-1].replace("''", "'")
-            if text[0] in "NnEe" and text[1] == "'":
-                return unquoted(Token("string", text, at))
-            if text[0] in "?:$":
-                return self._parameter(text)
             if text[-1] == "'":
                 return typed_literal(text)
             return _WORDS[text.casefold()] if text[0].isalpha() else number(text)
@@ -135,10 +259,12 @@ class Lexer:
             sqlstate = "42601" if error.sqlstate == StatementError.sqlstate else error.sqlstate
             raise SqlError(str(error), self.text, at, sqlstate) from None
 
-    def _parameter(self, text: str) -> Parameter:
+    def _parameter(self, text: str, at: int) -> Parameter:
         style = text if text == "?" else ":name" if text[0] == ":" else "$1"
         if self._style not in ("", style):
-            raise StatementError(f"use either {self._style} or {style} for parameters, not both")
+            raise SqlError(f"use either {self._style} or {style} for parameters, not both", self.text, at)
+        if self.dialect.is_postgres and (len(text) > 10 or not 1 <= int(text[1:]) <= PARAMETERS_MAX):
+            raise self.dialect.error(f"there is no parameter {text:.21}", self.text, at, "42P02")
         self._style = style
         key = next(self._positions) if text == "?" else text[1:] if text[0] == ":" else int(text[1:]) - 1
         self.keys.setdefault(key, len(self.keys))
@@ -167,46 +293,3 @@ def typed_literal(text: str) -> object:
         return bytes.fromhex(body)
     except ValueError:
         raise StatementError("a bytes literal takes pairs of hexadecimal digits: x'00ff'") from None
-
-
-class Scanner(Lexer):
-    """Tokenizes one statement. Consecutive INSERT rows of constants and parameters become one token."""
-
-    tokens_max = TOKENS_MAX
-
-    def __init__(self, text: str) -> None:
-        if len(text) > LENGTH_MAX:
-            problem = f"the statement has more than {LENGTH_MAX:,} characters; split it, or use parameters"
-            raise SqlError(problem, text, LENGTH_MAX, "54001")
-        if not text.isascii() and (found := re.search(r"[\ud800-\udfff]", text)):
-            raise SqlError("the statement is not valid Unicode: it has a lone surrogate", text, found.start())
-        self._in_values = False
-        super().__init__(text)
-        if "\0" in text:  # Planners prefix their internal names with NUL.
-            for token in self.tokens:
-                if token.kind == "quoted" and "\0" in token.text:
-                    raise SqlError("the quoted name contains NUL", text, token.start)
-
-    def _keeps(self, token: Token) -> bool:
-        # A trigger or function is refused by name, whatever the syntax of its body.
-        is_unclosed = token.text in ("'", '"', "`", "/*") or (len(token.text) > 1 and token.text[0] == "$")
-        return not is_unclosed and bool(self.tokens) and self.tokens[0].is_word("create", "drop", "alter")
-
-    def _too_many_tokens(self, token: Token) -> SqlError:
-        problem = f"the statement has more than {TOKENS_MAX:,} tokens; pass a long list as IN ?"
-        return SqlError(problem, self.text, token.start, "54001")
-
-    def _read_constants(self, previous: Token, depth: int, start: int) -> int:
-        if depth == 0 and previous.kind == "word":
-            self._in_values = previous.is_word("values") and self.tokens[0].is_word("insert", "replace")
-        if not self._in_values or depth != 0 or previous.text == ")":
-            return start
-        rows: list[list[Any]] = []
-        at = start
-        while (row := _ROW.match(self.text, at)) and bool(row[1]) == bool(rows):
-            cells = _CELL.finditer(self.text, at, row.end())
-            rows.append([self._value(cell[0], cell.start()) for cell in cells])
-            at = row.end()
-        if rows:
-            self._add_constants(start, rows)
-        return at

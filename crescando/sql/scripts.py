@@ -1,54 +1,75 @@
-"""Splits scripts of the store's dialect into statements."""
+"""Splits scripts into statements."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import NamedTuple
 
-from crescando.sql.lexer import BRACKETED, DOLLAR_TAG, ESCAPED, SPACE
+from crescando.sql.dialects import CRESCANDO, Dialect
+from crescando.sql.lexer import comment_end
 
-OPAQUE = (
-    rf"""(?<!\w){ESCAPED}|'[^']*+'?|"[^"]*+"?|`[^`]*+`?|{BRACKETED}"""
-    rf"|(?<!\w)(?P<tag>{DOLLAR_TAG})[\s\S]*?(?:(?P=tag)|\Z)"
-)
-"""Matches a string or a quoted name in a script; one that is not closed extends to the end."""
-
-_SCRIPT = re.compile(rf"""{SPACE}*+(;|{OPAQUE}|/\*.*|(?:[^;'"`[$/Ee-]++|[Ee](?!'))++|.|\Z)""", re.DOTALL)
+_BLANK = " \t\r\n"
 _ROUTINE = re.compile(
     r"create\s++(?:(?:or\s++replace|temp|temporary|constraint|definer\s*+=\s*+\S++)\s++)*+"
     r"(?:trigger|procedure|function|rule)\b",
     re.IGNORECASE,
 )
 _BLOCK = re.compile(
-    r"(?P<open>\(|(?<![\w.])(?:begin|case)\b)"
+    r"""'[^']*+'|"[^"]*+"|(?P<open>\(|(?<![\w.])(?:begin|case)\b)"""
     r"|(?P<close>\)|(?<![\w.])end\b(?!\s++(?:if|loop|while|repeat)\b)(?:\s++case\b)?)",
     re.IGNORECASE,
 )
 
 
-def split_statements(script: str) -> list[str]:
-    """Split a script at semicolons outside quotes, comments and routine bodies, omitting empty statements."""
-    return [statement for statement, _ in _statements(script) if statement]
+class Piece(NamedTuple):
+    """A statement of a script, with its offset."""
+
+    text: str
+    start: int
+
+
+def split_statements(script: str, dialect: Dialect = CRESCANDO) -> list[str]:
+    """Split a script at semicolons outside quotes, comments and routine bodies, omitting empty statements.
+
+    A malformed token extends its statement to the end, so that parsing it reports the error.
+    """
+    return [each.text for each in located_statements(script, dialect)]
+
+
+def located_statements(script: str, dialect: Dialect) -> list[Piece]:
+    """Like `split_statements`, with the offsets."""
+    if script[:1].isalpha() and ";" not in (only := script.rstrip(_BLANK).removesuffix(";")):
+        return [Piece(only.rstrip(_BLANK), 0)]
+    return [Piece(text, start) for text, start, _ in _pieces(script, dialect) if text]
 
 
 def is_complete(script: str) -> bool:
     """Return whether a script ends with a semicolon outside quotes and comments."""
-    ends = [is_ended for _, is_ended in _statements(script)]
+    ends = [is_ended for _, _, is_ended in _pieces(script, CRESCANDO)]
     return bool(ends) and ends[-1]
 
 
-def _statements(script: str) -> Iterator[tuple[str, bool]]:
-    start, is_routine, depth = None, False, 0
-    for found in _SCRIPT.finditer(script):
-        if found[1] == ";" and depth <= 0:
-            yield "" if start is None else script[start : found.start()].rstrip(), True
+def _pieces(script: str, dialect: Dialect) -> Iterator[tuple[str, int, bool]]:
+    """Yield each statement without the comments around it, its offset, and whether a semicolon ends it."""
+    start, stop, at, is_routine, depth = None, 0, 0, False, 0
+    while at < len(script) and (found := dialect.lexicon.part.match(script, at)):
+        kind, at = str(found.lastgroup), found.end()
+        if kind == "comment":
+            if (at := comment_end(script, at)) >= 0:
+                continue
+            at = len(script)
+        if found[kind] == ";" and depth <= 0:
+            yield "" if start is None else script[start:stop].rstrip(_BLANK), start or 0, True
             start, is_routine, depth = None, False, 0
-        elif start is None and found[1]:
-            start = found.start(1)
-            is_routine = bool(_ROUTINE.match(script, start))
+        elif found[kind]:
+            if start is None:
+                start = found.start(kind)
+                is_routine = bool(_ROUTINE.match(script, start))
+            stop = at
         # The body of a trigger or procedure has semicolons between BEGIN and END.
-        if is_routine and not re.match(OPAQUE, found[1]):
-            marks = _BLOCK.finditer(script, found.start(1), found.end())
-            depth += sum(1 if mark["open"] else -1 for mark in marks)
+        if is_routine and kind == "plain":
+            marks = _BLOCK.finditer(script, found.start(kind), at)
+            depth += sum(bool(mark["open"]) - bool(mark["close"]) for mark in marks)
     if start is not None:
-        yield script[start:].rstrip(), False
+        yield script[start:stop].rstrip(_BLANK), start, False

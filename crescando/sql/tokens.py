@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 
 from crescando.errors import NotSupportedError, SqlError, StatementError
 
 _LOOKAHEAD = 8
-
-_ESCAPE = re.compile(rb"''|\\([0-7]{1,3}|x[0-9A-Fa-f]{1,2}|u[0-9A-Fa-f]{4}|U[0-9A-Fa-f]{8}|.)", re.DOTALL)
-_CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
 
 _PROBLEMS = {
     ";": "only one statement can run per call; send the others separately",
@@ -39,7 +35,7 @@ class Token:
     text: str
     start: int
     value: str = ""
-    """In PostgreSQL's dialect, the content of a string or quoted name, a word in lower case, or `text`."""
+    """The content of a string or quoted name, a parameter without its sign, or a folded word."""
 
     @property
     def end(self) -> int:
@@ -53,36 +49,7 @@ class Token:
 
 def unquoted(token: Token) -> str:
     """Return a token's string without its quotes."""
-    if token.kind not in ("string", "quoted"):
-        return token.text
-    text = token.text
-    if text[0] in "Nn":  # A CHAR value, whose trailing spaces PostgreSQL drops.
-        return text[2:-1].replace("''", "'").rstrip(" ")
-    if text[0] in "Ee":
-        return unescaped(text[2:-1], is_quoted=True)
-    if text[0] == "$":
-        width = text.index("$", 1) + 1
-        return text[width:-width]
-    return text[1:-1].replace(2 * text[-1], text[-1])
-
-
-def unescaped(body: str, *, is_quoted: bool = False) -> str:
-    """Resolve the backslash escapes of PostgreSQL, and with `is_quoted` doubled quotes too."""
-
-    def replacement(found: re.Match[bytes]) -> bytes:
-        code = found[1]
-        if code is None:
-            return b"'" if is_quoted else found[0]
-        if code[:1] in b"01234567":
-            return bytes([int(code, 8)])
-        if len(code) == 1:
-            return _CONTROLS.get(code, code)
-        return bytes([int(code[1:], 16)]) if code[:1] == b"x" else chr(int(code[1:], 16)).encode()
-
-    try:
-        return _ESCAPE.sub(replacement, body.encode()).decode()
-    except (ValueError, OverflowError):
-        raise StatementError("the escapes in the string do not form valid Unicode") from None
+    return token.value if token.kind in ("string", "quoted") else token.text
 
 
 def syntax_error(text: str, token: Token, hint: str = "") -> SqlError:

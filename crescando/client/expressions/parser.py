@@ -28,7 +28,8 @@ from crescando.client.expressions.parameters import bindings, placeholders
 from crescando.client.expressions.translate import Translator
 from crescando.errors import PredicateError, SqlError
 from crescando.sql.dialects import EXPRESSION
-from crescando.sql.lexer import NUMBER, QUOTED, STRING, Lexer
+from crescando.sql.lexer import Scanner
+from crescando.sql.lexicon import NUMBER, QUOTED, STRING
 from crescando.sql.parser import Parser
 from crescando.sql.tokens import Token, unquoted
 from crescando.sql.tree import Parsed
@@ -36,8 +37,7 @@ from crescando.sql.tree import Parsed
 LENGTH_MAX = 64 * 1024
 """Maximum characters in an expression string. A longer list belongs in a parameter."""
 
-TOKENS_MAX = 1_000
-"""Maximum tokens in an expression string. Each costs about 20 µs in a scan."""
+TOKENS_MAX = EXPRESSION.tokens_max
 
 _CONSTANT = re.compile(rf"[-+]?{NUMBER}|{STRING}|(?i:null|true|false)".replace("[0-9]", r"\d"))
 _LIST = re.compile(rf"\s*+\(\s*+(?:{_CONSTANT.pattern})(?:\s*+,\s*+(?:{_CONSTANT.pattern}))*+\s*+\)")
@@ -57,10 +57,8 @@ _FIND_STATEMENT_ONLY = re.compile(
 )
 
 
-class ExpressionLexer(Lexer):
+class ExpressionLexer(Scanner):
     """Tokenizes an expression string. A list of literals after IN becomes one token."""
-
-    tokens_max = TOKENS_MAX
 
     def __init__(self, text: str, first_positional: int = 0) -> None:
         if not isinstance(text, str):
@@ -78,7 +76,7 @@ class ExpressionLexer(Lexer):
                 f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start(1)
             )
         try:
-            super().__init__(text, first_positional)
+            super().__init__(text, EXPRESSION, first_positional=first_positional)
         except SqlError as error:
             prefix = _ERROR_PREFIX.match(text, error.position or 0)
             assert prefix is not None
@@ -97,7 +95,11 @@ class ExpressionLexer(Lexer):
             sqlstate="54001",
         )
 
-    def _read_constants(self, previous: Token, depth: int, start: int) -> int:
+    def _may_have_lists(self, first: Token) -> bool:
+        return True
+
+    def _read_constants(self, previous: Token, depth: int) -> int:
+        start = previous.end
         if previous.text == "," and not depth:
             self._style = ""  # Each item of a SET list chooses its own parameter style.
         if not previous.is_word("in") or not (found := _LIST.match(self.text, start)):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
-from crescando.errors import PostgresError, SqlError, StatementError
+from crescando.errors import PostgresError, StatementError
 from crescando.sql.dialects import Dialect
-from crescando.sql.tokens import Token, TokenCursor, syntax_error, unquoted
+from crescando.sql.lexer import Scanner
+from crescando.sql.tokens import Token, TokenCursor, syntax_error
 from crescando.sql.tree import Node
 
 T = TypeVar("T")
@@ -17,7 +18,7 @@ _OPENERS, _CLOSERS, _PREFIXES = ("(", "[", "case"), (")", "]", "end"), ("not", "
 
 
 class Cursor(TokenCursor):
-    """Reads the tokens of one statement. `values` is `Lexer.values`.
+    """Reads the tokens of one statement. `values` is `Scanner.values`.
 
     Errors are `PostgresError` in PostgreSQL's dialect, with its wording, and otherwise `SqlError`.
     """
@@ -27,6 +28,12 @@ class Cursor(TokenCursor):
         self.dialect, self.values, self.is_postgres = dialect, values, dialect.is_postgres
         if len(tokens) > dialect.nesting_max:
             self._check_nesting()
+
+    @classmethod
+    def of(cls, text: str, dialect: Dialect) -> Self:
+        """Return a cursor at the start of a statement."""
+        scanner = Scanner(text, dialect)
+        return cls(text, scanner.tokens, dialect, scanner.values)
 
     def _check_nesting(self) -> None:
         depth = n_prefixes = 0
@@ -40,9 +47,7 @@ class Cursor(TokenCursor):
 
     def failure(self, message: str, start: int, sqlstate: str = "42601") -> StatementError:
         """Return an error at an offset."""
-        if self.is_postgres:
-            return PostgresError(sqlstate, message, position=start + 1)
-        return SqlError(message, self.text, start, sqlstate)
+        return self.dialect.error(message, self.text, start, sqlstate)
 
     def error(self, hint: str = "") -> StatementError:
         """Return a syntax error at the next token."""
@@ -86,7 +91,7 @@ class Cursor(TokenCursor):
 
     def content(self, token: Token) -> str:
         """Return a name or string without its quotes."""
-        return token.value if self.is_postgres else unquoted(token)
+        return token.value
 
     def is_name(self, ahead: int = 0) -> bool:
         """Return whether a token can be a table, column or alias."""

@@ -8,26 +8,20 @@ from collections.abc import Sequence
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.dialects import POSTGRES
-from crescando.sql.lexer import Parameter
+from crescando.sql.lexer import TEMPLATE_LENGTH_MAX, Scanner
+from crescando.sql.lexicon import POSTGRES_ROW
 from crescando.sql.parser import Parser
-from crescando.sql.postgres.lexer import NUMBER, STRING, scan
 from crescando.sql.postgres.literals import quoted, quoted_name, unsupported
 from crescando.sql.postgres.scope import relation_name
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, Type
-from crescando.sql.tokens import Token
 from crescando.sql.tree import Node
 
-TOKENS_MAX = 1_000_000
-PARAMETERS_MAX = 65_535
-TEMPLATE_LENGTH_MAX = 8192
-"""The length up to which a translation is reused for other literals."""
+__all__ = ["TEMPLATE_LENGTH_MAX", "Reader"]
+
 WIDE_SCALE_MAX = 9
 """The largest scale of a numeric with more than 18 digits; a larger one would leave too few whole digits."""
 
-_CONSTANT = rf"\s*+(?:-?{NUMBER}|[nN]?{STRING}|(?i:null|true|false))\s*+"
-FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>\({_CONSTANT}(?:,{_CONSTANT})*+\))", re.ASCII)
-_FURTHER_ROWS = re.compile(f"(?:{FURTHER_ROW.pattern.replace('?P<row>', '?:')})++", re.ASCII)
-_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
+FURTHER_ROW = re.compile(rf"\s*+,\s*+(?P<row>{POSTGRES_ROW})", re.ASCII)
 
 
 class Reader(Parser):
@@ -37,41 +31,9 @@ class Reader(Parser):
     """
 
     def __init__(self, text: str, start: int = 0, end: int | None = None) -> None:
-        self.n_parameters = 0
-        self._values: dict[int, Parameter | tuple[int, int]] = {}
-        end = len(text) if end is None else end
-        tokens = self._tokenized(text, start, end)
-        super().__init__(text, [*tokens, Token("end", "", end)], POSTGRES, self._values)
-
-    def _tokenized(self, text: str, at: int, end: int) -> list[Token]:
-        tokens: list[Token] = []
-        # The last word outside parentheses, while the statement can still be a long INSERT ... VALUES.
-        word = "" if end - at > TEMPLATE_LENGTH_MAX and not _UPSERT.search(text) else None
-        depth, scanner = 0, scan(text, at, end)
-        while token := next(scanner, None):
-            tokens.append(token)
-            if token.kind == "parameter":
-                self._note_parameter(token)
-            if len(tokens) > TOKENS_MAX:
-                raise PostgresError("54001", f"the statement has more than {TOKENS_MAX:,} tokens")
-            if word is None:
-                continue
-            depth += (token.text == "(") - (token.text == ")")
-            if not depth and token.kind == "word":
-                is_other = word == "values" or token.value == "select" or tokens[0].value != "insert"
-                word = None if is_other else token.value
-            elif not depth and word == "values" and (rows := _FURTHER_ROWS.match(text, token.end)):
-                self._values[token.end] = rows.span()
-                tokens += Token("operator", ",", token.end, ","), Token("constants", "(", token.end)
-                scanner = scan(text, rows.end(), end)
-        return tokens
-
-    def _note_parameter(self, token: Token) -> None:
-        if len(token.value) > 9 or not 1 <= (number := int(token.value)) <= PARAMETERS_MAX:
-            message = f"there is no parameter ${token.value:.20}"
-            raise PostgresError("42P02", message, position=token.start + 1)
-        self._values[token.start] = Parameter(number - 1)
-        self.n_parameters = max(self.n_parameters, number)
+        scanner = Scanner(text, POSTGRES, start, end)
+        self.n_parameters = max(map(int, scanner.keys), default=-1) + 1
+        super().__init__(text, scanner.tokens, POSTGRES, scanner.values)
 
     def type_name(self) -> Node:
         """Read the name of a type, and resolve it."""

@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
+from crescando.sql.lexicon import unescaped
 from crescando_postgres.copy.statement import BINARY_SIGNATURE, Copy
 from crescando_postgres.errors import PgError
 
@@ -24,8 +25,6 @@ ARROW_BYTES_MIN = 1 << 13
 
 Fields = list[bytes | None]
 
-_ESCAPE = re.compile(rb"\\(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2})|(.))", re.DOTALL)
-_CONTROLS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
 _INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
 
 
@@ -242,14 +241,7 @@ class _Text(_Lines):
         return pc.replace_with_mask(column, mask, pa.array(values, column.type))
 
     def _unprotected(self, raw: bytes) -> bytes:
-        return _ESCAPE.sub(_escaped_byte, raw)
-
-
-def _escaped_byte(found: re.Match[bytes]) -> bytes:
-    octal, hexadecimal, other = found.groups()
-    if other is not None:
-        return _CONTROLS.get(other, other)
-    return bytes([int(octal, 8) & 0xFF if octal else int(hexadecimal, 16)])
+        return unescaped(raw)
 
 
 class _Csv(_Lines):

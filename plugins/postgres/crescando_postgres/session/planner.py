@@ -13,6 +13,7 @@ from msgspec.structs import replace
 import crescando
 from crescando.errors import CrescandoError
 from crescando.sql.postgres import Translator
+from crescando.sql.scripts import Piece
 from crescando_postgres.catalog import Catalog, Context
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, parse_command
@@ -65,9 +66,9 @@ class Planner:
                 raise
         return await self.translate(text, declared)
 
-    async def check_syntax(self, source: str, statements: list[str]) -> None:
+    async def check_syntax(self, source: str, statements: list[Piece]) -> None:
         """Raise the first syntax error of a query string, before any of its statements runs."""
-        find = partial(find_suspects, source, statements, self._shared.translator, self._store.schemas())
+        find = partial(find_suspects, statements, self._shared.translator, self._store.schemas())
         is_short, refusal = len(source) <= SHORT_LENGTH, None
         for suspect in find() if is_short else await self._interrupts.run(asyncio.to_thread(find)):
             error = suspect.error

@@ -18,7 +18,8 @@ from functools import lru_cache, partial
 from typing import Any
 
 import crescando
-from crescando.sql.postgres import split
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
 from crescando_postgres.copy import Copy, CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, within
@@ -71,7 +72,7 @@ class Session:
         """The portal whose Describe is not answered yet."""
         self._declared: tuple[int, ...] | None = None
         """The types that Parse declared for the unnamed statement, until the client has seen the others."""
-        self._source, self._script = "", deque[str]()
+        self._script = deque[Piece]()
         """The current Query message, and its statements from the one that is running."""
         self._copy: CopyIn | None = None
 
@@ -177,10 +178,7 @@ class Session:
         if report.severity == "FATAL" or self._store.is_closed:
             raise report
         if report.position and self._script:
-            start = len(self._source)
-            for statement in reversed(self._script):
-                start = self._source.rfind(statement, 0, start)
-            report.position += start
+            report.position += self._script[0].start
         self._script.clear()
         with suppress(PgError):
             self._answer_describe()
@@ -212,7 +210,7 @@ class Session:
     def _ready(self) -> None:
         write, transaction = self._output.write, self._transaction
         self._interrupts.clear()
-        self._source, self._executor.is_in_script = "", False
+        self._executor.is_in_script = False
         if self._settings.state is not self._reported_state:
             self._reported_state = self._settings.state
             for name in REPORTED:
@@ -233,21 +231,20 @@ class Session:
     async def _query(self, body: bytes) -> None:
         text = messages.parse_query(body)
         self._executor.statements.items.pop("", None)
-        statements = split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(split, text)
+        statements = _split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(_split, text)
         if not statements:
             self._output.write(messages.EMPTY_QUERY_RESPONSE)
             await self._complete("", is_last=True)
         if len(statements) > 1:
             self._executor.is_in_script = True
             await self._executor.planner.check_syntax(text, statements)
-        self._source = text
         self._script += statements
         await self._run_script()
 
     async def _run_script(self) -> None:
         executor, script = self._executor, self._script
         while script:
-            text, is_last = script[0], len(script) == 1
+            text, is_last = script[0].text, len(script) == 1
             if self._transaction.is_failed:
                 executor.check_not_failed(text)
             self._start_timer()
@@ -300,10 +297,10 @@ class Session:
         executor = self._executor
         if not name:
             executor.statements.discard(name)
-        statements = split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(split, text)
+        statements = _split(text) if len(text) <= SHORT_LENGTH else await asyncio.to_thread(_split, text)
         if len(statements) > 1:
             raise PgError("42601", "cannot insert multiple commands into a prepared statement")
-        source, text = text, statements[0] if statements else ""
+        text, start = statements[0] if statements else ("", 0)
         if self._transaction.is_failed:
             executor.check_not_failed(text)
         if name:
@@ -311,7 +308,7 @@ class Session:
         try:
             executor.statements.add(name, await executor.planner.prepare(text, declared))
         except PgError as error:
-            error.position += source.find(text) if error.position else 0
+            error.position += start if error.position else 0
             raise
         if not name:
             self._declared = declared
@@ -531,3 +528,7 @@ def _data_rows(rows: Rows, indexes: range, fields: Fields, formats: tuple[int, .
     if indexes.step > 0:
         return data_rows(rows, fields, formats, start, stop)
     return data_rows_of(rows.slice(start, stop).rows()[::-1], fields, formats)
+
+
+def _split(text: str) -> list[Piece]:
+    return located_statements(text, POSTGRES)

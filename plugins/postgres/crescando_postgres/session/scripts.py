@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from crescando.sql.postgres import Translator, check_syntax
 from crescando.sql.postgres.lexer import scan
+from crescando.sql.scripts import Piece
 from crescando_postgres.copy import Copy
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command
@@ -28,11 +29,9 @@ class Suspect(NamedTuple):
     follows_ddl: bool
 
 
-def find_suspects(
-    source: str, statements: list[str], translator: Translator, schemas: Schemas
-) -> list[Suspect]:
+def find_suspects(statements: list[Piece], translator: Translator, schemas: Schemas) -> list[Suspect]:
     """Return the statements that the parser rejects, up to the first certain syntax error."""
-    suspects, start, follows_ddl = [], 0, False
+    suspects, follows_ddl = [], False
     catalog_query = ""
 
     def check(text: str) -> None:
@@ -48,8 +47,8 @@ def find_suspects(
             catalog_query = text if kind == "catalog" else ""
             check_syntax(text)
 
-    for statement in statements:
-        start, words, catalog_query = source.find(statement, start), [""], ""
+    for statement, start in statements:
+        words, catalog_query = [""], ""
         try:
             words = [each.value for each in islice(scan(statement), 4)]
             check(statement)
@@ -59,7 +58,6 @@ def find_suspects(
             suspects.append(Suspect(error, catalog_query, follows_ddl and not may_be_skipped))
             if error.sqlstate == SYNTAX and not catalog_query:
                 break
-        start += len(statement)
         if words[0] in ("create", "alter", "drop", "commit", "end"):
             follows_ddl = words[0] not in ("commit", "end")
     return suspects
