@@ -18,9 +18,6 @@ Action = Literal["no action", "restrict", "cascade", "set null"]
 
 ACTIONS: tuple[Action, ...] = ("no action", "restrict", "cascade", "set null")
 
-LENGTH_CHECK = "pg_length$"
-"""Precedes a column's name in that of the check which enforces the length of varchar(n) or char(n)."""
-
 _QUOTED = re.compile(r"""'(?:[^']|'')*'|"((?:[^"]|"")*)\"""")
 """A string literal, or a quoted name, which is captured."""
 

@@ -14,7 +14,7 @@ from difflib import get_close_matches
 from enum import Enum
 from functools import cached_property
 from string import Formatter
-from typing import Literal
+from typing import Any, Literal
 from unicodedata import combining, east_asian_width
 
 Applied = Literal["yes", "no", "partial", "unknown"]
@@ -624,8 +624,6 @@ class ConstraintError(RowsRejectedError):
     """Whether a row that was already stored violates a new constraint."""
     referenced: str = ""
     """The table whose referenced row was to be deleted or changed, if that is the violation."""
-    declared: str = ""
-    """The type whose length a value exceeds, such as ``varchar(3)``, if that is the violation."""
 
     def __init__(
         self,
@@ -652,6 +650,22 @@ class ConstraintError(RowsRejectedError):
             f"{self.kind} constraint {self.constraint!r} of table {self.table!r} is violated: "
             f"({', '.join(self.columns)}){values} {self.cause}; nothing was changed"
         )
+
+
+class ValueTooLongError(ConstraintError):
+    """A string exceeds the `ColumnDef.max_length` of its column. Nothing has changed.
+
+    For a value that storage has computed, ``key`` is empty and ``columns`` lists those that it may be for.
+    """
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self.sqlstate = "22001"
+
+    def __str__(self) -> str:
+        location = f"column {' or '.join(map(repr, self.columns))} of table {self.table!r}"
+        shown = "".join(f" {value!r:.100}" for value in self.key)
+        return f"{location}: {self.cause}; shorten the value{shown} or widen the column"
 
 
 class ReadCancelledError(OperationError):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -158,6 +158,26 @@ DECIMALS: tuple[DataType, ...] = tuple(_DIGITS)
 """All decimal types."""
 
 
+LENGTH_CHECK = "pg_length$"
+"""Precedes a column's name in that of the check with which 0.2.0 enforced its length."""
+
+_LENGTH = re.compile(r'\(?length\("(?:[^"]|"")+"\) <= ([1-9][0-9]{0,8})\)?', re.IGNORECASE)
+_STRING_TYPE = re.compile(
+    r"(uuid|jsonb?)|(?:(n?varchar|n?char(?:acter)? varying)|n?char(?:acter)?|bpchar) ?(?:\( ?(\d{1,10}) ?\))?"
+)
+
+
+class StringType(NamedTuple):
+    """A string column's SQL type: text, varchar, bpchar, uuid, json or jsonb, and its length or 0."""
+
+    name: str = "text"
+    length: int = 0
+
+    def __str__(self) -> str:
+        name = "char" if self.name == "bpchar" else self.name
+        return f"{name}({self.length})" if self.length else name
+
+
 class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     """The definition of one column.
 
@@ -178,6 +198,9 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     declared : str
         The type as SQL declared it, such as ``"varchar(20)"``, if that says more than `type`. It is only
         recorded. For ``DEFAULT nextval('name')``, it is ``"nextval name"``.
+    max_length : int
+        The most characters that a string may have, or 0 for no limit. Excess spaces at the end are removed;
+        any other excess raises `ValueTooLongError`.
     """
 
     name: str
@@ -187,6 +210,17 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     default: str = ""
     identity: Identity | None = None
     declared: str = ""
+    max_length: int = 0
+
+    @property
+    def string_type(self) -> StringType:
+        """The SQL type of a string column. Its length is only declared, unless `max_length` is set."""
+        found = _STRING_TYPE.fullmatch(self.declared.lower())
+        if found and not found[1]:
+            return StringType("varchar" if found[2] else "bpchar", self.max_length or int(found[3] or 0))
+        if self.max_length:
+            return StringType("varchar", self.max_length)
+        return StringType(found[1] if found else "text")
 
     @property
     def is_serial(self) -> bool:
@@ -405,6 +439,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         names = (self.key_name, *(each.name for each in self.constraints), *(x.name for x in self.indexes))
         return tuple(filter(None, names))
 
+    @property
+    def length_checks(self) -> list[str]:
+        """The names under which programs written for 0.2.0 drop the lengths of columns."""
+        return [LENGTH_CHECK + each.name for each in self.columns if each.max_length]
+
     def renamed(self, old: str, new: str) -> TableSchema:
         """Return the schema with a column renamed wherever it occurs. Ids and the version are unchanged."""
         names = {self.column(old).name: new}
@@ -422,6 +461,21 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         has_defaults = any(column.default or column.identity for column in self.columns)
         has_rules = bool(has_defaults or self.enforced or referenced_by or self.view or self.locked_by)
         return msgspec.structs.replace(self, referenced_by=referenced_by, has_rules=has_rules)
+
+    def without_length_checks(self) -> TableSchema:
+        """Return the schema with a `ColumnDef.max_length` in place of each `LENGTH_CHECK`."""
+        columns, kept = {each.name: each for each in self.columns}, []
+        for each in self.constraints:
+            is_named = each.is_enforced and each.name.startswith(LENGTH_CHECK)
+            found = (
+                is_named and isinstance(each, Check) and each.is_valid and _LENGTH.fullmatch(each.expression)
+            )
+            if found and (column := columns[each.columns[0]]).type is DataType.STRING:
+                limit = min(int(found[1]), column.max_length or int(found[1]))
+                columns[column.name] = msgspec.structs.replace(column, max_length=limit)
+            else:
+                kept.append(each)
+        return msgspec.structs.replace(self, columns=tuple(columns.values()), constraints=tuple(kept))
 
     def with_ids(self, table_id: int) -> TableSchema:
         """Return the schema as the catalog stores it, with ids assigned and version 1."""
@@ -447,8 +501,12 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 sqlstate="54011",
             )
         known: set[str] = set()
-        for name in self.column_names:
-            check_column_name(name)
+        for column in self.columns:
+            check_column_name(name := column.name)
+            if type(limit := column.max_length) is not int or not 0 <= limit < 1 << 31:
+                raise SpecError(f"the length of column {name!r} must be 0 to 2**31 - 1, not {limit!r:.200}")
+            if limit and column.type is not DataType.STRING:
+                raise SpecError(f"column {name!r} is {column.type.value}; only a string can have a length")
             if name in known:
                 raise SpecError(f"column {name!r} is declared twice", sqlstate="42701")
             known.add(name)

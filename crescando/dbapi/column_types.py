@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
@@ -89,26 +88,24 @@ _REFLECTED: dict[DataType, type[types.TypeEngine[Any]]] = {
     DataType.INT64: types.BIGINT,
     DataType.FLOAT32: types.REAL,
     DataType.FLOAT64: types.DOUBLE,
-    DataType.STRING: types.TEXT,
     DataType.BYTES: types.BLOB,
     DataType.DATE: types.DATE,
 }
 _STRINGS: dict[str, type[types.String]] = {
-    **dict.fromkeys(("varchar", "character varying", "char varying"), types.VARCHAR),
-    **dict.fromkeys(("char", "character"), types.CHAR),
+    "varchar": types.VARCHAR,
+    "bpchar": types.CHAR,
     "nvarchar": types.NVARCHAR,
     "nchar": types.NCHAR,
     "clob": types.CLOB,
-    "text": types.TEXT,
 }
-_DECLARED = re.compile(r"([a-z ]*)(?:\((\d+)\))?")
 
 
 def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
     """Return the SQLAlchemy type of a column."""
     kind = column.type
-    if kind is DataType.STRING and (declared := _DECLARED.fullmatch(column.declared)):
-        return _STRINGS.get(declared[1], types.TEXT)(int(declared[2]) if declared[2] else None)
+    if kind is DataType.STRING:
+        name, length = column.string_type
+        return _STRINGS.get(column.declared.partition("(")[0], _STRINGS.get(name, types.TEXT))(length or None)
     if kind.is_decimal:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:

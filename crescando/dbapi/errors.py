@@ -60,6 +60,10 @@ class IntegrityError(DatabaseError):
     sqlstate = "23000"
 
 
+class _TooLongError(DataError, IntegrityError):
+    """A string is too long for its column, which 0.2.0 reported as a violated constraint."""
+
+
 class InternalError(DatabaseError):
     """An internal invariant was violated."""
 
@@ -89,6 +93,8 @@ def _class_of(error: errors.CrescandoError) -> type[Error]:
             return OperationalError
         case errors.ClosedError():
             return InterfaceError
+        case errors.ValueTooLongError():
+            return _TooLongError
         case errors.LoadConflictError() | errors.ConstraintError():
             return IntegrityError
         case errors.RowsRejectedError() | errors.TypeMismatchError():

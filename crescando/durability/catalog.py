@@ -156,23 +156,21 @@ def _schema(table: stored.Table) -> TableSchema:
         primary_key_name=table.primary_key_name,
         view=table.view,
         view_sources=tuple(ViewSource(x.table, x.columns, x.types) for x in table.view_sources),
-    )
+    ).without_length_checks()
 
 
 def _field(column: ColumnDef) -> stored.Field:
     own = column.identity
     identity = None if own is None else stored.Identity(own.start, own.step, own.is_always)
-    return stored.Field(
-        column.id, column.name, column.type.value, column.nullable, column.default, identity, column.declared
-    )
+    rules = column.default, identity, column.declared, column.max_length
+    return stored.Field(column.id, column.name, column.type.value, column.nullable, *rules)
 
 
 def _column(field: stored.Field) -> ColumnDef:
     own = field.identity
     identity = None if own is None else Identity(own.start, own.step, own.is_always)
-    return ColumnDef(
-        field.name, DataType(field.type), field.nullable, field.id, field.default, identity, field.declared
-    )
+    rules = field.default, identity, field.declared, field.max_length
+    return ColumnDef(field.name, DataType(field.type), field.nullable, field.id, *rules)
 
 
 def _stored_constraint(x: Constraint) -> stored.Constraint:

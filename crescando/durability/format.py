@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 3
+VERSION = 4
 
 MARKER = "store.json"
 
@@ -44,7 +44,10 @@ class Identity(Struct, frozen=True):
 
 
 class Field(Struct, frozen=True, omit_defaults=True):
-    """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it."""
+    """A column of a table. `default` is a SQL expression, and `declared` the type as SQL spelled it.
+
+    Format 3 has no `max_length`, but a check named ``pg_length$COLUMN``.
+    """
 
     id: int
     name: str
@@ -53,6 +56,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
     default: str = ""
     identity: Identity | None = None
     declared: str = ""
+    max_length: int = 0
 
 
 class Unique(Struct, frozen=True, tag="unique"):

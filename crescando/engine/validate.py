@@ -91,7 +91,10 @@ def _names_digest(shape: Shape, schema: TableSchema, *, by_position: bool) -> in
         *map(columns_of, terms_of(shape))
     )
     names = [schema.name, *(x.name for x in schema.columns if x.id in used and not by_position)]
-    digest = int.from_bytes(blake2b(msgspec.msgpack.encode(names), digest_size=7).digest(), "little")
+    lengths = [x.max_length for x in schema.columns if x.id in used and shape.checks_length]
+    digest = int.from_bytes(
+        blake2b(msgspec.msgpack.encode([*names, *lengths]), digest_size=7).digest(), "little"
+    )
     return -2 - digest if by_position else 1 + digest
 
 

@@ -482,7 +482,7 @@ class _Loader:
         if not lines:
             return error
         cause = f"{error.cause} ({' and '.join(map(self._findings.location, lines))})"
-        located = ConstraintError(error.kind, error.table, error.constraint, error.columns, error.key, cause)
+        located = type(error)(error.kind, error.table, error.constraint, error.columns, error.key, cause)
         vars(located).update(vars(error), cause=cause)
         return located
 
@@ -519,6 +519,8 @@ def _write(part: StagedPart, batch: RowBatch) -> None:
             raise FileError(problem, int(batch.lines[row]), name)
     try:
         part.write(batch.columns)
+    except ConstraintError:
+        raise
     except TypeMismatchError as error:
         if error.row is not None:  # It counts within the batch.
             line = int(batch.lines[error.row])

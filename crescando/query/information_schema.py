@@ -5,7 +5,6 @@ Names and values are PostgreSQL's. The rows exist only in the client; these tabl
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -39,8 +38,6 @@ _TYPES = {
 }
 """For each type, ``data_type``, ``udt_name`` and the precision in bits."""
 
-_CHARACTERS = re.compile(r"n?(?P<var>var)?char(?:acter)?(?P<varying> varying)?\s*(?:\((?P<length>\d+)\))?")
-
 
 def _yes(condition: object) -> str:
     return "YES" if condition else "NO"
@@ -59,13 +56,10 @@ def _type_of(column: ColumnDef) -> Row:
         row["numeric_scale"] = kind.scale if kind.is_exact else None
     elif kind.is_timestamp or kind is DataType.DATE:
         row["datetime_precision"] = 6 if kind.is_timestamp else 0
-    elif kind is DataType.STRING and (found := _CHARACTERS.fullmatch(column.declared.lower())):
-        is_varying = found["var"] or found["varying"]
-        row["data_type"] = "character varying" if is_varying else "character"
-        row["udt_name"] = "varchar" if is_varying else "bpchar"
-        row["character_maximum_length"] = (
-            int(found["length"]) if found["length"] else None if is_varying else 1
-        )
+    elif kind is DataType.STRING and (declared := column.string_type).name in ("varchar", "bpchar"):
+        is_varying = declared.name == "varchar"
+        row["data_type"], row["udt_name"] = "character" + " varying" * is_varying, declared.name
+        row["character_maximum_length"] = declared.length or (None if is_varying else 1)
     return row
 
 

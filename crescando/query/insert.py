@@ -23,6 +23,7 @@ from crescando.client.data.columns import (
     take,
 )
 from crescando.client.data.intake import TypedRows, fillable
+from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.batches import combine_writes
 from crescando.client.execution.defaults import supplied_error, with_defaults
@@ -275,6 +276,7 @@ class InsertPlan(WritePlan):
                 columns.append(column_from_list(cells, fillable(column, column.name in omitted)))
             else:
                 columns.append(coerced_column(answer._columns[index], fillable(column, False)))
+            columns[-1] = fitted_column(self.schema.name, column, columns[-1])
             definitions.append(column)
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
             if is_float_key and np.isnan(columns[-1].values).any():

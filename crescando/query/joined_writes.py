@@ -22,6 +22,7 @@ from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.coercion import coerced_column
 from crescando.client.data.columns import null_column, take
+from crescando.client.data.lengths import fitted_column
 from crescando.client.execution.clauses import RowEvaluator
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -372,7 +373,8 @@ class JoinedWrite(WritePlan):
                     )
             for name, column in zip(names, columns, strict=True):
                 # The write itself rejects NULL, as any other UPDATE does.
-                yield coerced_column(column, replace(self.schema.column(name), nullable=True))
+                target = replace(self.schema.column(name), nullable=True)
+                yield fitted_column(self.schema.name, target, coerced_column(column, target))
 
     def _request(
         self, values: ParamValues, seed: int, identity: Sequence[Column], assigned: Sequence[Column]

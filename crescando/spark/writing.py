@@ -25,8 +25,9 @@ from crescando.errors import (
     StatementError,
     TypeMismatchError,
     UnknownTableError,
+    ValueTooLongError,
 )
-from crescando.schema import TableSchema
+from crescando.schema import LENGTH_CHECK, TableSchema
 from crescando.spark.connections import ConnectionInfo, connected
 from crescando.spark.options import WriteOptions
 from crescando.spark.types import check_write, resolve, table_schema
@@ -125,10 +126,10 @@ def stage(
                     names = [resolve(name, ticket.columns, ticket.table) for name in batch.schema.names]
                     part.write(batch.rename_columns(names), timeout_s)
                 return TaskResult(partition, part.finish(timeout_s).encode())
-        except StatementError as error:
-            result = TaskResult(partition, fault=str(error))
         except ConstraintError as error:
             result = TaskResult(partition, msgspec.json.encode(error.args), str(error))
+        except StatementError as error:
+            result = TaskResult(partition, fault=str(error))
     # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
     return result
@@ -180,7 +181,8 @@ def commit(
         partition, fault, violation = faults[0]
         if violation:
             kind, table, name, columns, key, cause = msgspec.json.decode(violation)
-            raise ConstraintError(kind, table, name, tuple(columns), tuple(key), cause)
+            error = ValueTooLongError if name.startswith(LENGTH_CHECK) else ConstraintError
+            raise error(kind, table, name, tuple(columns), tuple(key), cause)
         raise TypeMismatchError(
             f"nothing was written to {ticket.table!r}: partition {partition}: {fault}{more}"
         )

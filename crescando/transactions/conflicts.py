@@ -12,6 +12,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.data.columns import take
+from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.defaults import default_column, generated_after, placeholders
@@ -152,7 +153,7 @@ def _with_defaults(overlay: Overlay, backend: Backend, write: Request) -> Steps[
     added = dict(zip(ids, columns, strict=False))
     for column in omitted:
         if column.identity is None:
-            generated = default_column(column, len(new), now)
+            generated = fitted_column(layout.schema.name, column, default_column(column, len(new), now))
         else:
             generated, beyond = placeholders(column, len(new)), overlay.supplied_keys.get(column.id)
             if new:

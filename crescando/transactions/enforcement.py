@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from crescando.client.data.lengths import fitted_value
 from crescando.client.execution.batches import rows_of
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.futures.waiting import Steps
@@ -157,7 +158,8 @@ class Enforcement:
         def transform(row: Values) -> Values:
             after = list(row)
             for index, kind, value in zip(indices, kinds, updated[project(row)], strict=True):
-                after[index] = cast_for_column(layout.schema.columns[index], value, kind)
+                column = layout.schema.columns[index]
+                after[index] = cast_for_column(column, fitted_value(table, column, value), kind)
             if cause := smallest_cause(after):
                 raise failed(layout.schema, key, project(row), "cannot be changed", cause)
             return tuple(after)

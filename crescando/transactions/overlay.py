@@ -346,7 +346,7 @@ class Overlay:
         ]
         if rejected:
             first = min(rejected, key=rank_of)
-            error = rows_rejected(0, len(rejected), key_of(schema, first), first.cause)
+            error = rows_rejected(schema, shape, 0, len(rejected), key_of(schema, first), first.cause)
             error.applied = "no"
             raise error
         if not shape.returning:

@@ -57,7 +57,9 @@ class UpdateGuard:
             after = self._after(row)
             if cause := smallest_cause(after):
                 key = key_of(schema, Rejection(layout.key_of(row), ""))
-                error = rows_rejected(0, max(1, digest_of(counted)), key, cause.message)
+                error = rows_rejected(
+                    schema, self._write.shape, 0, max(1, digest_of(counted)), key, cause.message
+                )
                 error.applied = "no"
                 raise error
             for check in self._checks:

@@ -17,10 +17,11 @@ from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadTicket, make_begin
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
+from crescando.client.data.lengths import fitted_column
 from crescando.client.expressions.expression import Expr, col
 from crescando.constraints import Identity
 from crescando.engine.statement.shape import Column
-from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError
+from crescando.errors import ConstraintError, LoadConflictError, ReadFailedError, ValueTooLongError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import HIDDEN, NAMELESS
 
@@ -103,7 +104,10 @@ def _converted(
         for name, identity in identities.items():
             numbers = identity.start + identity.step * np.arange(n_before, n_before + n)
             values[name] = Column(DataType.INT64, numbers)
-        columns = [values[name] for name in new.column_names]
+        try:
+            columns = [fitted_column(new.name, each, values[each.name]) for each in new.columns]
+        except ValueTooLongError as error:  # The table is locked, so a newer catalog cannot help.
+            raise ValueTooLongError(*error.args) from None
         verify_not_null(new, new.columns, columns)
         n_before += n
         yield columns

@@ -13,7 +13,7 @@ from crescando.constraints import Check, Constraint, ForeignKey, Unique, with_co
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import Refused, RefusedError, SpecError, StatementError
 from crescando.references import has_same_layout, linked, retargeted
-from crescando.schema import ColumnDef, HashPartition, TableSchema
+from crescando.schema import LENGTH_CHECK, ColumnDef, HashPartition, TableSchema
 
 
 def prepared_schema(schema: TableSchema) -> TableSchema:
@@ -29,7 +29,7 @@ def prepared_schema(schema: TableSchema) -> TableSchema:
         for column in generated:
             check_default(column)
     constraints = (_stored(x, schema) if isinstance(x, Check) else x for x in schema.constraints)
-    return with_fingerprint(replace(schema, constraints=tuple(constraints)))
+    return with_fingerprint(replace(schema, constraints=tuple(constraints)).without_length_checks())
 
 
 def _stored(check: Check, schema: TableSchema) -> Check:
@@ -49,6 +49,9 @@ def without_constraint(schema: TableSchema, name: str) -> TableSchema:
         is_default = schema.partition_key == schema.primary_key[0] and schema.partition == HashPartition()
         placed_by = "" if is_default else schema.partition_key
         return replace(schema, primary_key=(), primary_key_name="", partition_key=placed_by)
+    if name in schema.length_checks:
+        columns = (replace(x, max_length=0) if LENGTH_CHECK + x.name == name else x for x in schema.columns)
+        return replace(schema, columns=tuple(columns))
     kept = tuple(each for each in schema.constraints if each.name != name)
     if len(kept) == len(schema.constraints):
         names = ", ".join(filter(None, (schema.key_name, *(each.name for each in kept)))) or "none"
@@ -153,7 +156,7 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
     new = after[new.name]
     before = {x.name: previous for x in new.columns if (previous := old.column_by_id(x.id))}
     added = [each for each in new.columns if each.name not in before]
-    converted = {*computed, *(x.name for x in new.columns if before.get(x.name, x).type is not x.type)}
+    converted = {*computed, *(x.name for x in new.columns if _is_converted(before.get(x.name, x), x))}
     fillers = ((x, alteration.filler(x)) for x in added)
     filled = converted | {x.name for x, own in fillers if own.default or own.identity or not x.nullable}
     empty = {each.name for each in added} - filled
@@ -184,6 +187,11 @@ def requirements(catalog: Catalog, old: TableSchema, alteration: Alteration) -> 
         identities,
         [name for name, each in after.items() if name != new.name and each != catalog[name]],
     )
+
+
+def _is_converted(old: ColumnDef, new: ColumnDef) -> bool:
+    """Return whether a column's values may have to change. A shorter length can cut off spaces."""
+    return old.type is not new.type or (new.max_length > 0 and not 0 < old.max_length <= new.max_length)
 
 
 def _is_valid(constraint: Constraint) -> bool:

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any
 
 from crescando.client.data.coercion import coerced
+from crescando.client.data.lengths import fitted_value
 from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
 from crescando.client.expressions.expression import (
     INTERVAL,
@@ -145,11 +146,14 @@ class Binder:
         with self._decimal_context(expression, kind):
             bound = self._bind(expression)
         if isinstance(bound, _Untyped):
-            return self._as_assigned(
-                bound.converted(partial(compared, kind)) if kind is DataType.BOOL else bound, column
-            )
+            if kind is DataType.BOOL:
+                bound = bound.converted(partial(compared, kind))
+            elif column.max_length:
+                bound = bound.converted(partial(fitted_value, self._schema.name, column))
+            return self._as_assigned(bound, column)
         if is_assignable(kind, bound.type):
-            return bound
+            limit = column.max_length
+            return _apply("fit_length", bound, self._typed(Literal(limit), None)) if limit else bound
         if kind.is_exact and self._is_rounded(bound, kind.scale):
             return _cast(bound, literal_type(kind))
         if kind.is_timestamp and (bound.type is DataType.DATE or self._is_from_clock(bound)):

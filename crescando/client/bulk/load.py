@@ -751,7 +751,9 @@ class StagedPart:
             first = min((count.rejection for count in rejected if count.rejection), key=rank_of)
             n_rejected = sum(count.rejected for count in rejected)
             key = key_of(self._buffer.schema, first)
-            raise rows_rejected(self._n_rows - n_rejected, n_rejected, key, first.cause)
+            raise rows_rejected(
+                self._buffer.schema, None, self._n_rows - n_rejected, n_rejected, key, first.cause
+            )
         self._in_flight.popleft()
         self._in_flight_bytes -= n_bytes
         self._position = max(self._position, int(outcome.position))
@@ -824,7 +826,7 @@ def _rejection_error(
     if not n_rejected:
         return None
     first = min((count.rejection for count in published.counts if count.rejection is not None), key=rank_of)
-    return rows_rejected(n_applied, n_rejected, key_of(schema, first), first.cause)
+    return rows_rejected(schema, None, n_applied, n_rejected, key_of(schema, first), first.cause)
 
 
 def _conflict_error(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> LoadConflictError:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.columns import Mask, column_from_array, column_from_list
+from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import Ragged, is_generated, normalise_column, split_columns
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
@@ -83,8 +84,10 @@ def convert_rows(
         raise TypeMismatchError("the rows have no columns")
     omitted = {name: x.is_omitted for name, x in raw.items() if type(x) is Ragged and x.is_omitted.any()}
     columns = tuple(
-        _convert_column(raw[each.name], fillable(each, each.name in omitted), nan_is_null)
-        for each in definitions
+        fitted_column(
+            schema.name, x, _convert_column(raw[x.name], fillable(x, x.name in omitted), nan_is_null)
+        )
+        for x in definitions
     )
     _check_lengths(definitions, columns)
     _check_partition_key(schema, definitions, columns)

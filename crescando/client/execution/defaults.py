@@ -11,6 +11,7 @@ import numpy as np
 from crescando.client.data.coercion import coerced, coerced_column
 from crescando.client.data.columns import check_nullable, column_from_list, concatenate, null_column, take
 from crescando.client.data.intake import TypedRows
+from crescando.client.data.lengths import fitted_column
 from crescando.client.data.sources import is_generated
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.claims import furthest_in
@@ -99,6 +100,8 @@ def with_defaults(
         elif name not in given and is_generated(column) and (name in schema.key_columns or not keys_only):
             given[name] = placeholders(column, n) if column.identity else default_column(column, n, now)
             omitted[name] = np.ones(n, np.bool_)
+        if name in omitted and name in given:
+            given[name] = fitted_column(schema.name, column, given[name])
     definitions = tuple(each for each in schema.columns if each.name in given)
     return TypedRows(n, definitions, tuple(given[each.name] for each in definitions), omitted)
 

@@ -37,7 +37,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import yielding_slices
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
-from crescando.engine.statement.shape import Kind
+from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     LOCKED,
     ClosedError,
@@ -307,6 +307,7 @@ class Dispatcher:
             self.check_usable()
         sent = SentOperation(source, inputs, self)
         if request.shape.kind is not _READ and _has_rules(request):
+            sent.shape = request.shape
             self.order.submit(request, sent)
         else:
             self.backend.submit_batch((request,), (sent,), may_defer=True)
@@ -384,9 +385,12 @@ def _has_rules(request: Request) -> bool:
     """Return whether a request is a write that may need more than to be sent."""
     if request.shape.kind is _READ or (schema := request.schema) is None:
         return False
-    if schema.has_rules or request.is_atomic:
+    if schema.has_rules or request.is_atomic or (request.shape.assignments and request.shape.checks_length):
         return True
-    return bool(request.steps) and any(x.schema is not None and x.schema.has_rules for x in request.steps)
+    steps = request.steps
+    return bool(steps) and any(
+        (x.schema is not None and x.schema.has_rules) or x.shape.checks_length for x in steps
+    )
 
 
 class SentOperation(Pending, gc=False, eq=False):
@@ -403,6 +407,8 @@ class SentOperation(Pending, gc=False, eq=False):
     _retry: Promise[tuple[SentOperation, Finish[Any] | None]] | None = None
     is_withdrawn: bool = False
     is_cancelled: bool = False
+    shape: Shape | None = None
+    """That of a write with rules, to locate a row error."""
 
     def peek(self) -> Any:
         return self._value

@@ -435,7 +435,12 @@ class WriteHandle(_WriteHandleBase[WriteResult], msgspec.Struct, gc=False, eq=Fa
         return self._checked(await super().wait(timeout_s), check)
 
     def _checked(self, result: WriteResult, check: bool) -> WriteResult:
-        return _checked(result, check)
+        if check and result.rejected:
+            rejection = result.rejection
+            key, cause = ((), "") if rejection is None else (rejection.key, rejection.cause)
+            shape = getattr(self._operations[0], "shape", None)
+            raise rows_rejected(self._schema, shape, result.affected, result.rejected, key, cause)
+        return result
 
 
 class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
@@ -502,11 +507,14 @@ class WriteBatchHandle(_WriteHandleBase[tuple[WriteResult, ...]]):
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
-        return _each_checked(super().result(timeout_s), check)
+        return self._checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
         """Like `result`, but awaitable."""
-        return _each_checked(await super().wait(timeout_s), check)
+        return self._checked(await super().wait(timeout_s), check)
+
+    def _checked(self, results: tuple[WriteResult, ...], check: bool) -> tuple[WriteResult, ...]:
+        return tuple(each._checked(result, check) for each, result in zip(self._writes, results, strict=True))
 
 
 TransactionHandle = WriteBatchHandle
@@ -539,17 +547,3 @@ def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
         )
     combined.applied = "unknown" if "unknown" in effects else "partial"
     raise combined
-
-
-def _checked(result: WriteResult, check: bool) -> WriteResult:
-    if check and result.rejected:
-        rejection = result.rejection
-        key, cause = ((), "") if rejection is None else (rejection.key, rejection.cause)
-        raise rows_rejected(result.affected, result.rejected, key, cause)
-    return result
-
-
-def _each_checked(results: tuple[WriteResult, ...], check: bool) -> tuple[WriteResult, ...]:
-    for each in results:
-        _checked(each, check)
-    return results

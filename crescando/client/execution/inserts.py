@@ -10,6 +10,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, islice
 from typing import Any, ClassVar
 
@@ -23,6 +24,7 @@ from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Mask, RowSplit, split_column, take
 from crescando.client.data.intake import TypedRows, convert_rows
+from crescando.client.data.lengths import fitted_column
 from crescando.client.execution.defaults import check_not_supplied, with_defaults
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
@@ -129,22 +131,26 @@ class _RowPlan:
         self.source, self._schema, self._shape = source, schema, shape
         self._names = [column.name for column in columns]
         self._types = tuple(column.type for column in columns)
+        # Strings up to this length cannot make the request too large.
+        most = min(1 << 16, bytes_max // len(columns) // 4 - 8)
         self._checks: list[tuple[int, Any, int, int]] = [
-            (index, PHYSICAL_TYPES.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
-            for index, kind in enumerate(self._types)
+            (
+                index,
+                PHYSICAL_TYPES.get(x.type),
+                *INTEGER_RANGE.get(x.type, (0, min(x.max_length or most, most))),
+            )
+            for index, x in enumerate(columns)
         ]
+        """For each column, the Python type that needs no conversion, and the range of values or lengths."""
         self._key = None
         if schema.partition_key:
             self._key, self._position = self._names.index(schema.partition_key), position_function(schema)
         else:
             self._types += (DataType.INT64,)  # See `with_positions`.
-        # Strings up to this length cannot make the request too large.
-        self._length_max = min(1 << 16, bytes_max // len(columns) // 4 - 8)
 
     def request(self, row: Any) -> Request | None:
         """Return the request, or None if `convert_rows` must convert the row or report its error."""
         values = list(map(row.__getitem__, self._names) if type(row) is dict else row)
-        length_max = self._length_max
         for index, exact, low, high in self._checks:
             value = values[index]
             if type(value) is exact:
@@ -152,7 +158,7 @@ class _RowPlan:
                     if low <= value <= high:
                         continue
                 elif exact is str:
-                    if value.isascii() and len(value) <= length_max:
+                    if value.isascii() and len(value) <= high:
                         continue
                 elif exact is not bytes and value == value:
                     continue
@@ -161,7 +167,7 @@ class _RowPlan:
                 value = values[index] = fit_column(normalise(value), column)
             except TypeMismatchError:
                 return None
-            if value != value or (isinstance(value, (str, bytes)) and len(value) > length_max):
+            if value != value or (isinstance(value, (str, bytes)) and len(value) > high):
                 return None
             if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
                 return None
@@ -331,7 +337,8 @@ class _InsertSource:
                 if new.identity or len(self.omitted[old.name]) != n_rows:
                     raise TableChangedError(f"the default of column {old.name!r} has changed; retry")
                 omitted[old.name] = self.omitted[old.name]
-        intake = _completed(self.kind, schema, TypedRows(n_rows, definitions, tuple(given.values()), omitted))
+        columns = tuple(map(partial(fitted_column, table), definitions, given.values()))
+        intake = _completed(self.kind, schema, TypedRows(n_rows, definitions, columns, omitted))
         if not intake.columns:
             raise StatementError(f"table {table!r} no longer has defaults; nothing was written")
         shape, positions = _bind(self.kind, schema, intake, self.returning, self.by_position)

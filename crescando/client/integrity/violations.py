@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.constraints import LENGTH_CHECK, Check, Constraint, ForeignKey, Unique
+from crescando.constraints import Check, Constraint, ForeignKey, Unique
 from crescando.engine.expressions.python_values import python_value
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.row_errors import sqlstate_of
@@ -40,11 +40,7 @@ def unsatisfied(schema: TableSchema, check: Check, values: Sequence[Any], outcom
     problem = f"does not satisfy {check.expression:.200}"
     if isinstance(outcome, Cause):
         return failed(schema, check, values, problem, outcome)
-    error = violation(schema, check, values, problem)
-    if check.name.startswith(LENGTH_CHECK) and check.columns:
-        error.declared = schema.column(check.columns[0]).declared
-        error.sqlstate = "22001" if error.declared else error.sqlstate
-    return error
+    return violation(schema, check, values, problem)
 
 
 def duplicate(schema: TableSchema, constraint: Unique, values: Sequence[Any]) -> ConstraintError:

@@ -86,6 +86,16 @@ def _pad(string: str, length: int, fill: str = " ", *, left: bool) -> str | Caus
     return padding + string if left else string + padding
 
 
+def fit_length(string: str, length: int) -> str | Cause:
+    """Return a string as a column of this length stores it. Only spaces are cut off."""
+    return Cause.TOO_LONG if string[length:].strip(" ") else string[:length]
+
+
+def _fit_columns(string: Value, length: Value) -> Computed | None:
+    fits = (strings.lengths(string.dictionary, string.data) <= length.data).all() and len(length.data) == 1
+    return (string.data, None, string.dictionary) if fits else None
+
+
 def _split_part(string: str, delimiter: str, n: int) -> str | Cause:
     if n == 0:
         return Cause.INVALID_ARGUMENT
@@ -197,6 +207,10 @@ register(
     ),
     _search("ends_with", "Suffix test.", str.endswith, names=("ends_with", "endswith")),
     _search("contains", "Substring test.", str.__contains__),
+    Function(
+        "fit_length", "s, n", "The assignment of `s` to a column of length `n`.",
+        takes(STRING, INTEGER, returns=STRING), fit_length, names=(), vector=_fit_columns,
+    ),
     # These are written as operators.
     Function(
         "concat", "s, t", "`s || t`",

@@ -30,6 +30,7 @@ class Cause(IntEnum):
     NAN_KEY = 7
     DUPLICATE_KEY = 8
     RESERVED_KEY = 9
+    TOO_LONG = 10
 
     @property
     def message(self) -> str:
@@ -47,6 +48,7 @@ _CAUSE_MESSAGES = {
     Cause.NAN_KEY: "NaN in the partition key",
     Cause.DUPLICATE_KEY: "duplicate key",
     Cause.RESERVED_KEY: "key reserved by a load under way",
+    Cause.TOO_LONG: "value too long for the column's type",
 }
 
 DATE_MIN, DATE_MAX = -719_162, 2_932_896

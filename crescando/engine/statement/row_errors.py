@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from crescando.engine.statement.functions import Cause
-from crescando.errors import ReadFailedError, RowsRejectedError
+from crescando.engine.statement.shape import Apply, Shape
+from crescando.errors import ReadFailedError, RowsRejectedError, ValueTooLongError
+from crescando.schema import LENGTH_CHECK, ColumnDef, TableSchema
 
 _SQLSTATES = {
     Cause.DIVISION_BY_ZERO: "22012",
@@ -15,6 +19,7 @@ _SQLSTATES = {
     Cause.NAN_KEY: "22000",
     Cause.DUPLICATE_KEY: "23505",
     Cause.RESERVED_KEY: "55P03",
+    Cause.TOO_LONG: "22001",
 }
 _BY_MESSAGE = {cause.message: sqlstate for cause, sqlstate in _SQLSTATES.items()}
 
@@ -29,6 +34,27 @@ def read_failed(cause: str, location: str) -> ReadFailedError:
     return ReadFailedError(cause + location, sqlstate=sqlstate_of(cause), cause=cause)
 
 
-def rows_rejected(affected: int, rejected: int, key: tuple[object, ...], cause: str) -> RowsRejectedError:
-    """Return the error of a write."""
+def rows_rejected(
+    schema: TableSchema,
+    shape: Shape | None,
+    affected: int,
+    rejected: int,
+    key: tuple[object, ...],
+    cause: str,
+) -> RowsRejectedError:
+    """Return the error of a write. Its `shape`, if known, identifies the columns that were assigned."""
+    if cause == Cause.TOO_LONG.message:
+        limited = [each for each in schema.columns if each.max_length]
+        computed = {x.column for x in shape.assignments if isinstance(x.term, Apply)} if shape else ()
+        if limited := [each for each in limited if each.id in computed] or limited:
+            return too_long(schema.name, limited, (), ValueTooLongError)
     return RowsRejectedError(affected, rejected, key, cause, sqlstate=sqlstate_of(cause))
+
+
+def too_long(
+    table: str, columns: Sequence[ColumnDef], key: tuple[object, ...], kind: type[ValueTooLongError]
+) -> ValueTooLongError:
+    """Return the error for a string that does not fit one of `columns`, in PostgreSQL's words."""
+    declared, names = dict.fromkeys(x.string_type for x in columns), tuple(x.name for x in columns)
+    types = " or ".join(f"character{' varying' * (name == 'varchar')}({length})" for name, length in declared)
+    return kind("check", table, LENGTH_CHECK + names[0], names, key, f"value too long for type {types}")

@@ -181,6 +181,11 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
             return any(each.term.type.is_textual for each in self.assignments)
         return bool(self.columns)
 
+    @property
+    def checks_length(self) -> bool:
+        """Whether an update computes a string that may be too long, in which case no row may change."""
+        return any(type(x.term) is Apply and x.term.op == "fit_length" for x in self.assignments)
+
     def encode(self) -> bytes:
         """Return the canonical encoding."""
         return _ENCODER.encode(self)

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.client.alteration import alter_table, apply_alteration
-from crescando.client.alteration.definitions import Alteration
+from crescando.client.alteration.definitions import Alteration, without_constraint
 from crescando.client.binder.template import Params
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, resolve
@@ -188,7 +188,9 @@ def _add_column(cursor: DdlCursor) -> list[Step]:
 def _change_type(name: ColumnName, fields: dict[str, Any], using: str, draft: Draft) -> None:
     column, kind = changes.find_column(draft.table, name), fields["type"]
     default, declared = converted_default(column, kind), redeclared(column, kind, fields["declared"])
-    draft.apply(_set_fields(name, type=kind, default=default, declared=declared))
+    draft.apply(
+        _set_fields(name, type=kind, default=default, declared=declared, max_length=fields["max_length"])
+    )
     if own := draft.added.get(column.id):
         draft.added[column.id] = replace(own, type=kind, default=converted_default(own, kind))
     if using:
@@ -239,6 +241,8 @@ def _drop_constraint(cursor: DdlCursor) -> tuple[str, Change]:
     may_be_missing, name = cursor.accept("if exists"), cursor.name()
 
     def change(schema: TableSchema, _: Catalog) -> TableSchema:
+        if name.name in schema.length_checks:
+            return without_constraint(schema, name.name)
         if may_be_missing and resolve(name, schema.constraint_names) not in schema.constraint_names:
             return schema
         return changes.without_constraint(schema, changes.constraint_name(schema, name))

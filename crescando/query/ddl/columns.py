@@ -89,7 +89,12 @@ def read_column_type(cursor: DdlCursor) -> dict[str, Any]:
         kind, declared = _WIDER.get(kind, kind), f"{type_name(kind).lower()} unsigned"
     if cursor.peek().text == "[" or cursor.peek().is_word("array"):
         raise cursor.unsupported("an array type", "store the elements in a table of their own")
-    return {"type": kind, "declared": declared}
+    length = ColumnDef("", kind, declared=declared).string_type.length
+    return {
+        "type": kind,
+        "declared": declared,
+        "max_length": length if length and cursor.accept("enforced") else 0,
+    }
 
 
 def read_default(cursor: DdlCursor) -> dict[str, Any]:

@@ -14,18 +14,19 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
 from crescando.constraints import Constraint, ForeignKey, Unique, quoted
-from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError
+from crescando.errors import CrescandoError, Refused, RefusedError, RowsRejectedError, StatementError
 from crescando.query.ddl import changes
 from crescando.query.ddl.alter import apply_changes
 from crescando.query.ddl.columns import Column, read_column
 from crescando.query.ddl.constraints import is_table_constraint, read_table_constraint
 from crescando.query.ddl.cursor import DdlCursor
 from crescando.query.ddl.sequences import require_own_sequences
+from crescando.query.describe import describe
 from crescando.query.insert import InsertPlan
 from crescando.query.plans import ParamValues, PlanContext, SqlPlan
 from crescando.query.running import StatementRun
 from crescando.query.select import plan_query
-from crescando.schema import COLUMNS_MAX, ColumnDef, HashPartition, RangePartition, TableSchema
+from crescando.schema import COLUMNS_MAX, ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from crescando.sql.constant import to_stored
 from crescando.sql.lexer import number
 from crescando.sql.parser import parse
@@ -45,6 +46,8 @@ class CreateTable(SqlPlan):
         self._may_exist = cursor.accept("if not exists")
         self._table = cursor.object_name()
         self._columns: list[Column] = []
+        self._untyped: set[int] = set()
+        """The positions of the columns that take their type from the query."""
         self._changes: list[changes.Change] = []
         self._partition_key: ColumnName | None = None
         self._bounds: list[Any] = []
@@ -62,6 +65,9 @@ class CreateTable(SqlPlan):
             raise cursor.unsupported("LIKE", "list the columns")
         if is_table_constraint(cursor):
             self._changes.append(read_table_constraint(cursor))
+        elif self._context.parsed.tree is not None and cursor.peek(1).text in (",", ")"):
+            self._untyped.add(len(self._columns))
+            self._columns.append(Column(name := cursor.name(), ColumnDef(name.name, DataType.STRING), []))
         else:
             self._columns.append(read_column(cursor))
             self._changes += self._columns[-1].constraints
@@ -100,15 +106,26 @@ class CreateTable(SqlPlan):
             bound = unquoted(token) if token.kind == "string" else number(sign + token.text)
             self._bounds.append(float(bound) if isinstance(bound, float) else bound)
 
+    def _outputs(self, answer: Answer, catalog: Catalog) -> tuple[ColumnDef, ...]:
+        """Return the query's columns. A plain string column keeps its declared type."""
+        declared = [""] * len(answer.names)
+        with suppress(StatementError):  # A parameter may not fit the type that is assumed for it.
+            outputs = describe(replace(self._context.parsed, ddl=None), catalog)
+            declared = [each.declared if each.type is DataType.STRING else "" for each in outputs]
+        columns = zip(answer.names, answer.types, declared, strict=True)
+        return tuple(ColumnDef(name, kind, declared=spelling) for name, kind, spelling in columns)
+
     def _schema(self, name: str, answer: Answer | None, catalog: Catalog) -> TableSchema:
         if len(self._columns) > COLUMNS_MAX:
             # Refuses at once; resolving the names takes quadratic time.
             TableSchema(name, tuple(each.definition for each in self._columns), "").validate()
         schema = TableSchema(name, (), "")
-        for column in self._columns:
-            schema = column.added_to(schema)
-        if answer is not None and not self._columns:
-            schema = TableSchema(name, tuple(map(ColumnDef, answer.names, answer.types)), "")
+        outputs = () if answer is None else self._outputs(answer, catalog)
+        for at, column in enumerate(self._columns):
+            is_untyped = at in self._untyped and at < len(outputs)
+            schema = (replace(column, definition=outputs[at]) if is_untyped else column).added_to(schema)
+        if not self._columns:
+            schema = TableSchema(name, outputs, "")
         schema.validate()
         if self._partition_key is not None:
             key = changes.find_column(schema, self._partition_key)

@@ -54,6 +54,8 @@ def _column(column: ColumnDef) -> str:
         if column.identity == Identity():
             return f"{quote_name(column.name)} {declared} NOT NULL"
         declared = ""  # ALTER TABLE has changed or removed the identity that the name implies.
+    if column.max_length:
+        declared = f"{column.string_type} enforced".upper()
     text = f"{quote_name(column.name)} {declared or type_name(column.type)}"
     text += " NOT NULL" * (not column.nullable)
     if column.default:

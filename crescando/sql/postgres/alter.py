@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from crescando.constraints import LENGTH_CHECK, Check
+from crescando.constraints import Check
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema, dependent_views
 from crescando.sql.parser import parse
@@ -25,9 +25,7 @@ from crescando.sql.postgres.elements import (
     Part,
     bound,
     bound_default,
-    check_name,
-    declaration,
-    length_check,
+    column_declaration,
 )
 from crescando.sql.postgres.literals import quoted_name, unsupported
 from crescando.sql.postgres.scope import Scope, spaced
@@ -147,7 +145,7 @@ class Alterations(Elements):
         head = spaced("ALTER TABLE", exists, quoted_name(name))
         if exists and schemas is not None and name not in schemas:  # Even unsupported actions are skipped.
             self.verbatim(";")
-            return f"{head} DROP CONSTRAINT IF EXISTS {quoted_name(LENGTH_CHECK)}"
+            return f"{head} DROP CONSTRAINT IF EXISTS {quoted_name(name)}"
         actions = self.listed(self._action)
         # PostgreSQL allows RENAME only alone. The store applies such a statement as it is written.
         if all(each.order != _RENAME for each in actions):
@@ -259,11 +257,8 @@ def _rename_constraint(old: str, new: str, _table: _Table) -> str:
     return f"RENAME CONSTRAINT {old} TO {new}"
 
 
-def _rename_column(old: str, new: str, table: _Table) -> str:
-    actions = [f"RENAME COLUMN {quoted_name(old)} TO {quoted_name(new)}"]
-    if check := _existing_check(table.schema, old):
-        actions.append(f"RENAME CONSTRAINT {check} TO {check_name(new)}")
-    return ", ".join(actions)
+def _rename_column(old: str, new: str, _table: _Table) -> str:
+    return f"RENAME COLUMN {quoted_name(old)} TO {quoted_name(new)}"
 
 
 def _change_default(node: Node | None, table: _Table, column: Value) -> str:
@@ -336,10 +331,10 @@ def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -
     if (stored := table.defaults.get(name)) and kind != column.type:
         default = default_sql(written_default(stored, table.binder.inputs), kind, name)
     actions = (
-        (old := _existing_check(schema, name)) and f"DROP CONSTRAINT IF EXISTS {old}",
-        spaced(head, "TYPE", declaration(kind), "" if value.sql == column.sql else f"USING {value.sql}"),
+        spaced(
+            head, "TYPE", column_declaration(kind), "" if value.sql == column.sql else f"USING {value.sql}"
+        ),
         default and f"{head} SET DEFAULT {default}",
-        (limit := length_check(name, kind)) and f"ADD {limit}",
     )
     return ", ".join(filter(None, actions))
 
@@ -354,9 +349,3 @@ def _has_constant_operand(check: Check, column: str) -> bool:
         and any(x.key == "literal" for x in node.walk())
         for node in operators
     )
-
-
-def _existing_check(schema: TableSchema, column: str) -> str:
-    """Find a length check by its column, which another client may have renamed."""
-    checks = (x for x in schema.constraints if x.name.startswith(LENGTH_CHECK) and column in x.columns)
-    return next((quoted_name(each.name) for each in checks), "")

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from crescando.schema import TableSchema
 from crescando.sql.postgres.alter import Alterations
-from crescando.sql.postgres.elements import Part, bound, declaration
+from crescando.sql.postgres.elements import Part, bound, column_declaration, declaration
 from crescando.sql.postgres.literals import quoted, quoted_name
-from crescando.sql.postgres.scope import columns_of, is_column, name_list, spaced
+from crescando.sql.postgres.scope import columns_of, is_column, spaced
 from crescando.sql.postgres.sources import renamed
-from crescando.sql.postgres.types import INT8
+from crescando.sql.postgres.types import INT8, NAME
 from crescando.sql.postgres.values import Value, cast, scalar
 from crescando.sql.postgres.writes import Binder
 from crescando.sql.tree import Node
@@ -159,10 +159,15 @@ def _stored_query(node: Node, binder: Binder) -> tuple[str, list[Value]]:
 
 
 def _bound_copy(head: str, names: list[str], node: Node, is_empty: bool, binder: Binder) -> str:
-    sql = _stored_query(node, binder)[0]
-    if names or is_empty:
-        sql = f"SELECT * FROM ({sql}) AS q{name_list(names)}{' LIMIT 0' * is_empty}"
-    return f"{head} AS {sql}"
+    sql, outputs = _stored_query(node, binder)
+    columns = (
+        spaced(
+            quoted_name(x.name),
+            column_declaration(x.type) if x.type.stored == "text" and x.type != NAME else "",
+        )
+        for x in renamed(outputs, names)
+    )
+    return f"{head} ({', '.join(columns)}) AS " + (f"SELECT * FROM ({sql}) AS q LIMIT 0" if is_empty else sql)
 
 
 def _bound_view(head: str, names: list[str], node: Node, binder: Binder) -> str:

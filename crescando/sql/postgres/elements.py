@@ -9,8 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from crescando.constraints import LENGTH_CHECK
-from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql import dialects
 from crescando.sql.postgres.defaults import default_sql
@@ -92,7 +90,7 @@ class Elements(Reader):
             column.parts += {INT2: "smallserial", INT4: "serial", INT8: "bigserial"}[kind], "NOT NULL"
         else:
             kind = self._column_type()
-            column.parts.append(declaration(kind))
+            column.parts.append(column_declaration(kind))
         while self.key() not in (",", ")", ";", ""):
             if self.accept("default"):
                 column.default = self.expression(dialects.Level.IS)
@@ -106,7 +104,6 @@ class Elements(Reader):
                 column.parts += self._constraint(is_column=True)
         column.type = kind
         column.is_required = column.is_identity or any(x in column.parts for x in ("NOT NULL", "PRIMARY KEY"))
-        column.parts.append(length_check(name, kind))
         return column
 
     def _identity(self) -> str:
@@ -126,9 +123,7 @@ class Elements(Reader):
         return f"{phrase} ({options})"
 
     def _constraint_name(self) -> str:
-        if (name := self.name()).startswith(LENGTH_CHECK):
-            raise PostgresError("42939", f'the prefix "{LENGTH_CHECK}" of constraint names is reserved')
-        return quoted_name(name)
+        return quoted_name(self.name())
 
     def _constraint(self, *, is_column: bool) -> list[Part]:
         parts: list[Part] = ["CONSTRAINT", self._constraint_name()] if self.accept("constraint") else []
@@ -183,13 +178,6 @@ def declaration(kind: Type) -> str:
     return f"{kind.name}({kind.length})" if kind.length else kind.name
 
 
-def check_name(column: str) -> str:
-    """Return the quoted name of a column's length check."""
-    return quoted_name(LENGTH_CHECK + column)
-
-
-def length_check(column: str, kind: Type) -> str:
-    """Return the constraint that enforces the length of a type, if it has one."""
-    if kind.category != "string" or not kind.length:
-        return ""
-    return f"CONSTRAINT {check_name(column)} CHECK (length({quoted_name(column)}) <= {kind.length})"
+def column_declaration(kind: Type) -> str:
+    """Like `declaration`, for a table's column, whose length is enforced."""
+    return declaration(kind) + " ENFORCED" * bool(kind.category == "string" and kind.length)

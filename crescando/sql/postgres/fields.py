@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import NamedTuple
 
 from crescando.schema import ColumnDef, DataType, TableSchema
@@ -30,8 +29,7 @@ _DATA_TYPES = {
     oids.OID: DataType.INT64,
 }
 
-_DECLARED_OIDS = {"uuid": oids.UUID, "json": oids.JSON, "jsonb": oids.JSONB}
-_CHARACTERS = re.compile(r"(n?varchar|n?char(?:acter)?|bpchar)( varying)? ?(?:\( ?(\d{1,8}) ?\))?")
+_STRING_OIDS = {oids.TYPES[oid].name: oid for oid, kind in _DATA_TYPES.items() if kind is DataType.STRING}
 
 
 class Field(NamedTuple):
@@ -72,12 +70,7 @@ def field_of(column: ColumnDef) -> Field:
         return Field.of(name, oids.NUMERIC)
     if kind.is_decimal:
         return Field.of(name, oids.NUMERIC, oids.numeric_typmod(kind.precision, kind.scale))
-    if kind is DataType.STRING and (declared := column.declared.lower()):
-        if declared in _DECLARED_OIDS:
-            return Field.of(name, _DECLARED_OIDS[declared])
-        if found := _CHARACTERS.fullmatch(declared):
-            word, varying, length = found.groups()
-            # Without a length, a char(1) would reject strings that the store has accepted.
-            oid = oids.VARCHAR if varying or "var" in word else oids.BPCHAR
-            return Field.of(name, oid, int(length) + oids.HEADER if length else -1)
+    if kind is DataType.STRING:
+        declared, length = column.string_type
+        return Field.of(name, _STRING_OIDS[declared], length + oids.HEADER if length else -1)
     return Field.of(name, _OIDS[kind])

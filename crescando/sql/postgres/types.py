@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import NamedTuple
 
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
@@ -142,7 +141,6 @@ OF_STORED = {
     DataType.TIMESTAMP: TIMESTAMPTZ,
     DataType.TIMESTAMP_NTZ: TIMESTAMP,
 }
-_DECLARED = re.compile(r"n?(varchar|char|bpchar|uuid|jsonb?)(?:\((\d+)\))?")
 
 
 def type_of(column: ColumnDef) -> Type:
@@ -151,7 +149,4 @@ def type_of(column: ColumnDef) -> Type:
         return NUMERIC if column.type.is_decimal else APPROXIMATE
     if column.type.is_decimal:
         return Type("numeric", column.type.precision, column.type.scale)
-    if column.type is not DataType.STRING:
-        return OF_STORED[column.type]
-    found = _DECLARED.fullmatch(column.declared)
-    return Type(SPELLINGS[found[1]], int(found[2] or 0)) if found else TEXT
+    return Type(*column.string_type) if column.type is DataType.STRING else OF_STORED[column.type]

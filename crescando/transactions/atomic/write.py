@@ -77,7 +77,7 @@ def is_plain(dispatcher: Dispatcher, request: Request) -> bool:
         schema = _schema(each)
         if unwritable(schema) or needs_commit(each.shape, schema) or depends_on_rows(each):
             return False
-        is_atomic = is_atomic or schema.is_constrained
+        is_atomic = is_atomic or schema.is_constrained or each.shape.checks_length
     if not is_atomic:
         return True
     return (request.is_atomic or not request.steps) and is_all_or_nothing(dispatcher, request)

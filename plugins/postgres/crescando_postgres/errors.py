@@ -83,6 +83,9 @@ def _report(error: errors.CrescandoError, written: TableSchema | None) -> PgErro
         case errors.PredicateError():
             # Its excerpt and position refer to the translated statement.
             return PgError(sqlstate, error.message[:4000])
+        case errors.ValueTooLongError():
+            column = error.columns[0] if len(error.columns) == 1 else ""
+            return PgError(sqlstate, error.cause, table=error.table, column=column)
         case errors.TypeMismatchError() if sqlstate == "23502" and written is not None:
             return _violation(errors.ConstraintError("not null", written.name, "", (error.column,), (), ""))
         case errors.ConstraintError():
@@ -147,10 +150,6 @@ def _violation(error: errors.ConstraintError) -> PgError:
     key = f"Key ({', '.join(error.columns)})" + (f"={_values(error.key)}" if error.key else "")
     detail = f"{key} {error.cause}."
     match error.sqlstate, error.is_existing:
-        case "22001", _:
-            kind, _, length = error.declared.lower().partition("(")
-            message = f"value too long for type character{' varying' * ('var' in kind)}({length or '1)'}"
-            return PgError(error.sqlstate, message, table=table, column=error.columns[0])
         case "23505", True:
             message, detail = f'could not create unique index "{name}"', f"{key} is duplicated."
         case "23505", False:

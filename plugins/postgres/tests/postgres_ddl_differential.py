@@ -24,7 +24,7 @@ from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
 from crescando.certificates import Authority
 from crescando.client.execution.defaults import default_column
-from crescando.constraints import LENGTH_CHECK, Check, ForeignKey
+from crescando.constraints import Check, ForeignKey
 from crescando.engine.expressions.python_values import python_values
 from crescando.schema import DataType
 from crescando.sql.postgres.types import type_of
@@ -159,7 +159,7 @@ def _stored_definitions(store):
                 constraints.add((each.name, "f", each.columns, each.is_valid, *target))
             elif not isinstance(each, Check):
                 constraints.add((each.name, "unique index" if each.is_index else "u", each.columns))
-            elif not each.name.startswith(LENGTH_CHECK):
+            else:
                 constraints.add((each.name, "c", tuple(sorted(each.columns)), each.is_valid))
         found[name] = columns, constraints
     return found

@@ -39,6 +39,7 @@ SAME_MESSAGE = [
     "ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES child",
     "CREATE UNIQUE INDEX once ON t (n)",
     "UPDATE t SET v = s",
+    "UPDATE t SET c = coalesce(s, '') || 'xyz' WHERE k = 1",
     "UPDATE t SET c = s",
     "UPDATE t SET n = 1 / n",
     "SELECT 1 / n FROM t",

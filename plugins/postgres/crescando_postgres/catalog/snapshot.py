@@ -7,7 +7,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from crescando.constraints import LENGTH_CHECK, Check, ForeignKey, Identity, Unique, quoted
+from crescando.constraints import Check, ForeignKey, Identity, Unique, quoted
 from crescando.schema import ColumnDef, TableSchema
 from crescando_postgres.catalog import builtin, spelling
 from crescando_postgres.catalog.builtin import NAMESPACES, OWNER, OWNER_OID, Type, name_list, quote_ident
@@ -77,7 +77,7 @@ class Snapshot:
             for each in table.constraints:
                 if isinstance(each, ForeignKey):
                     self._add_foreign_key(table, each)
-                elif isinstance(each, Check) and not each.name.startswith(LENGTH_CHECK):
+                elif isinstance(each, Check):
                     self._add_check(table, each)
         for row in self.rows["pg_constraint"]:
             if row["contype"] == "c":
