@@ -39,7 +39,7 @@ MOVED: dict[str, tuple[str, ...]] = {
         "query",
         "analytic analytic.aggregates analytic.cancellation analytic.common_types analytic.compiler "
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
-        "analytic.scope analytic.terms conflict control correlation ddl ddl.alter ddl.changes ddl.columns "
+        "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes ddl.columns "
         "ddl.constraints ddl.create ddl.cursor ddl.drop ddl.expressions ddl.ignored ddl.indexes "
         "ddl.rendering ddl.statements ddl.views describe executor expansion inference information_schema "
         "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
@@ -94,6 +94,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.expressions.lexer": ("sql.lexer", "sql.lexicon", "sql.tokens"),
     "client.expressions.tree": ("sql.tree",),
     "client.expressions.type_names": ("sql.type_names",),
+    "client.sql.control": ("sql.parser.control",),
     "client.sql.parsing": ("sql.parser", "sql.scripts"),
     "client.sql.tokens": ("sql.lexer", "sql.lexicon", "sql.scripts", "sql.tokens"),
     "client.sql.type_names": ("sql.type_names",),

@@ -7,13 +7,15 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from crescando import DataType, Session, TableSchema
+from crescando.client.expressions.expression import ColumnName, Identifier
 from crescando.constraints import quoted
-from crescando.errors import PostgresError, StatementError
+from crescando.errors import NotSupportedError, PostgresError, StatementError
 from crescando.query.ddl.changes import base_table, find_column
-from crescando.query.ddl.cursor import DdlCursor
 from crescando.schema import ColumnDef
-from crescando.sql.lexer import QUOTED, Scanner
-from crescando.sql.lexicon import unescaped
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexicon import QUOTED, unescaped
+from crescando.sql.parser.copy import Copy, read_copy
+from crescando.sql.parser.cursor import Cursor
 
 HEADER = re.compile(
     rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"
@@ -50,14 +52,13 @@ def copy(
 
 
 def _target(header: str, schemas: dict[str, TableSchema]) -> tuple[str, list[ColumnDef]]:
-    cursor = DdlCursor(header, Scanner(header).tokens)
-    cursor.expect("copy")
-    schema = base_table(cursor.object_name(), schemas)
-    names = cursor.enclosed(cursor.name) if cursor.peek().text == "(" else []
-    cursor.expect("from stdin")
-    cursor.accept("with ( freeze on )", "with ( freeze )", "with ( format text )")
-    if cursor.peek().kind != "end":
-        raise cursor.unsupported("COPY with options", "use crescando load for CSV")
+    cursor = Cursor.of(header, CRESCANDO)
+    parsed = read_copy(cursor)
+    if parsed != Copy(True, parsed.table, parsed.columns):
+        raise NotSupportedError("COPY with options is not supported; use crescando load for CSV")
+    words = {each.text for each in cursor.tokens if each.kind == "word"}
+    table, *names = [(Identifier if x in words else ColumnName)(x) for x in (parsed.table, *parsed.columns)]
+    schema = base_table(table, schemas)
     return schema.name, [find_column(schema, each) for each in names] or list(schema.columns)
 
 

@@ -13,12 +13,12 @@ from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
-from crescando.query.control import Control, parse_control
 from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
 from crescando.sql.lexer import Scanner
+from crescando.sql.parser.control import Control, parse_control
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
 
@@ -242,7 +242,7 @@ class Connection:
             return self._execute(sql, parameters)
         if self.in_transaction:
             raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
-        self._begin(control.mode(self._mode))
+        self._begin(self._mode.changed(control.level, control.is_read_only))
         return None
 
     def _begin(self, mode: Mode) -> None:

@@ -41,7 +41,6 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import ReadInterruptedError
 from crescando.protocol.result_block import ResultPage
-from crescando.query.control import Control, parse_control
 from crescando.query.ddl import plan_ddl
 from crescando.query.describe import ParameterTypes, describe, given_types, parameter_keys
 from crescando.query.description import Description
@@ -57,8 +56,10 @@ from crescando.query.select import plan_query
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.parser import parse
+from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.tree import Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
+from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
 from crescando.types import Position
 
@@ -309,7 +310,8 @@ class Executor:
                     "cannot BEGIN: a transaction is already open; end it first", sqlstate="25001"
                 )
             if verb == "begin":
-                self._transaction = TransactionDispatcher(home, home.timeout_s, None, control.mode())
+                mode = Mode.of(control.level, bool(control.is_read_only))
+                self._transaction = TransactionDispatcher(home, home.timeout_s, None, mode)
                 return lambda: None
             if current is None:
                 raise StatementError(
@@ -322,7 +324,7 @@ class Executor:
             finish(current, current.commit_steps(), timeout_s)
 
         if verb == "set transaction":
-            return lambda: current.set_mode(control.mode(current.mode))
+            return lambda: current.set_mode(current.mode.changed(control.level, control.is_read_only))
         if verb in ("commit", "rollback"):
             return commit if verb == "commit" else current.rollback
         return current.savepoint(verb, control.name)

@@ -39,6 +39,13 @@ class Mode:
             raise StatementError(f"read_only must be True or False, not {read_only!r}")
         return Mode(level, read_only)
 
+    def changed(self, isolation: str | None, read_only: bool | None) -> Mode:
+        """Return the mode with the options that are not None.
+
+        DEFERRABLE needs no option: it asks for a snapshot that cannot conflict, as every read-only one is.
+        """
+        return Mode.of(isolation or self.level, self.is_read_only if read_only is None else read_only)
+
     @property
     def is_read_committed(self) -> bool:
         """Whether queries are exempt from validation."""

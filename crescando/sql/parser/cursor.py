@@ -112,6 +112,22 @@ class Cursor(TokenCursor):
             "identifier", token.start, this=self.content(token), quoted=self.is_postgres or not is_word
         )
 
+    def value_of(self, *kinds: str) -> str:
+        """Consume a token of one of these kinds, and return its value."""
+        if self.peek().kind not in kinds:
+            raise self.error()
+        return self.take().value
+
+    def label(self) -> str:
+        """Consume a name, which may be a reserved word."""
+        return self.value_of("word", "quoted")
+
+    def finish(self) -> None:
+        """Raise a syntax error unless only semicolons remain."""
+        while self.accept(";"):
+            pass
+        self.value_of("end")
+
     def identifiers(self) -> list[Node]:
         """Read a list of names in parentheses."""
         return self.enclosed(lambda: self.listed(self.identifier))
@@ -132,7 +148,14 @@ class Cursor(TokenCursor):
         depth = 0
         for at in range(self.at, len(self.tokens) - 1):
             key = self.keys[at]
-            depth += (key == "(") - (key == ")")
+            depth += (key in ("(", "[")) - (key in (")", "]"))
             if depth < 0 or (not depth and key in keys):
                 return at - self.at
         return len(self.tokens) - 1 - self.at
+
+    def source(self, *stops: str) -> str:
+        """Consume at least one token, as far as `find` reaches, and return them as they were written."""
+        if not (n := self.find(*stops)):
+            raise self.error()
+        start, self.at = self.peek().start, self.at + n
+        return self.text[start : self.peek(-1).end]

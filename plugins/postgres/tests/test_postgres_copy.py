@@ -9,8 +9,9 @@ from decimal import Decimal
 import asyncpg
 import psycopg
 import pytest
-from crescando_postgres.copy import incoming, outgoing, parse_copy, splitting
+from crescando_postgres.copy import incoming, outgoing, splitting
 from crescando_postgres.errors import PgError
+from crescando_postgres.session.commands import parse_command
 from postgres_socket import frame, logged_in, sqlstates
 
 from tests.scale import full_only
@@ -251,7 +252,7 @@ def test_malformed_binary_data_is_refused(db, data, sqlstate):
 )
 def test_an_invalid_statement_is_refused(statement, sqlstate):
     with pytest.raises(PgError) as raised:
-        parse_copy(statement)
+        parse_command(statement)
 
     assert raised.value.sqlstate == sqlstate
 
@@ -260,8 +261,8 @@ def test_both_option_syntaxes_mean_the_same():
     old = "copy T from stdin delimiter as ';' null 'NA' csv header force not null a, \"B\" encoding 'UTF8'"
     new = "COPY t FROM STDIN (FORMAT 'csv', DELIMITER ';', NULL 'NA', HEADER on, FORCE_NOT_NULL (a, \"B\"));"
 
-    assert parse_copy(old) == parse_copy(new)
-    assert parse_copy(new).force_not_null == ("a", "B")
+    assert parse_command(old) == parse_command(new)
+    assert parse_command(new).force_not_null == ("a", "B")
 
 
 @pytest.mark.parametrize(("bytes_max", "n_kept"), [(incoming.TRANSACTION_BYTES_MAX, 0), (1000, MANY)])

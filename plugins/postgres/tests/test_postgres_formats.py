@@ -7,8 +7,9 @@ import struct
 
 import psycopg
 import pytest
-from crescando_postgres.copy import CopyIn, CopyOut, incoming, parse_copy, splitting
+from crescando_postgres.copy import CopyIn, CopyOut, incoming, splitting
 from crescando_postgres.errors import PgError
+from crescando_postgres.session.commands import parse_command
 from crescando_postgres.types import decode_parameter, oids
 from crescando_postgres.types.encoding import encoder
 from psycopg import pq
@@ -211,7 +212,7 @@ def test_every_magnitude_of_float_prints_as_in_postgresql(referee, oid, code):
 
 def copy_in(store, statement, data, rng):
     async def run():
-        copy = CopyIn(store, parse_copy(statement))
+        copy = CopyIn(store, parse_command(statement))
         try:
             await copy.start()
             at = 0
@@ -228,7 +229,7 @@ def copy_in(store, statement, data, rng):
 
 def copy_out(store, statement):
     async def run():
-        copy = CopyOut(store, parse_copy(statement))
+        copy = CopyOut(store, parse_command(statement))
         await copy.start()
         data = b"".join([each async for each in copy.messages()])
         await copy.close()
@@ -277,7 +278,7 @@ def test_copy_splits_arbitrary_input_as_postgresql_does(
 ):
     monkeypatch.setattr(splitting, "ARROW_BYTES_MIN", arrow_bytes_min)
     rng, statement, n_valid = random.Random(options), f"COPY pairs FROM STDIN {options}", 0
-    delimiter = parse_copy(statement).delimiter.decode()
+    delimiter = parse_command(statement).delimiter.decode()
     fragments = [
         "a",
         "a",

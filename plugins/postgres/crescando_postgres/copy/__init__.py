@@ -2,6 +2,5 @@
 
 from crescando_postgres.copy.incoming import CopyIn
 from crescando_postgres.copy.outgoing import CopyOut
-from crescando_postgres.copy.statement import Copy, parse_copy
 
-__all__ = ["Copy", "CopyIn", "CopyOut", "parse_copy"]
+__all__ = ["CopyIn", "CopyOut"]

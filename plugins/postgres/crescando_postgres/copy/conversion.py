@@ -17,11 +17,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import ColumnDef, DataType, TableSchema
+from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres.inputs import BOOLEANS
 from crescando.sql.postgres.inputs.invalid import quoted
 from crescando.sql.postgres.inputs.numbers import fit_numeric
 from crescando_postgres.copy.splitting import Block
-from crescando_postgres.copy.statement import Copy
 from crescando_postgres.errors import PgError
 from crescando_postgres.types import field_of, oids
 from crescando_postgres.types.decoding import decoder

@@ -21,9 +21,9 @@ from crescando import (
     WriteHandle,
     errors,
 )
+from crescando.sql.parser.copy import Copy
 from crescando_postgres.copy.conversion import Converter
 from crescando_postgres.copy.splitting import ROW_BYTES_MAX, splitter
-from crescando_postgres.copy.statement import Copy
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
 from crescando_postgres.errors import PgError, concurrent_ddl, from_exception
 

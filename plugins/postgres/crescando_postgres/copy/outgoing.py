@@ -12,8 +12,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from crescando import Answer, Pinned, Session, errors
+from crescando.sql.parser.copy import Copy
 from crescando_postgres import messages
-from crescando_postgres.copy.statement import BINARY_SIGNATURE, Copy
+from crescando_postgres.copy.splitting import BINARY_SIGNATURE
 from crescando_postgres.copy.tables import LEASE_S, find_table, quoted_names
 from crescando_postgres.types import Field, field_of, vectors
 

@@ -14,8 +14,10 @@ import pyarrow.compute as pc
 from pyarrow import csv
 
 from crescando.sql.lexicon import unescaped
-from crescando_postgres.copy.statement import BINARY_SIGNATURE, Copy
+from crescando.sql.parser.copy import Copy
 from crescando_postgres.errors import PgError
+
+BINARY_SIGNATURE = b"PGCOPY\n\xff\r\n\0"
 
 ROW_BYTES_MAX = 64 << 20
 """The maximum size of one row of input."""

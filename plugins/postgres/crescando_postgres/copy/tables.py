@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando import ColumnDef, Session, TableSchema
-from crescando_postgres.copy.statement import Copy
+from crescando.sql.parser.copy import Copy
 from crescando_postgres.errors import PgError
 
 LEASE_S = 600.0

@@ -8,6 +8,7 @@ from typing import Any
 
 import crescando
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
+from crescando.sql.parser.control import Control
 from crescando.sql.postgres.lexer import scan
 from crescando.sql.postgres.literals import quoted_name
 from crescando_postgres import messages
@@ -229,25 +230,29 @@ class Executor:
         transaction = self.transaction
         is_in_block = transaction.is_explicit or self.is_in_script
         match command := plan.command:
-            case commands.Begin(tag, modes):
+            case Control("begin"):
                 if transaction.is_explicit:
                     self._warn(
                         PgError("25001", "there is already a transaction in progress", severity="WARNING")
                     )
-                for name, mode in modes:
-                    self._set(name, mode, True)
+                transaction.set_modes(command.modes)
                 transaction.is_explicit = True
-                return Result(tag)
-            case commands.End():
+                return Result("START TRANSACTION" if plan.translated.tag == "START" else "BEGIN")
+            case Control("commit" | "rollback"):
                 return await self._end(command)
-            case commands.Savepoint(verb, name):
-                await transaction.savepoint(verb, name)
-                return Result(verb)
-            case commands.Set(tag, assignments, local):
-                if local and not is_in_block:
-                    self._warn(_outside_block(local, "WARNING"))
+            case Control("set transaction"):
+                if not is_in_block:
+                    self._warn(_outside_block("SET TRANSACTION", "WARNING"))
+                transaction.set_modes(command.modes)
+                return Result("SET")
+            case Control(verb, savepoint):
+                await transaction.savepoint(tag := verb.upper().removesuffix(" TO"), savepoint)
+                return Result(tag)
+            case commands.Set(tag, assignments, is_local):
+                if is_local and not is_in_block:
+                    self._warn(_outside_block("SET LOCAL", "WARNING"))
                 for name, value in assignments:
-                    self._set(name, value, bool(local))
+                    self._set(name, value, is_local)
                 return Result(tag)
             case commands.Show():
                 return Result("SHOW", self.fields(plan), self._show(command.name))
@@ -284,9 +289,9 @@ class Executor:
                 return Result("CLOSE CURSOR")
         raise PgError("0A000", f"{plan.translated.tag} is not supported here")
 
-    async def _end(self, command: commands.End) -> Result:
+    async def _end(self, command: Control) -> Result:
         transaction = self.transaction
-        is_commit, modes = command.is_commit and not transaction.is_failed, transaction.modes()
+        is_commit, modes = command.verb == "commit" and not transaction.is_failed, transaction.modes()
         tag = "COMMIT" if is_commit else "ROLLBACK"
         if not transaction.is_explicit:
             if command.chains:
@@ -295,13 +300,12 @@ class Executor:
         await self.end_transaction(is_commit)
         if command.chains:
             transaction.is_explicit = True
-            for name, value in modes.items():
-                transaction.set_mode(name, value)
+            transaction.set_modes(modes.items())
         return Result(tag)
 
     def _set(self, name: str, value: str | None, is_local: bool) -> None:
         if (name := name.lower()) in self.transaction.modes():
-            self.transaction.set_mode(name, value)
+            self.transaction.set_modes([(name, value)])
         else:
             self.settings.set(name, value, is_local)
 

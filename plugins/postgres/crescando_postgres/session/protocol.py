@@ -19,9 +19,10 @@ from typing import Any
 
 import crescando
 from crescando.sql.dialects import POSTGRES
+from crescando.sql.parser.copy import Copy
 from crescando.sql.scripts import Piece, located_statements
 from crescando_postgres import messages
-from crescando_postgres.copy import Copy, CopyIn, CopyOut
+from crescando_postgres.copy import CopyIn, CopyOut
 from crescando_postgres.errors import PgError, from_exception, within
 from crescando_postgres.output import Output
 from crescando_postgres.session.executor import Executor

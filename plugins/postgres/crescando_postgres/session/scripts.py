@@ -10,10 +10,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
+from crescando.sql.parser.copy import Copy
 from crescando.sql.postgres import Translator, check_syntax
 from crescando.sql.postgres.lexer import scan
 from crescando.sql.scripts import Piece
-from crescando_postgres.copy import Copy
 from crescando_postgres.errors import PgError, within
 from crescando_postgres.session.commands import Declare, Execute, Prepare, parse_command
 from crescando_postgres.session.statements import Schemas
@@ -67,22 +67,6 @@ def _parts(text: str) -> list[str]:
     """Parse a command, and return the statements that stand for the SQL inside it."""
     match parse_command(text):
         case Prepare(text=inner) | Declare(text=inner):
-            first = next(scan(inner))
-            if first.value not in (
-                "select",
-                "with",
-                "values",
-                "table",
-                "(",
-                "insert",
-                "update",
-                "delete",
-                "merge",
-            ):
-                position = len(text) - len(inner) + 1
-                raise PgError(
-                    SYNTAX, f'syntax error at or near "{inner[: first.end]:.100}"', position=position
-                )
             return [inner]
         case Copy(query=query) if query:
             return [query]

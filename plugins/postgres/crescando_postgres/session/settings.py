@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from crescando.sql.parser.control import LEVELS
 from crescando_postgres.errors import PgError
 
 SERVER_VERSION, SERVER_VERSION_NUMBER = "15.0", "150000"
@@ -15,9 +16,6 @@ VALUE_LENGTH_MAX = 16_384
 
 DDL_COMMITS = "crescando.ddl_commits"
 """Whether DDL may commit the earlier writes of its transaction, where it would otherwise be refused."""
-
-READ_COMMITTED = "read committed"
-LEVELS = ("serializable", "repeatable read", READ_COMMITTED, "read uncommitted")
 
 _Check = Callable[[str], str | None]
 """Returns the canonical form of a value, or None if it is invalid or not supported."""
@@ -145,7 +143,7 @@ _SETTINGS = {
         _Setting(DDL_COMMITS, "off", boolean),
         _Setting("DateStyle", "ISO, MDY", _date_style, "ISO, MDY"),
         _Setting("default_transaction_deferrable", "off", boolean),
-        _Setting("default_transaction_isolation", READ_COMMITTED, _one_of(*LEVELS)),
+        _Setting("default_transaction_isolation", "read committed", _one_of(*LEVELS)),
         _Setting("default_transaction_read_only", "off", boolean),
         _Setting("default_with_oids", "off", _always("off"), "off"),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3"), "1, 2 or 3"),
@@ -156,7 +154,6 @@ _SETTINGS = {
         _Setting("session_replication_role", "origin", _one_of("origin", "local"), "origin"),
         _Setting("standard_conforming_strings", "on", _always("on"), "on"),
         _Setting("TimeZone", "UTC", _time_zone, "UTC"),
-        _Setting("transaction_deferrable", "off", boolean),
         _Setting("transform_null_equals", "off", _always("off"), "off"),
     )
 }
@@ -225,6 +222,7 @@ class Settings:
         self.state = state
         self.timeout_s = (_milliseconds(self.get("statement_timeout")) or 0) / 1000
         self.default_isolation = self.get("default_transaction_isolation")
+        self.default_deferrable = self.get("default_transaction_deferrable")
         self.default_read_only = self.get("default_transaction_read_only") == "on"
 
     def end_transaction(self, is_commit: bool) -> None:

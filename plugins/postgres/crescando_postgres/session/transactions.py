@@ -6,14 +6,15 @@ transaction therefore runs ordinary queries, which is faster and has the same me
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 import crescando
 from crescando.errors import OperationError
+from crescando.sql.parser.control import LEVELS
 from crescando_postgres.errors import PgError
 from crescando_postgres.session.interrupts import Interrupts
-from crescando_postgres.session.settings import DDL_COMMITS, LEVELS, Settings, State, boolean, invalid_value
+from crescando_postgres.session.settings import DDL_COMMITS, Settings, State, boolean, invalid_value
 
 SAVEPOINTS_MAX = 10_000
 
@@ -69,7 +70,7 @@ class Transaction:
             settings.end_transaction(is_commit)
         self.is_explicit = self.is_failed = self.has_queried = False
         self._irreversible.clear()
-        self.isolation = settings.default_isolation
+        self.isolation, self._deferrable = settings.default_isolation, settings.default_deferrable
         self.is_read_only = settings.default_read_only or self._is_read_only_login
 
     @property
@@ -79,12 +80,18 @@ class Transaction:
 
     def modes(self) -> dict[str, str]:
         """Return the settings that describe the transaction."""
-        read_only = "on" if self.is_read_only else "off"
-        return {"transaction_isolation": self.isolation, "transaction_read_only": read_only}
+        return {
+            "transaction_isolation": self.isolation,
+            "transaction_read_only": "on" if self.is_read_only else "off",
+            "transaction_deferrable": self._deferrable,
+        }
 
-    def set_mode(self, name: str, value: str | None) -> None:
-        """Change one of `modes`; None selects the session's default."""
-        value = self._settings.get(f"default_{name}") if value is None else value.lower()
+    def set_modes(self, modes: Iterable[tuple[str, str | None]]) -> None:
+        """Change some of `modes`; None selects the session's default."""
+        for name, value in modes:
+            self._set_mode(name, self._settings.get(f"default_{name}") if value is None else value.lower())
+
+    def _set_mode(self, name: str, value: str) -> None:
         if name == "transaction_isolation":
             if value not in LEVELS:
                 raise invalid_value(name, value)
@@ -93,6 +100,13 @@ class Transaction:
             self.isolation = value
         elif (state := boolean(value)) is None:
             raise invalid_value(name, value)
+        elif name == "transaction_deferrable":  # It has no effect: a read-only snapshot never conflicts.
+            if self._savepoints:
+                message = "SET TRANSACTION [NOT] DEFERRABLE cannot be called within a subtransaction"
+                raise PgError("25001", message)
+            if self.has_queried:
+                raise PgError("25001", "SET TRANSACTION [NOT] DEFERRABLE must be called before any query")
+            self._deferrable = state
         elif state == "on":
             self.is_read_only = True
         elif self.is_read_only and not self._is_read_only_login:

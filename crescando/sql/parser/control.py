@@ -1,0 +1,113 @@
+"""Parses transaction control: BEGIN, COMMIT, ROLLBACK, savepoints and SET TRANSACTION."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Literal
+
+from crescando.errors import NotSupportedError, SqlError
+from crescando.sql.dialects import CRESCANDO, Dialect
+from crescando.sql.parser.cursor import Cursor
+
+Verb = Literal["begin", "commit", "rollback", "set transaction", "savepoint", "release", "rollback to"]
+Modes = tuple[tuple[str, str], ...]
+"""The options of a transaction, as the names and values of PostgreSQL's settings."""
+
+LEVELS = ("serializable", "repeatable read", "read committed", "read uncommitted")
+
+_START = re.compile(r"\s*(begin|start|commit|end|rollback|abort|savepoint|release|set|--|/\*)", re.IGNORECASE)
+_VERBS: dict[str, Verb] = {
+    "begin": "begin",
+    "start": "begin",
+    "commit": "commit",
+    "end": "commit",
+    "rollback": "rollback",
+    "abort": "rollback",
+    "set transaction": "set transaction",
+    "savepoint": "savepoint",
+    "release": "release",
+}
+_MODES = {
+    "read only": ("transaction_read_only", "on"),
+    "read write": ("transaction_read_only", "off"),
+    "deferrable": ("transaction_deferrable", "on"),
+    "not deferrable": ("transaction_deferrable", "off"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Control:
+    """A parsed statement. `name` is that of a savepoint, and `chains` stands for AND CHAIN."""
+
+    verb: Verb
+    name: str = ""
+    modes: Modes = ()
+    chains: bool = False
+
+    @property
+    def level(self) -> str | None:
+        """The isolation level, if the statement gives one."""
+        return dict(self.modes).get("transaction_isolation")
+
+    @property
+    def is_read_only(self) -> bool | None:
+        """The access mode, if the statement gives one."""
+        state = dict(self.modes).get("transaction_read_only")
+        return None if state is None else state == "on"
+
+
+def parse_control(text: str, dialect: Dialect = CRESCANDO) -> Control | None:
+    """Parse a statement for a session of the store; return None if it does not control a transaction."""
+    if not (isinstance(text, str) and _START.match(text)):
+        return None
+    cursor = Cursor.of(text, dialect)
+    verb = _VERBS.get(cursor.key(), "set transaction")
+    try:
+        control = read_control(cursor)
+    except SqlError as error:
+        if verb in ("savepoint", "release") or (verb == "rollback" and "to" in cursor.keys):
+            what = "ROLLBACK TO" if verb == "rollback" else verb.upper()
+            raise cursor.error(f"{what} takes the name of one savepoint") from None
+        position = error.position
+    else:
+        if control is None or not control.chains:
+            return control
+        position = cursor.tokens[cursor.keys.index("and")].start
+    fix = "it alone" if verb in ("commit", "rollback") else "ISOLATION LEVEL, READ ONLY or READ WRITE"
+    raise NotSupportedError(f"this form of {verb.upper()} is not supported; use {fix}", text, position)
+
+
+def read_control(cursor: Cursor) -> Control | None:
+    """Read a whole statement if it controls a transaction."""
+    if not (word := cursor.accept(*_VERBS)):
+        return None
+    verb = _VERBS[word]
+    if word == "start" and cursor.is_postgres:
+        cursor.expect("transaction")
+    elif verb in ("begin", "commit", "rollback"):
+        cursor.accept("work", "transaction")
+    if word == "rollback" and cursor.accept("to"):
+        verb = "rollback to"
+    if verb in ("begin", "set transaction"):
+        control = Control(verb, modes=read_modes(cursor, is_required=verb != "begin"))
+    elif verb in ("commit", "rollback"):
+        control = Control(verb, chains=cursor.accept("and chain", "and no chain") == "and chain")
+    else:
+        if verb != "savepoint" and cursor.key(1) not in ("", ";"):
+            cursor.accept("savepoint")
+        is_folded = cursor.peek().kind == "word" and not cursor.is_postgres
+        control = Control(verb, cursor.label().lower() if is_folded else cursor.label())
+    cursor.finish()
+    return control
+
+
+def read_modes(cursor: Cursor, *, is_required: bool = False) -> Modes:
+    """Read the options of a transaction."""
+    modes: list[tuple[str, str]] = []
+    while cursor.peek().kind == "word" or (cursor.accept(",") if modes else is_required):
+        if cursor.accept("isolation level"):
+            modes.append(("transaction_isolation", cursor.expect(*LEVELS)))
+        else:
+            modes.append(_MODES[cursor.expect(*_MODES)])
+    return tuple(modes)
