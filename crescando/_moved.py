@@ -39,9 +39,9 @@ MOVED: dict[str, tuple[str, ...]] = {
         "query",
         "analytic analytic.aggregates analytic.cancellation analytic.common_types analytic.compiler "
         "analytic.database analytic.extracts analytic.pushdown analytic.query analytic.scalars "
-        "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes ddl.columns "
-        "ddl.constraints ddl.create ddl.cursor ddl.drop ddl.expressions ddl.ignored ddl.indexes "
-        "ddl.rendering ddl.statements ddl.views describe executor expansion inference information_schema "
+        "analytic.scope analytic.terms conflict correlation ddl ddl.alter ddl.changes "
+        "ddl.create ddl.drop ddl.expressions ddl.ignored ddl.indexes "
+        "ddl.rendering ddl.statements describe executor expansion inference information_schema "
         "insert joined_writes joins joins.dimension joins.layout joins.merge joins.plan joins.query "
         "joins.rounds joins.scheduler joins.states literals one_position plans quantified running "
         "select translate views writes",

@@ -8,12 +8,11 @@ from collections.abc import Callable, Iterator
 from crescando import Session, TableSchema
 from crescando.constraints import Identity
 from crescando.errors import NotSupportedError
-from crescando.query.ddl.columns import read_sequence_options
-from crescando.query.ddl.cursor import DdlCursor
 from crescando.schema import dependent_views
-from crescando.sql.lexer import QUOTED, STRING, Scanner
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexer import QUOTED, STRING
 from crescando.sql.lexicon import OPAQUE
-from crescando.sql.parser import quote_name
+from crescando.sql.parser import Parser, quote_name
 from crescando.sql.tokens import unquoted
 
 _SKIPPED = re.compile(
@@ -68,7 +67,7 @@ class Views:
         """Run a statement if it creates a view, and return whether it did."""
         if not (head := _VIEW.match(statement)):
             return False
-        name = _cursor(head[1]).object_name().name
+        name = Parser.of(head[1], CRESCANDO).relation().name
         for view, each in [(name, statement), *self._drop_placeholder(name)]:
             self._run(each)
             self._created.pop(view, None)
@@ -110,10 +109,10 @@ class Sequences:
     def execute(self, statement: str) -> bool:
         """Run a statement if it concerns a sequence, and return whether it did."""
         if _CREATE.match(statement):
-            cursor = _cursor(statement)
+            cursor = Parser.of(statement, CRESCANDO)
             cursor.expect("create sequence")
             cursor.accept("if not exists")
-            name, options = cursor.object_name().name, read_sequence_options(cursor)
+            name, options = cursor.relation().name, Identity(*cursor.sequence_options())
             if cursor.peek().kind != "end" and not cursor.accept("owned by"):
                 raise cursor.unexpected()
             self._options[name] = options
@@ -127,7 +126,7 @@ class Sequences:
         return True
 
     def _define(self, statement: str) -> None:
-        uses, columns = list(_uses(_cursor(statement))), dict(self._columns)
+        uses, columns = list(_uses(Parser.of(statement, CRESCANDO))), dict(self._columns)
         for name, column in uses:
             if columns.setdefault(name, column) != column:
                 raise NotSupportedError(
@@ -155,23 +154,19 @@ class Sequences:
         self._session.sql(f"ALTER TABLE {table} " + ", ".join(f"ALTER COLUMN {name} {x}" for x in actions))
 
 
-def _cursor(text: str) -> DdlCursor:
-    return DdlCursor(text, Scanner(text).tokens)
-
-
 def _sequence_name(literal: str) -> str:
-    return _cursor(literal[1:-1].replace("''", "'")).object_name().name
+    return Parser.of(literal[1:-1].replace("''", "'"), CRESCANDO).relation().name
 
 
-def _uses(cursor: DdlCursor) -> Iterator[tuple[str, tuple[str, str]]]:
+def _uses(cursor: Parser) -> Iterator[tuple[str, tuple[str, str]]]:
     """Yield each sequence that CREATE or ALTER TABLE names, with its table and column."""
     outermost = 1 if cursor.accept("create table") else 0
     cursor.accept("alter table")
     cursor.accept("if not exists", "if exists")
-    table, column, depth = cursor.table_name().name, "", 0
+    table, column, depth = cursor.only_relation().name, "", 0
     while cursor.peek().kind != "end":
         if cursor.accept("sequence name"):
-            yield cursor.object_name().name, (table, column)
+            yield cursor.relation().name, (table, column)
         elif depth == 0 and cursor.accept("alter column", "add column", "alter", "add generated", "add"):
             column = column if cursor.peek(-1).is_word("generated") else unquoted(cursor.peek())
         else:

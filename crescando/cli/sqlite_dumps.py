@@ -9,10 +9,10 @@ from crescando import Session, TableSchema
 from crescando.cli.scripts import keyword
 from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
-from crescando.query.ddl.cursor import DdlCursor
-from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.dialects import CRESCANDO
+from crescando.sql.lexer import STRING
 from crescando.sql.lexicon import OPAQUE
-from crescando.sql.parser import quote_name
+from crescando.sql.parser import Parser, quote_name
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")
 _COUNTER = re.compile(rf'(?i)insert into "?sqlite_sequence"? values ?\(({STRING}), ?([0-9]{{1,19}})\)')
@@ -116,9 +116,9 @@ class SqliteDump:
 
 
 def _created_table(statement: str) -> str | None:
-    cursor = DdlCursor(statement, Scanner(statement).tokens)
+    cursor = Parser.of(statement, CRESCANDO)
     is_table = cursor.accept("create table if not exists", "create table")
-    return cursor.object_name().name if is_table else None
+    return cursor.relation().name if is_table else None
 
 
 def _standard_value(found: re.Match[str]) -> str:

@@ -12,7 +12,7 @@ from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.inference import list_keys, sample
 from crescando.schema import ColumnDef, DataType
-from crescando.sql.tree import Parsed
+from crescando.sql.tree import DEFINITIONS, Parsed
 
 ParameterTypes = Sequence[DataType | None] | Mapping[str, DataType | None]
 
@@ -28,7 +28,7 @@ def describe(
     """
     if parsed.is_explain:
         return (ColumnDef("plan", DataType.STRING),)
-    if parsed.ddl is not None:
+    if parsed.tree.key in DEFINITIONS:
         return ()
     values = samples(parsed, parameter_types or {})
 

@@ -57,7 +57,7 @@ from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
 from crescando.sql.parser import parse
 from crescando.sql.parser.control import Control, parse_control
-from crescando.sql.tree import Parsed
+from crescando.sql.tree import DEFINITIONS, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
 from crescando.transactions.mode import Mode
 from crescando.transactions.retry import finish, retrying
@@ -81,7 +81,7 @@ class QueryWorkers:
 def plan_statement(context: PlanContext) -> SqlPlan:
     """Plan any statement but the EXPLAIN before it."""
     tree = context.parsed.tree
-    if context.parsed.ddl is not None:
+    if tree.key in DEFINITIONS:
         return plan_ddl(context)
     if context.parsed.locks and tree.key not in ("insert", "update", "delete"):
         return _LockingQuery(context, plan_query(context, tree))
@@ -442,7 +442,7 @@ class Executor:
             return Description((), ())
         parsed, catalog = parse(text), self.catalog()
         keys = parameter_keys(parsed)
-        if parsed.ddl is None and parsed.tree.key in ("insert", "update", "delete"):
+        if parsed.tree.key in ("insert", "update", "delete"):
             self._plan(parse(text), catalog, False)  # Planning may change the tree.
         types = infer(parsed, catalog, given_types(keys, given))
         return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))

@@ -24,7 +24,7 @@ from crescando.query.analytic.scalars import ScalarCompiler, argument_types
 from crescando.query.analytic.scope import CompiledField, FromItem, NameScope, Query, find_field
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.lexer import Parameter
-from crescando.sql.tree import COMPARISONS, Node, Parsed
+from crescando.sql.tree import COMPARISONS, DEFINITIONS, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
 
@@ -59,11 +59,12 @@ def list_keys(parsed: Parsed) -> set[int | str]:
 
 def infer(parsed: Parsed, catalog: Catalog, given: Mapping[int | str, DataType]) -> dict[int | str, DataType]:
     """Return `given` with the types that the statement implies. Errors end the search."""
-    if parsed.tree is None or given.keys() >= set(parsed.keys):
+    tree = parsed.tree.expression if parsed.tree.key in DEFINITIONS else parsed.tree
+    if tree is None or given.keys() >= set(parsed.keys):
         return dict(given)
     inference = _Inference(parsed, given)
     with suppress(StatementError, RecursionError):
-        _Compiler(parsed, catalog, inference).statement(parsed.tree)
+        _Compiler(parsed, catalog, inference).statement(tree)
     return inference.types
 
 

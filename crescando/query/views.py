@@ -6,7 +6,6 @@ The planners expand views (`expansion`), and the catalog protects what they use 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace as with_fields
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -16,7 +15,7 @@ from crescando.client.alteration.views import following_views
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.locks import require_unlocked
 from crescando.client.expressions.expression import ColumnName, resolve
-from crescando.errors import OUTDATED, RefusedError, SqlError, StatementError, UnknownTableError, counted
+from crescando.errors import OUTDATED, RefusedError, StatementError, UnknownTableError, counted
 from crescando.query.analytic import Cancellation
 from crescando.query.analytic.compiler import QueryCompiler
 from crescando.query.analytic.database import database
@@ -27,7 +26,6 @@ from crescando.query.plans import PlanContext
 from crescando.query.running import StatementRun, verified
 from crescando.query.select import plan_query
 from crescando.schema import ColumnDef, DataType, TableSchema, dependent_views, sources_of
-from crescando.sql.lexer import Scanner
 from crescando.sql.parser import parse, quote_name
 from crescando.sql.tree import Parsed
 
@@ -44,14 +42,13 @@ def create_view(
     run: StatementRun,
     name: ColumnName,
     columns: Sequence[ViewColumn],
-    statement: str,
-    start: int,
+    parsed: Parsed,
+    query: str,
     *,
     may_replace: bool = False,
     may_exist: bool = False,
 ) -> None:
-    """Create or replace a view whose query is ``statement[start:]``; `columns` rename its first outputs."""
-    parsed = _query_of(statement, start)
+    """Create or replace a view of `parsed`, whose string is `query`; `columns` rename its first outputs."""
     run.dispatcher.before_ddl(None)
     change = SchemaChange(run.dispatcher, run.left_s, f"the creation of view {name.name!r}")
 
@@ -63,7 +60,7 @@ def create_view(
             if not (may_replace and old.view):
                 kind, hint = ("view", "; use CREATE OR REPLACE VIEW") if old.view else ("table", "")
                 raise RefusedError(f"a {kind} named {exact!r} already exists{hint}", sqlstate="42P07")
-        view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, start)
+        view = _defined(PlanContext(run.dispatcher.home, parsed, catalog), exact, columns, query)
         sources = [catalog[each] for each in sources_of(catalog, [view])]
         require_unlocked(sources)
         if old is not None:
@@ -108,21 +105,7 @@ def _before_change(run: StatementRun, catalog: Catalog, views: Sequence[TableSch
     run.check()
 
 
-def _query_of(statement: str, start: int) -> Parsed:
-    """Parse the query so that errors point into the whole statement."""
-    try:
-        parsed = with_fields(parse(" " * start + statement[start:]), text=statement)
-    except SqlError as error:
-        raise type(error)(error.message, statement, error.position, error.sqlstate) from None
-    if parsed.ddl is not None or parsed.is_explain or parsed.tree.key in ("insert", "update", "delete"):
-        raise SqlError("expected SELECT, WITH or VALUES as the query of a view", statement, start)
-    if parsed.keys or parsed.locks:
-        problem = "parameters are" if parsed.keys else "FOR UPDATE and FOR SHARE are"
-        raise parsed.unsupported(parsed.tree, f"{problem} not supported in a view")
-    return parsed
-
-
-def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], start: int) -> TableSchema:
+def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], query: str) -> TableSchema:
     """Validate a query and return its view."""
     parsed, catalog = context.parsed, context.catalog
     outputs, columns = describe(parsed, catalog), dict[str, ColumnDef]()
@@ -142,8 +125,6 @@ def _defined(context: PlanContext, name: str, renamed: Sequence[ViewColumn], sta
             declared = output.declared if output.type is DataType.STRING else ""
         columns[column] = ColumnDef(column, output.type, declared=declared)
     sources = QueryCompiler(parsed, catalog, {}, Cancellation(), expands_views=False).sources(parsed.tree)
-    query = parsed.text[start:]
-    query = query[: Scanner(query).tokens[-1].start].strip()  # Without a final semicolon or comment.
     view = TableSchema(name, tuple(columns.values()), "", view=query, view_sources=sources)
     view.validate()
     with opened(view, {**catalog, name: view}) as (inner, visible):  # Finds cycles and applies the limits.

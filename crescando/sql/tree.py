@@ -12,10 +12,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.errors import NotSupportedError, SqlError
-from crescando.sql.tokens import Token
 
 QUERIES = frozenset({"select", "values", "subquery", "union", "intersect", "except"})
 WRITES = frozenset({"insert", "update", "delete"})
+DEFINITIONS = frozenset(
+    {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("table", "view", "index")}
+    | {"truncate", "comment", "owner", "analyze", "vacuum", "reindex", "set", "pragma"}
+)
+"""DDL and the utility statements of scripts. The query of a table or view is their ``expression``."""
 
 COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
 BINARY = {**COMPARISONS, "add": "+", "sub": "-", "mul": "*", "div": "/", "mod": "%", "dpipe": "||"}
@@ -198,12 +202,10 @@ class Parsed:
 
     text: str
     tree: Any
-    """A `Node`. For DDL, the query of CREATE TABLE AS, or else None."""
+    """A `Node`."""
     keys: tuple[int | str, ...]
     """The positions or names of the parameters."""
     is_explain: bool = False
-    ddl: list[Token] | None = None
-    """The tokens of a DDL or utility statement, up to the AS of CREATE TABLE AS."""
     locks: bool = False
     """Whether it has FOR UPDATE or FOR SHARE, which are not part of the tree."""
 

@@ -1,13 +1,12 @@
-"""Converts the expressions of DEFAULT, CHECK and indexes to the SQL that the catalog stores.
+"""Adapts the stored strings of defaults, checks and indexes to their columns.
 
-Dumps use spellings that have a standard equivalent, such as ``datetime('now')`` and ``= ANY (ARRAY[...])``.
+Dumps use defaults that have a standard equivalent, such as ``datetime('now')`` and ``nextval('name')``.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -15,11 +14,10 @@ from crescando.client.expressions.expression import ColumnName, Identifier, reso
 from crescando.constraints import Identity, quoted
 from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
-from crescando.query.ddl.cursor import DdlCursor, string_literal
 from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.parser.stored import string_literal
 from crescando.sql.tokens import Token, unquoted
 from crescando.sql.type_names import type_name
 
@@ -35,7 +33,6 @@ _CLOCKS = {
 _NEXTVAL = re.compile(rf"(?i)(?:pg_catalog\.)?nextval\(\(?({STRING}){_CAST}?\)?{_CAST}?\)")
 _LAST_NAME = re.compile(r"""(?:"((?:[^"]|"")+)"|([^."]*))\Z""")
 _NULL = re.compile(rf"null{_CAST}*")
-_LIKES = {"~~": "LIKE", "!~~": "NOT LIKE", "~~*": "ILIKE", "!~~*": "NOT ILIKE"}
 
 
 class _Scanner(Scanner):
@@ -45,9 +42,8 @@ class _Scanner(Scanner):
         return True
 
 
-def default_of(cursor: DdlCursor, tokens: list[Token]) -> dict[str, Any]:
+def default_of(sql: str) -> dict[str, Any]:
     """Return the fields of `ColumnDef` that a default sets. NULL is empty, and a sequence is an identity."""
-    sql = cursor.sql(_without_parentheses(tokens))
     folded = sql.lower()
     if found := _NEXTVAL.fullmatch(sql):
         name = _LAST_NAME.search(found[1][1:-1])
@@ -91,24 +87,6 @@ def _plain(value: object) -> str:
     return format(value, "f") if isinstance(value, Decimal) else str(value)
 
 
-def standard_sql(cursor: DdlCursor, tokens: list[Token]) -> str:
-    """Return the SQL of a predicate or query, with IN and LIKE in place of pg_dump's forms."""
-    tokens, result, at = _without_parentheses(tokens), list[Token](), 0
-    while at < len(tokens):
-        token = tokens[at]
-        like = next((x for x in reversed(_LIKES) if cursor.text.startswith(x, token.start)), "")
-        if like:
-            result.append(Token("keyword", _LIKES[like], token.start))
-            at += len(like)
-        elif (listed := _array_comparison(tokens, at)) is not None:
-            result += listed
-            at = _closing(tokens, at + 2) + 1
-        else:
-            result.append(token)
-            at += 1
-    return cursor.sql(result)
-
-
 def with_names_quoted(sql: str, schema: TableSchema) -> str:
     """Put the exact names of the columns in double quotes, in an expression that is never evaluated."""
     tokens, parts, copied = _Scanner(sql).tokens, list[str](), 0
@@ -121,35 +99,3 @@ def with_names_quoted(sql: str, schema: TableSchema) -> str:
             parts += sql[copied : token.start], quoted(schema.column(found).name)
             copied = token.start + len(token.text)
     return "".join([*parts, sql[copied:]])
-
-
-def _array_comparison(tokens: list[Token], at: int) -> list[Token] | None:
-    """Return ``IN (a, b)`` if ``= ANY ((ARRAY[a, b])::type[])`` begins here; likewise for ``<> ALL``."""
-    words = [each.text.lower() for each in tokens[at : at + 6]]
-    operator = {"= any": "IN", "<> all": "NOT IN"}.get(" ".join(words[:2]))
-    if operator is None or words[2:5] not in (["(", "array", "["], ["(", "(", "array"]):
-        return None
-    opening = at + words.index("array") + 1
-    items, start = tokens[opening + 1 : _closing(tokens, opening)], tokens[at].start
-    return [
-        Token("keyword", operator, start),
-        Token("operator", "(", start),
-        *items,
-        Token("operator", ")", start),
-    ]
-
-
-def _closing(tokens: Sequence[Token], opening: int) -> int:
-    depth = 0
-    for at in range(opening, len(tokens)):
-        depth += (tokens[at].text in ("(", "[")) - (tokens[at].text in (")", "]"))
-        if depth == 0:
-            return at
-    return len(tokens)
-
-
-def _without_parentheses(tokens: list[Token]) -> list[Token]:
-    for _ in range(CRESCANDO.nesting_max):
-        if len(tokens) > 2 and tokens[0].text == "(" and _closing(tokens, 0) == len(tokens) - 1:
-            tokens = tokens[1:-1]
-    return tokens

@@ -1,13 +1,9 @@
-"""The statements of dumps that cannot change a result here, and are accepted without effect."""
+"""The settings of dumps that cannot change a result here, and are accepted without effect."""
 
 from __future__ import annotations
 
-from crescando.client.binder.template import Params
-from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.plans import PlanContext, SqlPlan
-from crescando.query.running import StatementRun
 from crescando.sql.parser import SCHEMAS
-from crescando.sql.tokens import unquoted
+from crescando.sql.tree import Parsed
 
 _ON = ("on", "true", "yes", "1")
 _UTF8 = ("utf8", "utf-8", "utf8mb4", "unicode")
@@ -42,42 +38,18 @@ _PRAGMAS: dict[str, tuple[str, ...]] = {
 # fmt: on
 
 
-class Ignored(SqlPlan):
-    """A statement without effect. It consumes the remaining tokens."""
-
-    def __init__(self, context: PlanContext, cursor: DdlCursor) -> None:
-        super().__init__(context)
-        while cursor.peek().kind != "end" and cursor.peek().text != ";":
-            cursor.take()
-
-    def run(self, run: StatementRun, params: Params) -> None:
-        self.values(params)
-
-
-def plan_maintenance(context: PlanContext, cursor: DdlCursor) -> SqlPlan:
-    """Plan ANALYZE, VACUUM or REINDEX; the store maintains itself."""
-    if any(each.is_word("into") for each in cursor.tokens):
-        raise cursor.unsupported("VACUUM INTO", "use crescando backup")
-    return Ignored(context, cursor)
-
-
-def plan_setting(context: PlanContext, cursor: DdlCursor) -> SqlPlan:
-    """Plan SET or PRAGMA, or refuse one that would change the meaning of later statements."""
-    verb = cursor.tokens[0].text.upper()
-    known = _SETTINGS if verb == "SET" else _PRAGMAS
-    cursor.accept("session", "local", "main .")
-    at = cursor.at
-    name = "timezone" if cursor.accept("time zone") else unquoted(cursor.take()).lower()
-    cursor.accept("=", "to")
-    values = [unquoted(x).lower() for x in cursor.tokens[cursor.at : -1] if x.kind != "operator"]
-    if name in known and values and (not known[name] or set(values) <= {*known[name], "default"}):
-        return Ignored(context, cursor)
-    cursor.at = at
+def require_harmless(parsed: Parsed) -> None:
+    """Refuse a SET or PRAGMA that would change the meaning of later statements."""
+    node = parsed.tree
+    name, values, known = node.name, node.value, _SETTINGS if node.key == "set" else _PRAGMAS
+    subject = f"{node.key.upper()} {name:.80}".rstrip()
     if name not in known or not values:
-        raise cursor.unsupported(f"{verb} {name:.80}".rstrip())
+        raise parsed.unsupported(node, f"{subject} is not supported")
+    if not known[name] or set(values) <= {*known[name], "default"}:
+        return
     hint = f"the value is always {known[name][0]}"
     if name in _TIMEOUTS:
         hint = "pass timeout_s"
     elif name.startswith("foreign_key"):
         hint = "run the script with crescando sql, or declare the foreign keys NOT ENFORCED"
-    raise cursor.unsupported(f"{verb} {name} = {', '.join(values):.80}", hint)
+    raise parsed.unsupported(node, f"{subject} = {', '.join(values):.80} is not supported; {hint}")

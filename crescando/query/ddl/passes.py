@@ -1,13 +1,9 @@
-"""Applies the actions of ALTER TABLE to a schema in PostgreSQL's passes, instead of as they are written."""
+"""The state of ALTER TABLE between its passes, and the checks after the last one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from dataclasses import replace as with_fields
-from enum import IntEnum, auto
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,23 +13,9 @@ from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.expressions.expression import Expr
 from crescando.client.integrity.checks import canonical_check
 from crescando.constraints import Check
-from crescando.errors import CrescandoError, NotSupportedError, TypeMismatchError
-from crescando.query.ddl.changes import Change
+from crescando.errors import NotSupportedError, TypeMismatchError
 from crescando.query.ddl.sequences import require_own_sequences
 from crescando.schema import ColumnDef, TableSchema
-
-
-class Pass(IntEnum):
-    """The order of the actions. Those of one pass keep their written order."""
-
-    DROP = auto()
-    TYPE = auto()
-    COLUMN = auto()
-    ATTRIBUTE = auto()
-    COLUMN_CONSTRAINT = auto()
-    CONSTRAINT = auto()
-    OTHER = auto()
-    RENAME = auto()
 
 
 @dataclass
@@ -57,18 +39,13 @@ class Draft:
     def table(self, table: TableSchema) -> None:
         self.alteration = with_fields(self.alteration, table=table)
 
-    def apply(self, change: Change) -> None:
-        """Change the definition."""
-        self.table = change(self.table, self.catalog)
-
-    def drop(self, change: Change, part: str, behavior: str) -> None:
-        """Remove a column or constraint, which `part` names in errors.
+    def drop(self, table: TableSchema, part: str, behavior: str) -> None:
+        """Take a definition that lacks a column or constraint, which `part` names in errors.
 
         CASCADE drops what depends on it, and RESTRICT refuses. With neither, only the final definition has to
         satisfy the dependent objects, so a later action can replace a key.
         """
-        before = self.table
-        self.apply(change)
+        before, self.table = self.table, table
         if not behavior:
             return
         # Until a rename, only this action's removals count, not those that an earlier one left open.
@@ -127,34 +104,3 @@ class Draft:
             return own
         start = self.restarts.get(column.id, own.identity.start)
         return replace(own, identity=replace(column.identity, start=start))
-
-
-class Step(NamedTuple):
-    """An action, or the part of one that belongs to one pass."""
-
-    order: Pass
-    run: Callable[[Draft], None]
-
-
-def planned(steps: Sequence[Step], dispatcher: Dispatcher, old: TableSchema, catalog: Catalog) -> Alteration:
-    """Apply steps pass by pass.
-
-    The written order applies to the statements that PostgreSQL rejects: those with RENAME, and those that are
-    valid only in that order, such as one that changes the type of a column that it adds.
-    """
-
-    def applied(ordered: Sequence[Step]) -> Alteration:
-        draft = Draft(dispatcher, catalog, old, Alteration(old))
-        for step in ordered:
-            step.run(draft)
-        return draft.finished()
-
-    in_passes = sorted(steps, key=lambda step: step.order)
-    if in_passes[-1].order is Pass.RENAME or in_passes == steps:
-        return applied(steps)
-    try:
-        return applied(in_passes)
-    except CrescandoError:
-        with suppress(CrescandoError):
-            return applied(steps)
-        raise

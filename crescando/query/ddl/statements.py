@@ -1,83 +1,63 @@
-"""Recognizes the kind of a DDL statement, and refuses by name the objects that do not exist here."""
+"""Chooses the function that executes a DDL statement."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
-from crescando.errors import StatementError
-from crescando.query.ddl.alter import AlterTable, AlterView
-from crescando.query.ddl.create import CreateTable
-from crescando.query.ddl.cursor import DdlCursor
-from crescando.query.ddl.drop import DropTable, Truncate
-from crescando.query.ddl.ignored import Ignored, plan_maintenance, plan_setting
-from crescando.query.ddl.indexes import CreateIndex, DropIndex, RenameIndex
-from crescando.query.ddl.views import CreateView, DropView
+from crescando.client.binder.template import Params
+from crescando.query import views
+from crescando.query.ddl import alter, drop, ignored, indexes
+from crescando.query.ddl.changes import name_of
+from crescando.query.ddl.create import create_table
 from crescando.query.plans import PlanContext, SqlPlan
-from crescando.sql.tokens import unquoted
+from crescando.query.running import StatementRun
+from crescando.sql.tree import Parsed
 
-_PLANNERS: dict[str, Callable[[PlanContext, DdlCursor], SqlPlan]] = {
-    **dict.fromkeys(("create table", "create unlogged table"), CreateTable),
-    "alter table": AlterTable,
-    "drop table": DropTable,
-    "truncate": Truncate,
-    **dict.fromkeys(("create index", "create unique index"), CreateIndex),
-    "alter index": RenameIndex,
-    "drop index": DropIndex,
-    **dict.fromkeys(("create view", "create or replace view"), CreateView),
-    "alter view": AlterView,
-    "drop view": DropView,
-    "comment on": Ignored,
-    **dict.fromkeys(("analyze", "vacuum", "reindex"), plan_maintenance),
-    **dict.fromkeys(("set", "pragma"), plan_setting),
+
+def _create_view(run: StatementRun, parsed: Parsed) -> None:
+    node = parsed.tree
+    views.create_view(
+        run,
+        name_of(node.this),
+        [views.ViewColumn(name_of(each), each.value) for each in node.columns],
+        replace(parsed, tree=node.expression.copy()),
+        node.value,
+        may_replace=bool(node.args["modifier"]),
+        may_exist=node.args["may_exist"],
+    )
+
+
+_CHANGES: dict[str, Callable[[StatementRun, Parsed], None]] = {
+    **dict.fromkeys(("alter table", "alter view"), alter.alter),
+    "alter index": indexes.rename_index,
+    "create index": indexes.create_index,
+    "create view": _create_view,
+    "drop index": indexes.drop_index,
+    "drop table": drop.drop_table,
+    "drop view": drop.drop_view,
+    "truncate": drop.truncate,
 }
-_OTHER_OBJECTS = {
-    **dict.fromkeys(
-        ("trigger", "procedure", "function", "aggregate", "rule"), "move its logic to the application"
-    ),
-    **dict.fromkeys(("type", "domain"), "use a built-in type with a CHECK constraint"),
-    **dict.fromkeys(("database", "schema"), "a store is one database with one schema; remove the statement"),
-    "sequence": "use an identity column, or run a dump with crescando sql",
-    **dict.fromkeys(("table", "view", "index", "extension", "language", "role", "user", "policy"), ""),
-}
-_MODIFIERS_MAX = 10
+
+
+class _Definition(SqlPlan):
+    """A statement that is neither a change nor CREATE TABLE has no effect."""
+
+    def __init__(self, context: PlanContext) -> None:
+        super().__init__(context)
+        self._context, self._key = context, context.parsed.tree.key
+        self.is_write = self._key in _CHANGES or self._key == "create table"
+
+    def run(self, run: StatementRun, params: Params) -> None:
+        values = self.values(params)
+        if self._key == "create table":
+            create_table(run, self._context, values)
+        elif self.is_write:
+            _CHANGES[self._key](run, self._context.parsed)
 
 
 def plan_ddl(context: PlanContext) -> SqlPlan:
-    """Plan a statement that `parse` did not turn into a tree."""
-    assert context.parsed.ddl is not None
-    cursor = DdlCursor(context.parsed.text, context.parsed.ddl)
-    if _is_owner_change(cursor):
-        plan: SqlPlan = Ignored(context, cursor)
-    elif phrase := cursor.accept(*_PLANNERS):
-        plan = _PLANNERS[phrase](context, cursor)
-    else:
-        raise _refusal(cursor)
-    if cursor.peek().kind != "end":
-        raise cursor.unexpected()
-    return plan
-
-
-def _is_owner_change(cursor: DdlCursor) -> bool:
-    """Recognize ``ALTER anything OWNER TO role``, alone; objects have no owners."""
-    words = [each.text.lower() for each in cursor.tokens]
-    is_function = words[1] in ("function", "procedure", "aggregate")
-    is_alone = is_function or not {",", "rename"}.intersection(words)
-    return words[0] == "alter" and words[-4:-2] == ["owner", "to"] and is_alone
-
-
-def _refusal(cursor: DdlCursor) -> StatementError:
-    verb = cursor.take().text.upper()
-    n_modifiers = next((n for n in range(_MODIFIERS_MAX) if cursor.peek(n).is_word(*_OTHER_OBJECTS)), None)
-    if n_modifiers is None:
-        if cursor.peek().kind != "word":
-            return cursor.error("expected TABLE, VIEW or INDEX")
-        return cursor.unsupported(f"{verb} {cursor.peek().text.upper():.80}")
-    start = cursor.at
-    words = [cursor.take().text.upper() for _ in range(n_modifiers + 1)]
-    kind = words[-1].lower()
-    cursor.accept("if not exists", "if exists")
-    name = unquoted(cursor.peek(2 * (cursor.peek(1).text == ".")))
-    cursor.at = start
-    # For a table, view or index, it is the modifier that is not supported.
-    what = " ".join(words if kind in ("table", "view", "index") else words[-1:])
-    return cursor.unsupported(f"{verb} {what} {name!r:.200}", _OTHER_OBJECTS[kind])
+    """Plan one of the `DEFINITIONS`."""
+    if context.parsed.tree.key in ("set", "pragma"):
+        ignored.require_harmless(context.parsed)
+    return _Definition(context)

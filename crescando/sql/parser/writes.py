@@ -8,8 +8,8 @@ from crescando.sql.tree import WRITES, Node
 _AFTER_VALUES = ("", ";", "on", "returning")
 
 
-class Parser(Queries):
-    """Parses statements, other than DDL, and their parts."""
+class Writes(Queries):
+    """The part of the parser that reads writes."""
 
     def data_statement(self) -> Node:
         """Read a query or a write."""

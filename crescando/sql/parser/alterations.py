@@ -1,0 +1,175 @@
+"""Parses ALTER TABLE, VIEW and INDEX."""
+
+from __future__ import annotations
+
+from crescando.errors import PostgresError
+from crescando.schema import COLUMNS_MAX
+from crescando.sql.dialects import EXPRESSION
+from crescando.sql.parser.elements import AFTER_DEFAULT, Elements
+from crescando.sql.tree import Node
+
+_PASSES = (
+    ("drop column", "drop constraint", "drop not null", "drop default", "drop identity"),
+    ("set type",),
+    ("add column",),
+    ("set not null",),
+    ("set default", "add identity"),
+    ("column constraints",),
+    ("primary key", "unique", "check", "foreign key", "index"),
+    ("validate constraint", "alter constraint", "set identity", "restart", "ignored"),
+    ("rename", "rename column", "rename constraint"),
+)
+PASSES = {key: number for number, keys in enumerate(_PASSES) for key in keys}
+"""The kinds of actions, each with the pass in which PostgreSQL applies it."""
+
+_ACTIONS = "ADD, DROP, ALTER, RENAME or VALIDATE"
+# PostgreSQL's keywords, which distinguish an unsupported action from a malformed one.
+# fmt: off
+_OTHER_ACTIONS = (
+    "attach", "depends", "detach", "disable", "enable", "force", "inherit", "no", "not", "of", "options",
+    "replica", "reset", "set",
+)
+_OTHER_COLUMN_ACTIONS = (
+    "drop expression", "options", "reset", "set (", "set as", "set cache", "set cycle", "set maxvalue",
+    "set minvalue", "set no", "set owned", "set restart",
+)
+# fmt: on
+
+
+class Alterations(Elements):
+    """The part of the parser that reads ALTER. An action on a column or constraint names it in ``this``."""
+
+    def alter(self, node: Node) -> None:
+        """Read the rest of an ALTER statement.
+
+        PostgreSQL skips ALTER TABLE IF EXISTS even if its actions are invalid, so the node's value keeps
+        their error for the binder.
+        """
+        args = node.args
+        args["may_be_missing"] = bool(self.accept("if exists"))
+        args["this"] = self.relation() if node.key == "alter index" else self.only_relation()
+        if node.key != "alter table":
+            args["expressions"] = [self._renaming(node.key.upper())]
+            return
+        start = self.at
+        try:
+            actions = args["expressions"] = self.listed(self._action)
+        except PostgresError as error:
+            if error.sqlstate == "42601" or not args["may_be_missing"]:
+                raise
+            node.value, self.at = error, start
+            self.skip()
+            return
+        if len(actions) > COLUMNS_MAX:
+            raise self.unsupported(f"ALTER TABLE with more than {COLUMNS_MAX:,} actions", "split it")
+        if any(each.args.get("using") for each in actions) and any(map(is_rename, actions)):
+            raise self.unsupported("USING together with RENAME", "send two statements")
+
+    def only_relation(self) -> Node:
+        """Like `relation`, but skip ONLY, which has no effect without inheritance."""
+        if self.is_postgres or (self.is_name(1) and self.key(1) not in ("add", "drop", "rename", "alter")):
+            self.accept("only")
+        return self.relation()
+
+    def _renaming(self, statement: str) -> Node:
+        if self.accept("rename"):
+            action = self._rename()
+            if action.key == "rename" or (statement, action.key) == ("ALTER VIEW", "rename column"):
+                return action
+        elif self.is_postgres:
+            self.expect("alter", "owner", *_OTHER_ACTIONS)
+        hint = "use CREATE OR REPLACE VIEW" * (statement == "ALTER VIEW")
+        raise self.unsupported(f"{statement} other than RENAME", hint)
+
+    def _action(self) -> Node:
+        if self.accept("add"):
+            if self.is_table_constraint():
+                return self.table_constraint()
+            self.accept("column")
+            may_exist, node = bool(self.accept("if not exists")), self.column_definition()
+            node.args["may_exist"] = may_exist
+            return node
+        if self.accept("drop"):
+            return self._drop_part()
+        if self.accept("rename"):
+            return self._rename()
+        if phrase := self.accept("validate constraint"):
+            return Node(phrase, -1, {"is_valid": True}, this=self.plain_name())
+        if phrase := self.accept("alter constraint"):
+            name = self.plain_name()
+            return Node(phrase, -1, self.attributes("a constraint", "is_enforced", "is_deferred"), this=name)
+        if self.accept("alter column", "alter"):
+            name, node = self.plain_name(), self._column_action()
+            node.args["this"] = name
+            return node
+        if self.accept("owner to", "cluster on", "set tablespace"):
+            if self.is_postgres and self.peek().kind not in ("word", "quoted"):
+                raise self.error()
+            self.take()
+            return Node("ignored")
+        if self.key() in _OTHER_ACTIONS or (self.peek().kind == "word" and not self.is_postgres):
+            raise self.unsupported(f"ALTER TABLE ... {self.key().upper():.80}", f"use {_ACTIONS}")
+        raise self.error(f"expected {_ACTIONS}")
+
+    def _drop_part(self) -> Node:
+        if self.key() in ("primary", "foreign") and self.key(1) == "key" and not self.is_postgres:
+            raise self.unsupported(f"DROP {self.key().upper()} KEY", "use DROP CONSTRAINT")
+        key, may_be_missing = (
+            f"drop {self.accept('constraint', 'column') or 'column'}",
+            self.accept("if exists"),
+        )
+        name = self.plain_name()
+        # Without the word, the store's dialect lets a later action replace what another object depends on.
+        behavior = self.accept("cascade", "restrict") or "restrict" * self.is_postgres
+        return Node(key, this=name, may_be_missing=bool(may_be_missing), behavior=behavior)
+
+    def _rename(self) -> Node:
+        if self.key(1) != "to" and self.accept("to"):
+            return Node("rename", to=self.plain_name() if self.is_postgres else self.relation())
+        key, old = f"rename {self.accept('constraint', 'column') or 'column'}", self.plain_name()
+        self.expect("to")
+        return Node(key, this=old, to=self.plain_name())
+
+    def _column_action(self) -> Node:
+        if phrase := self.accept("set not null", "drop not null", "drop default"):
+            return Node(phrase)
+        if phrase := self.accept("set default"):
+            return Node(phrase, default=self.stored(*AFTER_DEFAULT))
+        if self.accept("set data type", "type"):
+            kind = self.column_type()
+            self.accept_collation()
+            return Node("set type", to=kind, using=self._conversion() if self.accept("using") else None)
+        if self.accept("add generated"):
+            return Node("add identity", identity=self.identity())
+        if phrase := self.accept("drop identity"):
+            return Node(phrase, may_be_missing=bool(self.accept("if exists")))
+        if phrase := self.accept("set generated always", "set generated by default"):
+            return Node("set identity", -1, {"is_always": phrase.endswith("always")})
+        if phrase := self.accept("set increment", "set start"):
+            self.accept("by", "with")
+            return Node(
+                "set identity", -1, {"start" if phrase == "set start" else "step": self.signed_integer()}
+            )
+        if self.accept("restart"):
+            has_value = self.accept("with") or self.key() not in (",", ";", "")
+            return Node("restart", -1, self.signed_integer() if has_value else None)
+        if self.accept("set statistics", "set storage", "set compression"):
+            self.skip(",")
+            return Node("ignored")
+        self.refuse(*_OTHER_COLUMN_ACTIONS)
+        raise self.error("expected TYPE, SET or DROP NOT NULL, SET or DROP DEFAULT, or an identity option")
+
+    def _conversion(self) -> Node:
+        """Read what follows USING. In the store's dialect it has the grammar of an expression string."""
+        dialect, start = self.dialect, self.at
+        if not self.is_postgres:
+            self.stored()  # Refuses parameters.
+            self.dialect, self.at = EXPRESSION, start
+        node = self.expression()
+        self.dialect = dialect
+        return node
+
+
+def is_rename(action: Node) -> bool:
+    """Return whether an action renames something, which PostgreSQL allows only alone."""
+    return PASSES[action.key] == PASSES["rename"]

@@ -1,0 +1,320 @@
+"""Parses the columns and constraints that CREATE TABLE and ALTER TABLE share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from crescando.constraints import ACTIONS, Identity
+from crescando.errors import StatementError
+from crescando.schema import ColumnDef, DataType
+from crescando.sql.dialects import Level
+from crescando.sql.parser.stored import Stored
+from crescando.sql.tree import Node
+from crescando.sql.type_names import read_declared_type, type_name
+
+SCHEMAS = ("public", "main")
+"""The names of the only schema, in PostgreSQL and in SQLite."""
+
+_SERIALS = {
+    **dict.fromkeys(("smallserial", "serial2"), DataType.INT16),
+    **dict.fromkeys(("serial", "serial4"), DataType.INT32),
+    **dict.fromkeys(("bigserial", "serial8"), DataType.INT64),
+}
+_WIDER = {DataType.INT8: DataType.INT16, DataType.INT16: DataType.INT32, DataType.INT32: DataType.INT64}
+_BINARY_COLLATIONS = ("binary", "c", "posix", "default", "ucs_basic")
+# fmt: off
+AFTER_DEFAULT = (
+    "not", "null", "primary", "unique", "check", "references", "constraint", "generated", "collate",
+    "default", "auto_increment", "autoincrement", "comment", "on",
+)
+# fmt: on
+# Without SET CONSTRAINTS, inheritance and other conflict policies, those without a field have no effect.
+_ATTRIBUTES = {
+    "not valid": ("is_valid", False),
+    "initially deferred": ("is_deferred", True),
+    **dict.fromkeys(("initially immediate", "not deferrable"), ("is_deferred", False)),
+    **dict.fromkeys(("deferrable", "no inherit"), ("", False)),
+}
+_OTHER_ATTRIBUTES = {
+    "not enforced": ("is_enforced", False),
+    "enforced": ("is_enforced", True),
+    "on conflict abort": ("", False),
+}
+
+
+class Elements(Stored):
+    """The part of the parser that reads the elements of a table.
+
+    A constraint has a ``name``, its ``columns`` and, as its value, the other fields of its `Constraint`.
+    """
+
+    def tolerate(self, *phrases: str) -> str:
+        """Like `accept`, for the syntax of other databases, which PostgreSQL's dialect rejects."""
+        return "" if self.is_postgres else self.accept(*phrases)
+
+    def unexpected(self) -> StatementError:
+        """Return the error for the next token: a refusal if it begins a clause of another database."""
+        key = "" if self.is_postgres else self.key()
+        if key in ("without", "on", "with", "not", "primary", "nulls"):
+            return self.unsupported(f"{key} {self.key(1)}".upper().rstrip(" (") + " in this position")
+        if key in ("using", "inherits", "like", "zerofill", "first", "after", "partition"):
+            return self.unsupported(key.upper())
+        return self.error()
+
+    def items(self, read: Callable[[], Node]) -> list[Node]:
+        """Read a list in parentheses."""
+        self.expect("(")
+        items = self.listed(read)
+        if not self.accept(")"):
+            raise self.unexpected()
+        return items
+
+    def plain_name(self) -> Node:
+        """Consume a name without qualifiers."""
+        if not self.is_name():
+            raise self.error(
+                "expected a name" + "; a reserved word needs double quotes" * self.key().isalpha()
+            )
+        return self.identifier()
+
+    def relation(self) -> Node:
+        """Consume the name of a table, view or index, and return it without its schema."""
+        if self.key(1) == ".":
+            if (schema := self.content(self.peek())).lower() not in SCHEMAS:
+                raise self.unsupported(
+                    f"the schema name {schema[:80]!r}", "the only schema is public, or main"
+                )
+            self.at += 2
+        return self.plain_name()
+
+    def signed_integer(self) -> int:
+        """Consume a 64-bit integer."""
+        sign, digits = self.accept("-", "+"), self.key()
+        if not digits.isdecimal() or len(digits) > 19 or not -(1 << 63) <= int(sign + digits) < 1 << 63:
+            raise self.error("expected a 64-bit integer")
+        return int(sign + self.take().text)
+
+    def skip(self, *stops: str) -> None:
+        """Consume at least one token, up to one of `stops` or the end of the parentheses or statement."""
+        if not (n_tokens := self.find(";", *stops)):
+            raise self.error("expected an expression")
+        self.at += n_tokens
+
+    def accept_storage_option(self) -> bool:
+        """Consume an option that only affects how another database lays out a table or an index."""
+        start = self.at
+        if self.accept("tablespace", "using index tablespace"):
+            self.plain_name()
+        elif self.key(1) == "(" and self.accept("with"):
+            self.enclosed(self.skip)
+        return self.at > start
+
+    def accept_collation(self) -> bool:
+        """Consume COLLATE, which must name the order of code points."""
+        start = self.at
+        if self.tolerate("collate"):
+            self.accept("=", "pg_catalog .")
+            name = self.content(self.peek())
+            if name.lower() not in _BINARY_COLLATIONS and not name.lower().endswith("_bin"):
+                raise self.unsupported(f"COLLATE {name[:80]}", "strings compare by code point")
+            self.take()
+        elif self.key() == "collate":
+            self.collation()
+        return self.at > start
+
+    # Columns
+
+    def column_definition(self) -> Node:
+        """Read a column. Its constraints, in ``expressions``, have the form of table constraints."""
+        name, constraints, nullabilities = self.plain_name(), list[Node](), set[str]()
+        node = Node("add column", name.start, this=name, expressions=constraints)
+        args, start = node.args, self.peek().start
+        if serial := self.accept(*_SERIALS):
+            args["to"] = Node("column type", start, ColumnDef("", _SERIALS[serial], declared=serial))
+            args["identity"], args["is_serial"] = Node("identity", start, Identity()), True
+        else:
+            args["to"] = self.column_type()
+        while True:
+            label = self.plain_name().name if self.accept("constraint") else ""
+            if (constraint := self._constraint(label, name)) is not None:
+                constraints.append(constraint)
+            elif phrase := self.accept("not null", "null"):
+                nullabilities.add(phrase)
+                self.tolerate("on conflict abort")
+            elif word := self.accept("default", "generated") or self.tolerate(
+                "autoincrement", "auto_increment"
+            ):
+                if "default" in args or "identity" in args:
+                    raise self.failure(
+                        f"column {name.name!r} can have only one default or identity", self.peek(-1).start
+                    )
+                if word == "default":
+                    args["default"] = self.stored(*AFTER_DEFAULT, above=Level.IS)
+                else:
+                    args["identity"] = (
+                        self.identity() if word == "generated" else Node("identity", -1, Identity())
+                    )
+            elif self.tolerate("comment", "character set"):
+                self.take()
+            elif label and self.is_postgres:
+                raise self.error()
+            elif not self.accept_collation():
+                break
+        if self.key() == "as" and not self.is_postgres:
+            raise self.unsupported("a generated column", "compute it in a view")
+        args["is_required"] = "not null" in nullabilities or "identity" in args
+        if self.is_postgres and args["is_required"] and "null" in nullabilities:
+            raise self.failure(f'conflicting NULL/NOT NULL declarations for column "{name.name}"', name.start)
+        return node
+
+    def column_type(self) -> Node:
+        """Read the type of a column. The node's value is a `ColumnDef` without a name."""
+        start = self.peek().start
+        if self.key(1) == ".":
+            raise self.unsupported(f"the type {self.peek().text}.{self.content(self.peek(2))}"[:200])
+        if word := self.accept("json", "jsonb"):
+            kind, declared = DataType.STRING, word
+        else:
+            kind, declared = read_declared_type(self)
+        if kind.is_integer and self.accept("unsigned"):
+            kind, declared = _WIDER.get(kind, kind), f"{type_name(kind).lower()} unsigned"
+        if self.key() in ("[", "array"):
+            raise self.unsupported("an array type", "store the elements in a table of their own")
+        length = ColumnDef("", kind, declared=declared).string_type.length
+        max_length = length if length and self.accept("enforced") else 0
+        return Node("column type", start, ColumnDef("", kind, declared=declared, max_length=max_length))
+
+    def identity(self) -> Node:
+        """Read what follows GENERATED."""
+        is_always = self.expect("always", "by default") == "always"
+        if self.accept("as ("):
+            raise self.unsupported("a generated column", "compute it in a view")
+        self.expect("as identity")
+        start, step = self.enclosed(self.sequence_options) if self.key() == "(" else (1, 1)
+        return Node("identity", -1, Identity(start, step, is_always))
+
+    def sequence_options(self) -> tuple[int, int]:
+        """Consume the options of an identity column or a sequence, and return its start and step."""
+        numbers: dict[str, int] = {}
+        while True:
+            self.refuse("cycle", hint="generated values never repeat")
+            if option := self.accept("start", "increment", "minvalue", "maxvalue", "cache"):
+                self.accept("with", "by")
+                numbers[option] = self.signed_integer()
+            elif self.accept("sequence name"):
+                self.relation()
+            elif self.accept("as"):
+                self.type_name()
+            elif not self.accept("no minvalue", "no maxvalue", "no cycle"):
+                break
+        step = numbers.get("increment", 1)
+        first = numbers.get("minvalue", 1) if step > 0 else numbers.get("maxvalue", -1)
+        return numbers.get("start", first), step
+
+    # Constraints
+
+    def is_table_constraint(self) -> bool:
+        """Return whether a constraint comes next. A column can have a name such as ``key`` or ``unique``."""
+        first, second = self.key(), self.key(1)
+        if first == "constraint" or (first in ("primary", "foreign") and second == "key"):
+            return True
+        others = () if self.is_postgres else ("key", "index", "fulltext", "spatial")
+        has_columns = self.key(2) == "(" and self.peek(3).kind != "number"
+        is_followed = has_columns or second in ("(", "key", "index", "nulls", "using")
+        return is_followed and first in ("check", "unique", "exclude", *others)
+
+    def table_constraint(self) -> Node:
+        """Read a table constraint with its optional name."""
+        node = self._constraint(self.plain_name().name if self.accept("constraint") else "")
+        if node is None:
+            self.refuse("exclude", *(() if self.is_postgres else ("fulltext", "spatial")))
+            raise self.error("expected PRIMARY KEY, UNIQUE, CHECK or FOREIGN KEY")
+        return node
+
+    def _constraint(self, name: str, column: Node | None = None) -> Node | None:
+        """Read what follows ``CONSTRAINT name``, in the definition of `column` or else of a table."""
+        start = self.peek().start
+        kind = self.accept("primary key", "unique", "check", "references" if column else "foreign key")
+        if not kind and (column or not self.tolerate("key", "index")):
+            return None
+        node = Node({"references": "foreign key", "": "index"}.get(kind, kind), start, {}, name=name)
+        args = node.args
+        if kind == "check":
+            args["this"] = self.enclosed(self.stored)
+            node.value = self.attributes("a check", "is_enforced", "is_valid")
+        elif node.key == "foreign key":
+            args["columns"] = [column.copy()] if column else self.items(self.plain_name)
+            if not column:
+                self.expect("references")
+            self._reference(node)
+        else:
+            self._key(node, column)
+        return node
+
+    def _key(self, node: Node, column: Node | None) -> None:
+        """Read the rest of a primary key, a unique constraint or MySQL's ``KEY name (columns)``."""
+        args, is_primary = node.args, node.key == "primary key"
+        if node.key == "unique":
+            self.tolerate("key", "index")
+            self.nulls_distinct()
+        if column:
+            args["columns"] = [column.copy()]
+            self.tolerate(*("asc", "desc") * is_primary)
+        elif is_primary and self.key(2) == "autoincrement" and self.tolerate("("):
+            args["columns"], args["is_generated"] = [self.plain_name()], True
+            self.expect("autoincrement )")
+        else:
+            if self.is_name() and not (is_primary or self.is_postgres):
+                args["name"] = self.identifier().name
+            if self.key() == "using":
+                raise self.unsupported("USING INDEX", "list the columns")
+            args["columns"] = self.items(self.plain_name if self.is_postgres else self.key_column)
+        if is_primary:
+            self.attributes("a primary key")
+        elif node.key == "unique":
+            node.value = self.attributes("a unique constraint", "is_enforced")
+
+    def nulls_distinct(self) -> None:
+        """Consume the treatment of NULL in a unique key."""
+        self.refuse("nulls not distinct", hint="declare the columns NOT NULL")
+        self.accept("nulls distinct")
+
+    def key_column(self) -> Node:
+        """Consume a column of a key, whose order has no effect."""
+        name = self.plain_name()
+        self.accept_collation()
+        self.accept("asc", "desc")
+        self.accept("nulls first", "nulls last")
+        return name
+
+    def _reference(self, node: Node) -> None:
+        fields, node.args["table"] = node.value, self.relation()
+        node.args["expressions"] = self.items(self.plain_name) if self.key() == "(" else []
+        while clause := self.accept("on delete", "on update") or (self.tolerate if fields else self.accept)(
+            "match"
+        ):
+            if clause == "match":
+                if self.key() == "partial" or (self.key() == "full" and len(node.columns) > 1):
+                    raise self.unsupported(f"MATCH {self.key().upper()}", "use MATCH SIMPLE")
+                self.expect("simple", "full")  # With one column, they are the same.
+            elif self.accept("set default"):
+                raise self.unsupported(f"{clause.upper()} SET DEFAULT", "use SET NULL, CASCADE or RESTRICT")
+            else:
+                fields[clause.replace(" ", "_")] = self.expect(*ACTIONS)
+        fields |= self.attributes("a foreign key", "is_enforced", "is_valid", "is_deferred")
+
+    def attributes(self, subject: str, *allowed: str) -> dict[str, Any]:
+        """Consume the clauses that can end a constraint, and return the `allowed` fields that they set."""
+        fields: dict[str, Any] = {}
+        while True:
+            at = self.at
+            if phrase := self.accept(*_ATTRIBUTES) or self.tolerate(*_OTHER_ATTRIBUTES):
+                field, value = _ATTRIBUTES.get(phrase) or _OTHER_ATTRIBUTES[phrase]
+                if field in allowed:
+                    fields[field] = value
+                elif phrase in ("not enforced", "not valid", "initially deferred"):
+                    self.at = at
+                    raise self.unsupported(f"{phrase.upper()} on {subject}")
+            elif not self.accept_storage_option():
+                return fields
