@@ -189,7 +189,9 @@ def test_a_view_can_be_renamed(store, kind):
         ("ALTER VIEW nope RENAME TO u", UnknownTableError, "nope"),
         ("ALTER VIEW v0 RENAME TO o", RefusedError, "already exists"),
         ("ALTER TABLE t RENAME TO v0", RefusedError, "already exists"),
-        ("ALTER VIEW v0 RENAME a TO z", NotSupportedError, "other than RENAME TO"),
+        ("ALTER VIEW v0 ADD z INT", NotSupportedError, "other than RENAME"),
+        ("ALTER VIEW v0 RENAME a TO a", RefusedError, "already"),
+        ("ALTER VIEW t RENAME a TO z", RefusedError, "'t' is a table, not a view"),
         ("ALTER TABLE v0 RENAME TO w, ADD z INT", RefusedError, "is a view"),
         ("ALTER TABLE t DROP a, RENAME TO u", RefusedError, "column 'a' .* view 'v0' uses it"),
         ("ALTER TABLE t DROP a, RENAME b TO a", RefusedError, "column 'a' .* view 'v0' uses it"),
@@ -203,6 +205,18 @@ def test_refusals_change_nothing(store, statement, error, message):
     with pytest.raises(error, match=message):
         store.sql(statement)
     assert catalog(store) == before
+
+
+@pytest.mark.parametrize("kind", ["VIEW", "TABLE"])
+def test_a_column_of_a_view_is_renamed(store, kind):
+    create_views(store, ["SELECT k, a FROM t ORDER BY a LIMIT 2", "SELECT a FROM v0 WHERE a > 1"])
+    assert store.sql("SELECT a FROM v0 WHERE k = 1").rows() == [(10,)]
+    store.sql(f"ALTER {kind} v0 RENAME COLUMN a TO z")
+    store.sql(f"ALTER {kind} v0 RENAME k TO a")
+    assert store.sql("SELECT a FROM v0 WHERE z = 10").rows() == [(1,)]
+    assert (store.sql("SELECT * FROM v1").names, read(store, "v1")) == (("a",), [(10,)])
+    with pytest.raises(crescando.errors.UnknownColumnError):
+        store.sql("SELECT a FROM v0 WHERE k = 1")
 
 
 def test_cascade_together_with_a_rename(store):

@@ -82,8 +82,10 @@ def apply_alteration(
         if new == old and not (alteration.using or changes_others) and len(alteration.restarts) < 2:
             restarts.extend((old, *each) for each in alteration.restarts.items())  # Atomic without a copy.
             return
-        if new != replace(old, name=new.name):
-            require_table(old)
+        names = renamed_columns(old, new)
+        renamed = tuple(replace(each, name=names.get(each.name, each.name)) for each in old.columns)
+        if new != replace(old, name=new.name, columns=renamed):
+            require_table(old)  # A view can only get new names.
         if new.name != old.name and new.primary_key:
             new = replace(new, primary_key_name=new.primary_key_name or old.key_name)
         alteration = with_fields(alteration, table=new)
@@ -93,7 +95,7 @@ def apply_alteration(
         views = following_views(alteration.remaining(catalog), old, new)
         statement.announce([*needed.relinked, *others, *sources_of(catalog, [*views, old])])
         # If a name passes to another column, the catalog cannot detect a new view on it; a lock can.
-        if not needed.needs_rows and renamed_columns(old, new).keys().isdisjoint(new.column_names):
+        if not needed.needs_rows and names.keys().isdisjoint(new.column_names):
             try:
                 statement.commit([new, *alteration.referrers, *views], alteration.views)
             except RefusedError:
