@@ -63,7 +63,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.block": ("protocol.result_block",),
     "client.chunks": ("client.bulk.chunks",),
     "client.columns": ("client.data.columns", "engine.expressions.python_values"),
-    "client.constant": ("sql.constant", "engine.expressions.python_values"),
+    "client.constant": ("sql.constant", "engine.expressions.python_values", "datatypes.numbers"),
     "client.decimals": ("client.data.decimals",),
     "client.eventloop": ("client.futures.eventloop",),
     "client.expression": ("client.expressions.expression",),
@@ -537,7 +537,8 @@ RENAMED: dict[str, str] = {
     "engine.pinned_reads": "strip_of=subrange_of NOBODY=NO_SENDER",
     "engine.plan": "Access=ColumnPath Composite=CompositePath Computed=ComputedPath Plan=ShapePlan",
     "engine.scalar.operators": (
-        "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type"
+        "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type "
+        "in_calendar=in_bounds"
     ),
     "engine.scalar.terms": "SEES_NULL=ACCEPTS_NULL fit=cast_for_column",
     "engine.scan.bulk.pinned": "LOOK_ROWS=SCAN_ROWS",

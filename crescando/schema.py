@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from enum import Enum
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -24,6 +23,10 @@ from crescando.constraints import (
     ViewSource,
     with_columns_renamed,
 )
+from crescando.datatypes import TYPES
+from crescando.datatypes import DataType as DataType
+from crescando.datatypes.registry import DIGITS_MAX as DIGITS_MAX
+from crescando.datatypes.strings import StringType
 from crescando.errors import PluginError, SpecError, UnknownColumnError
 from crescando.registry import Choice, Plugin, select
 from crescando.types import HIDDEN, ProcessId
@@ -43,139 +46,17 @@ TABLE_NAME_MAX = 1_024
 PARTITION_VERSION = 1
 """The supported version of the partition functions."""
 
-DIGITS_MAX = 18
-"""The maximum precision of a decimal, chosen so that every value fits int64."""
-
 _NAME = re.compile(r"[^\x00\ud800-\udfff]+")
 """Arrow's C interface ends a name at NUL, and a lone surrogate has no UTF-8 form."""
 
 
-class DataType(Enum):
-    """A column type. Its value is the name used in SQL and on the wire.
-
-    There is one decimal type per precision and scale. Obtain it with `decimal` or by name, as in
-    ``DataType("decimal(9,2)")``. Iterating over the enumeration omits the decimal types.
-    """
-
-    BOOL = "bool"
-    INT8 = "int8"
-    INT16 = "int16"
-    INT32 = "int32"
-    INT64 = "int64"
-    FLOAT32 = "float32"
-    FLOAT64 = "float64"
-    STRING = "string"
-    BYTES = "bytes"
-    DATE = "date"
-    """Days since 1970-01-01, stored as int32."""
-    TIMESTAMP = "timestamp"
-    """Microseconds since 1970-01-01T00:00:00 UTC, stored as int64."""
-    TIMESTAMP_NTZ = "timestamp_ntz"
-    """A date and time without a time zone: microseconds since 1970-01-01T00:00:00, stored as int64."""
-
-    # Members are singletons, so hash by identity; Enum's own hash is Python code and slower.
-    __hash__ = object.__hash__
-
-    @property
-    def is_integer(self) -> bool:
-        """Whether this is an integer type. Dates and timestamps are not."""
-        return self in _INTEGERS
-
-    @property
-    def is_float(self) -> bool:
-        """Whether values are binary floating point."""
-        return self in (DataType.FLOAT32, DataType.FLOAT64)
-
-    @property
-    def is_textual(self) -> bool:
-        """Whether this is the string or bytes type; both are dictionary-encoded."""
-        return self in (DataType.STRING, DataType.BYTES)
-
-    @property
-    def is_timestamp(self) -> bool:
-        """Whether values are timestamps, with or without a time zone."""
-        return self in (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
-
-    @property
-    def is_decimal(self) -> bool:
-        """Whether this is a decimal type, stored as integer multiples of ``10**-scale``."""
-        return self in _DIGITS
-
-    @property
-    def is_exact(self) -> bool:
-        """Whether values are integers or decimals, on which arithmetic is exact."""
-        return self in _INTEGERS or self in _DIGITS
-
-    @property
-    def is_number(self) -> bool:
-        """Whether arithmetic is defined on values."""
-        return self.is_exact or self.is_float
-
-    @property
-    def precision(self) -> int:
-        """The total number of digits of a decimal; 0 for other types."""
-        return _DIGITS.get(self, (0, 0))[0]
-
-    @property
-    def scale(self) -> int:
-        """The number of fractional digits of a decimal; 0 for other types."""
-        return _DIGITS.get(self, (0, 0))[1]
-
-    @classmethod
-    def decimal(cls, precision: int, scale: int = 0) -> DataType:
-        """Return the decimal type with `precision` digits, of which `scale` are fractional.
-
-        Raises
-        ------
-        SpecError
-            Unless ``1 <= precision <= 18`` and ``0 <= scale <= precision``.
-        """
-        found = _DECIMALS.get((precision, scale))
-        if found is None:
-            raise SpecError(
-                f"decimal({precision},{scale}) is not a valid type: the precision must be 1 to {DIGITS_MAX} "
-                "digits, and the scale 0 to the precision",
-                sqlstate="22023",
-            )
-        return found
-
-
-_INTEGERS = frozenset({DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64})
-
-
-def _make_decimal(precision: int, scale: int) -> DataType:
-    """Create a decimal member and register it for lookup by value."""
-    created = object.__new__(DataType)
-    created._name_, created._value_ = f"DECIMAL_{precision}_{scale}", f"decimal({precision},{scale})"
-    DataType._value2member_map_[created._value_] = created
-    return created
-
-
-_DECIMALS = {(p, s): _make_decimal(p, s) for p in range(1, DIGITS_MAX + 1) for s in range(p + 1)}
-_DIGITS = {kind: digits for digits, kind in _DECIMALS.items()}
-
-DECIMALS: tuple[DataType, ...] = tuple(_DIGITS)
+DECIMALS: tuple[DataType, ...] = tuple(kind for kind in TYPES if kind.is_decimal)
 """All decimal types."""
-
 
 LENGTH_CHECK = "pg_length$"
 """Precedes a column's name in that of the check with which 0.2.0 enforced its length."""
 
 _LENGTH = re.compile(r'\(?length\("(?:[^"]|"")+"\) <= ([1-9][0-9]{0,8})\)?', re.IGNORECASE)
-_STRING_TYPE = re.compile(
-    r"(uuid|jsonb?)|(?:(n?varchar|n?char(?:acter)? varying)|n?char(?:acter)?|bpchar) ?(?:\( ?(\d{1,10}) ?\))?"
-)
-
-
-class StringType(NamedTuple):
-    """A string column's SQL type: text, varchar, bpchar, uuid, json or jsonb, and its length or 0."""
-
-    name: str = "text"
-    length: int = 0
-
-    def __str__(self) -> str:
-        name = "char" if self.name == "bpchar" else self.name
-        return f"{name}({self.length})" if self.length else name
 
 
 class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
@@ -215,12 +96,7 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     @property
     def string_type(self) -> StringType:
         """The SQL type of a string column. Its length is only declared, unless `max_length` is set."""
-        found = _STRING_TYPE.fullmatch(self.declared.lower())
-        if found and not found[1]:
-            return StringType("varchar" if found[2] else "bpchar", self.max_length or int(found[3] or 0))
-        if self.max_length:
-            return StringType("varchar", self.max_length)
-        return StringType(found[1] if found else "text")
+        return StringType.of(self.declared, self.max_length)
 
     @property
     def is_serial(self) -> bool:
@@ -557,12 +433,10 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
 
     def _validate_range(self, partition: RangePartition) -> None:
         kind = self.column(self.partition_key).type
-        if kind is DataType.BOOL:
-            raise SpecError("a bool column cannot be range partitioned; use HashPartition")
-        if kind is DataType.BYTES:
-            raise SpecError("a bytes column cannot be range partitioned; use HashPartition")
+        if kind.descriptor.stored in (bool, bytes):
+            raise SpecError(f"a {kind.value} column cannot be range partitioned; use HashPartition")
         textual = isinstance(partition.low, str), isinstance(partition.high, str)
-        if textual != (kind is DataType.STRING, kind is DataType.STRING):
+        if textual != (kind.is_textual, kind.is_textual):
             raise SpecError(f"range bounds {partition!r} do not fit the type {kind.value}")
         if not partition.low < partition.high:  # type: ignore[operator]
             raise SpecError(f"range bounds must be ascending, not {partition!r}")

@@ -12,6 +12,7 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 import crescando
+from crescando.datatypes import registry as types
 from crescando.engine.functions.registry import reference_table
 
 project = "crescando"
@@ -62,6 +63,13 @@ class Functions(SphinxDirective):
         return self.parse_text_to_nodes(reference_table(self.arguments[0]))
 
 
+class Types(SphinxDirective):
+    """Render the registry of column types as a table."""
+
+    def run(self) -> list[Node]:
+        return self.parse_text_to_nodes(types.reference_table())
+
+
 def _literal(value: Any) -> str:
     return f"{value:_}" if type(value) is int else repr(value)
 
@@ -79,3 +87,4 @@ def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-docstring", _split_attributes, priority=400)
     app.add_directive("defaults", Defaults)
     app.add_directive("functions", Functions)
+    app.add_directive("types", Types)

@@ -12,6 +12,7 @@ from sqlalchemy import types
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
 from crescando.schema import ColumnDef, DataType
+from crescando.sql.type_names import type_name
 
 
 class TINYINT(types.Integer):
@@ -80,17 +81,6 @@ IMPLEMENTATIONS: dict[Any, Any] = {
     types.Float: types.Float,  # A subclass of Numeric before SQLAlchemy 2.1.
 }
 
-_REFLECTED: dict[DataType, type[types.TypeEngine[Any]]] = {
-    DataType.BOOL: types.BOOLEAN,
-    DataType.INT8: TINYINT,
-    DataType.INT16: types.SMALLINT,
-    DataType.INT32: types.INTEGER,
-    DataType.INT64: types.BIGINT,
-    DataType.FLOAT32: types.REAL,
-    DataType.FLOAT64: types.DOUBLE,
-    DataType.BYTES: types.BLOB,
-    DataType.DATE: types.DATE,
-}
 _STRINGS: dict[str, type[types.String]] = {
     "varchar": types.VARCHAR,
     "bpchar": types.CHAR,
@@ -110,4 +100,4 @@ def reflected(column: ColumnDef) -> types.TypeEngine[Any]:
         return types.NUMERIC(kind.precision, kind.scale)
     if kind.is_timestamp:
         return types.TIMESTAMP(timezone=kind is DataType.TIMESTAMP)
-    return _REFLECTED[kind]()
+    return TINYINT() if kind is DataType.INT8 else getattr(types, type_name(kind), types.NullType)()

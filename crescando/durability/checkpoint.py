@@ -175,10 +175,10 @@ def columns_of(rows: Any, types: tuple[str, ...]) -> list[Column]:
     """Return an Arrow table as columns of the named types."""
     import pyarrow as pa
 
-    wide = {"string": pa.large_string(), "bytes": pa.large_binary()}
+    wide = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}
     return [
         column_from_arrow(
-            array.cast(wide.get(kind, array.type)).combine_chunks(), ColumnDef(name, DataType(kind))
+            array.cast(wide.get(array.type, array.type)).combine_chunks(), ColumnDef(name, DataType(kind))
         )
         for array, name, kind in zip(rows.columns, rows.column_names, types, strict=True)
     ]

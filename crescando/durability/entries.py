@@ -72,7 +72,9 @@ def _column(values: stored.Values) -> Column:
     if len(offsets) == 1:
         return Column(kind, data, valid)
     heap = np.frombuffer(values.heap, np.uint8).copy()
-    return Column(kind, data, valid, StringArray(heap, shrink_offsets(offsets), kind is DataType.BYTES))
+    return Column(
+        kind, data, valid, StringArray(heap, shrink_offsets(offsets), kind.descriptor.stored is bytes)
+    )
 
 
 def statement_of(shape: Shape) -> stored.Statement:

@@ -185,14 +185,14 @@ def _read_floats(data: U8, offset: I64, kind: DataType, valid: Mask | None) -> t
 
 def _read_strings(data: U8, offset: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
     """Decode strings without deduplication: each row has its own dictionary entry."""
-    size = _string_spans(data, offset, _BINARY if kind is DataType.BYTES else _STRING)
+    size = _string_spans(data, offset, _BINARY if kind.descriptor.stored is bytes else _STRING)
     if size is None:
         return None
     start, length, present = size
     if (start + length > stop).any():
         return None
     heap = kernels.selected(gather_slices)(data, start, length)
-    strings = StringArray(heap, offsets_of(length), kind is DataType.BYTES)
+    strings = StringArray(heap, offsets_of(length), kind.descriptor.stored is bytes)
     try:
         strings.check()
     except TypeMismatchError:

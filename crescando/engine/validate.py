@@ -164,19 +164,10 @@ def terms_of(shape: Shape) -> tuple[Term, ...]:
     return tuple(roots)
 
 
-_PYTHON_TYPES: dict[DataType, tuple[type, ...]] = {
-    DataType.BOOL: (bool,),
-    DataType.FLOAT32: (float,),
-    DataType.FLOAT64: (float,),
-    DataType.STRING: (str,),
-    DataType.BYTES: (bytes,),
-}
-
-
 def _validate_scalar(parameter: Parameter, value: Any) -> None:
     if value is None or fits(parameter.type, value):
         return
-    if type(value) not in _PYTHON_TYPES.get(parameter.type, (int,)):
+    if type(value) is not parameter.type.descriptor.stored:
         raise TypeMismatchError(
             f"parameter {parameter.index} is {type(value).__qualname__}, not {parameter.type.value}"
         )
@@ -185,7 +176,7 @@ def _validate_scalar(parameter: Parameter, value: Any) -> None:
 
 def fits(kind: DataType, value: Any) -> bool:
     """Return whether `value` is a non-NULL physical value of the type."""
-    if type(value) not in _PYTHON_TYPES.get(kind, (int,)):
+    if type(value) is not kind.descriptor.stored:
         return False
     if type(value) is not int:
         # An inexact float32 would be compared as a float64 but rounded by a cast.
@@ -277,7 +268,7 @@ def _validate_column(name: str, column: Column) -> None:
         column.strings.check()
     except TypeMismatchError as error:
         raise TypeMismatchError(f"column {name!r}: {error}") from error
-    if len(column.strings) and column.strings.binary is not (column.type is DataType.BYTES):
+    if len(column.strings) and column.strings.binary is not (column.type.descriptor.stored is bytes):
         raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     if not kernels.selected(codes_in_range)(np.ascontiguousarray(values), mask, len(column.dictionary)):

@@ -7,19 +7,17 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from crescando.client.data.arrow import arrow_table
-from crescando.client.data.columns import null_column
 from crescando.files import dates, numbers
 from crescando.files.base import as_numpy, matches
 from crescando.files.spelling import is_uuid, spell
-from crescando.schema import ColumnDef, DataType
+from crescando.schema import DataType
 
 _NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinity))"
 
 
 def arrow_type(kind: DataType) -> Any:
     """Return the Arrow type of a column type."""
-    return arrow_table(["x"], [null_column(ColumnDef("x", kind), 0)]).schema.types[0]
+    return kind.descriptor.arrow(pa)
 
 
 def is_formatted(stored: Any) -> bool:

@@ -15,9 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.base import Partials
-from crescando.engine.expressions.python_values import TEMPORAL, python_value, python_values
+from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
-from crescando.schema import DECIMALS, DataType
 from crescando.types import Scope
 
 SLICE_ROWS = 1 << 12
@@ -35,9 +34,6 @@ FEW_BYTES = 4096
 """Up to this size in bytes, a dictionary is decoded without a kernel call."""
 
 Row = tuple[Any, ...]
-
-_TEXTUAL = frozenset({DataType.STRING, DataType.BYTES})
-_CONVERTED = frozenset({*TEMPORAL, *DECIMALS})
 
 
 class ResultBlock:
@@ -95,7 +91,7 @@ class ResultBlock:
         if not dictionaries:
             dictionaries = self._dictionaries = [_decode_dictionary(column) for column in self.columns]
         values = [
-            _decode_strings(column, dictionary) if column.type.is_textual else python_values(column)
+            _decode_strings(column, dictionary) if len(dictionary) else python_values(column)
             for column, dictionary in zip(columns, dictionaries, strict=True)
         ]
         return list(zip(*values, strict=True))
@@ -126,7 +122,10 @@ def _few_values(column: Column) -> list[Any]:
     kind, values = column.type, column.values.tolist()
     if column.valid is not None:
         values = [each if valid else None for each, valid in zip(values, column.valid.tolist(), strict=True)]
-    if kind in _TEXTUAL:
+    convert = kind.descriptor.to_python
+    if kind.is_textual:
+        if convert is not None:
+            return python_values(column)
         dictionary = column.strings
         if dictionary.heap.size > FEW_BYTES or dictionary.offsets.size > 4 * FEW_ROWS:
             strings: Any = dictionary if len(values) < 4 else dictionary.to_list()
@@ -134,11 +133,11 @@ def _few_values(column: Column) -> list[Any]:
         data, ends = dictionary.heap.tobytes(), dictionary.offsets.tolist()
         decode: Any = bytes if dictionary.binary else bytes.decode
         return [None if code is None else decode(data[ends[code] : ends[code + 1]]) for code in values]
-    return [python_value(kind, each) for each in values] if kind in _CONVERTED else values
+    return values if convert is None else [None if each is None else convert(each) for each in values]
 
 
 def _decode_dictionary(column: Column) -> NDArray[np.object_]:
-    strings = column.strings.to_list() if column.type.is_textual else []
+    strings = column.strings.to_list() if column.type.is_textual and column.type.descriptor.is_plain else []
     dictionary = np.empty(len(strings), np.object_)
     dictionary[:] = strings
     return dictionary

@@ -6,10 +6,8 @@ first type that is found for it.
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from decimal import Decimal
 from typing import Any
 
 from crescando.client.binder.bind import Binder
@@ -28,16 +26,6 @@ from crescando.sql.tree import COMPARISONS, DEFINITIONS, Node, Parsed
 
 _BOOL, _INT, _STRING = DataType.BOOL, DataType.INT32, DataType.STRING
 
-_SAMPLES: dict[DataType | None, Any] = {
-    None: None,
-    DataType.BOOL: True,
-    DataType.STRING: "1",
-    DataType.BYTES: b"1",
-    DataType.DATE: dt.date(2000, 1, 1),
-    DataType.TIMESTAMP: dt.datetime(2000, 1, 1, tzinfo=dt.UTC),
-    DataType.TIMESTAMP_NTZ: dt.datetime(2000, 1, 1),
-}
-
 _LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
 _ARITHMETIC = frozenset({"+", "-", "*", "%", "div", "floordiv", "truediv", "neg"})
 _CHOOSING = frozenset({"coalesce", "greatest", "least", "nullif"})
@@ -46,9 +34,7 @@ _COMPARING = frozenset(COMPARISONS.values())
 
 def sample(kind: DataType | None) -> Any:
     """Return a value that a parameter of this type can have."""
-    if kind is None or not kind.is_number:
-        return _SAMPLES[kind]
-    return Decimal(1).scaleb(-kind.scale) if kind.is_decimal else 1.0 if kind.is_float else 1
+    return None if kind is None else kind.descriptor.sample
 
 
 def list_keys(parsed: Parsed) -> set[int | str]:

@@ -11,6 +11,8 @@ from typing import Any
 from crescando.client.data.columns import column_from_list
 from crescando.client.execution.dispatcher import Catalog
 from crescando.constraints import Check, ForeignKey, Unique
+from crescando.datatypes import POSTGRES
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.shape import Column
 from crescando.schema import ColumnDef, DataType, TableSchema
 
@@ -20,23 +22,6 @@ DATABASE, SCHEMA = "crescando", "public"
 
 Row = dict[str, Any]
 """Values by column name; the others are NULL."""
-
-_TYPES = {
-    "bool": ("boolean", "bool", None),
-    "int8": ("smallint", "int2", 8),
-    "int16": ("smallint", "int2", 16),
-    "int32": ("integer", "int4", 32),
-    "int64": ("bigint", "int8", 64),
-    "float32": ("real", "float4", 24),
-    "float64": ("double precision", "float8", 53),
-    "decimal": ("numeric", "numeric", None),
-    "string": ("text", "text", None),
-    "bytes": ("bytea", "bytea", None),
-    "date": ("date", "date", None),
-    "timestamp": ("timestamp with time zone", "timestamptz", None),
-    "timestamp_ntz": ("timestamp without time zone", "timestamp", None),
-}
-"""For each type, ``data_type``, ``udt_name`` and the precision in bits."""
 
 
 def _yes(condition: object) -> str:
@@ -49,17 +34,17 @@ def _named(prefix: str, name: str) -> Row:
 
 def _type_of(column: ColumnDef) -> Row:
     kind = column.type
-    name, short, bits = _TYPES["decimal" if kind.is_decimal else kind.value]
-    row: Row = {"data_type": name, "udt_catalog": DATABASE, "udt_schema": "pg_catalog", "udt_name": short}
+    name, length = column.string_type if kind is DataType.STRING else (kind.descriptor.postgres[0].name, 0)
+    row: Row = {"data_type": POSTGRES[name].title, "udt_catalog": DATABASE, "udt_schema": "pg_catalog"}
+    row |= {"udt_name": name, "character_maximum_length": length or (1 if name == "bpchar" else None)}
     if kind.is_number:
-        row["numeric_precision"], row["numeric_precision_radix"] = (bits, 2) if bits else (kind.precision, 10)
+        bits = {"float32": 24, "float64": 53}.get(kind.value, 8 * PHYSICAL[kind].itemsize)
+        row["numeric_precision"], row["numeric_precision_radix"] = (
+            (kind.precision, 10) if kind.is_decimal else (bits, 2)
+        )
         row["numeric_scale"] = kind.scale if kind.is_exact else None
     elif kind.is_timestamp or kind is DataType.DATE:
         row["datetime_precision"] = 6 if kind.is_timestamp else 0
-    elif kind is DataType.STRING and (declared := column.string_type).name in ("varchar", "bpchar"):
-        is_varying = declared.name == "varchar"
-        row["data_type"], row["udt_name"] = "character" + " varying" * is_varying, declared.name
-        row["character_maximum_length"] = declared.length or (None if is_varying else 1)
     return row
 
 

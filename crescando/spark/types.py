@@ -19,23 +19,8 @@ if TYPE_CHECKING:
     from pyspark.sql import DataFrame
     from pyspark.sql import types as spark
 
-_NAMES = {
-    DataType.BOOL: "BooleanType",
-    DataType.INT8: "ByteType",
-    DataType.INT16: "ShortType",
-    DataType.INT32: "IntegerType",
-    DataType.INT64: "LongType",
-    DataType.FLOAT32: "FloatType",
-    DataType.FLOAT64: "DoubleType",
-    DataType.STRING: "StringType",
-    DataType.BYTES: "BinaryType",
-    DataType.DATE: "DateType",
-    DataType.TIMESTAMP: "TimestampType",
-    DataType.TIMESTAMP_NTZ: "TimestampNTZType",
-}
-"""Class names in `pyspark.sql.types`. Types are matched by name because older versions lack some classes."""
-
-_TYPES = {name: kind for kind, name in _NAMES.items()}
+_TYPES = {kind.descriptor.spark: kind for kind in DataType}
+"""By class name in `pyspark.sql.types`. Types are matched by name, since older versions lack some classes."""
 
 _NESTED = (
     "is nested, which is not supported: flatten it (df.select('{0}.*')), expand it into rows "
@@ -103,7 +88,7 @@ def spark_type(kind: DataType) -> spark.DataType:
 
     if kind.is_decimal:
         return spark.DecimalType(kind.precision, kind.scale)
-    made: spark.DataType = getattr(spark, _NAMES[kind])()
+    made: spark.DataType = getattr(spark, kind.descriptor.spark)()
     return made
 
 
@@ -247,7 +232,7 @@ def _is_readable_as(source: DataType, requested: spark.DataType) -> bool:
 
     if isinstance(requested, spark.DecimalType):
         return _fits_decimal(source, requested.precision, requested.scale)
-    return any(requested == spark_type(kind) and fits(source, kind) for kind in _NAMES)
+    return any(requested == spark_type(kind) and fits(source, kind) for kind in DataType)
 
 
 def check_read(requested: spark.StructType, table: TableSchema) -> tuple[str, ...]:

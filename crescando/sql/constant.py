@@ -16,19 +16,20 @@ import math
 import re
 import uuid
 from fractions import Fraction
+from typing import Any
 
 import numpy as np
 
+from crescando.datatypes import BY_CLASS, datetimes
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, EPOCH, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
-from crescando.engine.expressions.python_values import EPOCH, EPOCH_NTZ
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Scalar
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
 Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime
-"""The types of a literal or bound parameter after `normalise`."""
+"""The types of a literal or bound parameter after `normalise`, in addition to those in `BY_CLASS`."""
 
 INPUT_DIGITS_MAX = 1_000
 """Limit on a Decimal's digits and exponent, checked before any arithmetic on it."""
@@ -41,15 +42,8 @@ INTEGER_BITS_MAX = 4_096
 _WIDE = decimal.Context(prec=2 * INPUT_DIGITS_MAX)
 """Precise enough for every accepted Decimal and every SQL literal, whose length is also limited."""
 
-
-_EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
-_MICROSECOND = dt.timedelta(microseconds=1)
-
-INTEGER_RANGE: dict[DataType, tuple[int, int]] = {
-    DataType.INT8: (-(1 << 7), (1 << 7) - 1),
-    DataType.INT16: (-(1 << 15), (1 << 15) - 1),
-    DataType.INT32: (-(1 << 31), (1 << 31) - 1),
-    DataType.INT64: (INT64_MIN, INT64_MAX),
+INTEGER_RANGE = {
+    x: (int(np.iinfo(x.value).min), int(np.iinfo(x.value).max)) for x in DataType if x.is_integer
 }
 
 _TYPE_HINTS: tuple[tuple[type, str], ...] = (
@@ -153,6 +147,8 @@ def normalise(value: object) -> Constant:
         return dt.date(value.year, value.month, value.day)
     if isinstance(value, uuid.UUID):
         return UuidString(value)
+    if type(value) in BY_CLASS:
+        return value  # type: ignore[return-value]
     if value.__class__.__name__ in ("NAType", "NaTType", "MaskedConstant"):
         return None
     if isinstance(value, np.ndarray) and value.ndim == 0:
@@ -244,7 +240,7 @@ def _numpy_datetime(value: np.datetime64) -> dt.date:
     elif unit in ("W", "D"):
         days = count * 7 if unit == "W" else count
         if DATE_MIN <= days <= DATE_MAX:
-            return dt.date.fromordinal(_EPOCH_DAY + days)
+            return EPOCH.date() + dt.timedelta(days)
     else:
         microseconds, rest = divmod(count * _MICROSECONDS_PER[unit], 1)
         if rest:
@@ -252,7 +248,7 @@ def _numpy_datetime(value: np.datetime64) -> dt.date:
                 f"{value!r} is finer than a microsecond; round it with .astype('datetime64[us]')"
             )
         if TIMESTAMP_MIN <= microseconds <= TIMESTAMP_MAX:
-            return AssumedUtc.of(EPOCH + int(microseconds) * _MICROSECOND)
+            return AssumedUtc.of(EPOCH + dt.timedelta(microseconds=int(microseconds)))
     raise TypeMismatchError(f"{value!r} is out of range; years 1 to 9999 are supported", sqlstate="22008")
 
 
@@ -304,7 +300,7 @@ def type_of(value: Constant) -> DataType | None:
         case dt.datetime():
             return DataType.TIMESTAMP_NTZ if value.tzinfo is None else DataType.TIMESTAMP
         case _:
-            return DataType.DATE
+            return BY_CLASS[type(value)]
 
 
 def physical(value: Constant) -> Scalar:
@@ -317,14 +313,22 @@ def physical(value: Constant) -> Scalar:
     if isinstance(value, decimal.Decimal):
         return units_of(value, scale_of(value))
     if isinstance(value, dt.datetime):
-        return (value - (EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
-    if isinstance(value, dt.date):
-        return value.toordinal() - _EPOCH_DAY
+        return datetimes.microseconds(value)
+    if kind := BY_CLASS.get(type(value)):
+        return _converted(kind.descriptor.from_python, value, kind)
     if isinstance(value, UuidString):
         return str(value)
     if isinstance(value, str) and not value.isascii():
         _refuse_surrogates(value)
-    return value
+    return value  # type: ignore[return-value]
+
+
+def _converted(convert: Any, value: Constant, kind: DataType) -> Scalar:
+    try:
+        stored: Scalar = convert(value)
+    except ValueError:
+        raise TypeMismatchError(f"{value!r:.200} is not a valid {kind.value}", sqlstate="22P02") from None
+    return stored
 
 
 def _refuse_surrogates(value: str) -> None:
@@ -404,6 +408,8 @@ def to_stored(value: Constant, kind: DataType) -> Scalar:
         return physical(parse_date(value))
     if isinstance(value, str) and kind.is_timestamp:
         return physical(parse_timestamp(value, kind))
+    if isinstance(value, str) and kind.descriptor.parse:
+        return _converted(kind.descriptor.parse, value, kind)
     if isinstance(value, int) and not isinstance(value, bool):
         if kind.is_integer:
             low, high = INTEGER_RANGE[kind]
@@ -473,18 +479,13 @@ def describe(value: Constant) -> str:
     """Return the name of a constant's type for an error message."""
     if isinstance(value, dt.datetime):
         return "a naive datetime" if value.tzinfo is None else "timestamp"
-    return "NULL" if value is None else _NAMES[type(value)]
+    return "NULL" if value is None else _NAMES.get(type(value), type(value).__name__)
 
 
 _NAMES: dict[type, str] = {
-    bool: "bool",
-    int: "int",
-    float: "float",
     Numeral: "float",
     decimal.Decimal: "decimal",
     str: "string",
-    bytes: "bytes",
-    dt.date: "date",
     UuidString: "UUID",
 }
 

@@ -2,25 +2,12 @@
 
 from __future__ import annotations
 
+from crescando.datatypes import TYPES
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.tokens import TokenCursor
 
-_SPELLINGS = {
-    "bool": "boolean",
-    "int8": "tinyint",
-    "int16": "smallint int2",
-    "int32": "integer int int4 mediumint",
-    "int64": "bigint",
-    "decimal": "decimal numeric dec",
-    "float32": "real float4",
-    "float64": "double float float8",
-    "string": "text varchar char character bpchar nchar nvarchar ntext clob uuid mediumtext longtext",
-    "date": "date",
-    "timestamp": "timestamp timestamptz",
-    "timestamp_ntz": "timestamp_ntz datetime",
-    "bytes": "blob bytea binary varbinary mediumblob longblob",
-}
+_SPELLINGS = {each.name.partition("(")[0]: each.spellings for each in TYPES.values()}
 """The SQL spellings of each type, the usual one first. A type's own name is accepted too."""
 
 _TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
@@ -74,4 +61,4 @@ def read_declared_type(cursor: TokenCursor) -> tuple[DataType, str]:
 
 def type_name(kind: DataType) -> str:
     """Return the usual SQL name of a type."""
-    return _SPELLINGS.get(kind.value, kind.value).split(" ")[0].upper()
+    return (_SPELLINGS.get(kind.value) or kind.value).split(" ")[0].upper()

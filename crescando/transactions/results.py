@@ -13,7 +13,7 @@ import numpy as np
 from crescando.engine.base import Partials
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
-from crescando.engine.expressions.python_values import TEMPORAL, python_value
+from crescando.engine.expressions.python_values import python_value
 from crescando.engine.expressions.values import normalise_zero, to_column
 from crescando.engine.statement.shape import Column, Shape, Term
 from crescando.protocol.requests import GroupBlock, GroupsPage, ReadOutcome, ResultBlock, SinglePageRead
@@ -57,7 +57,7 @@ def physical_rows(outcome: ReadOutcome) -> list[Values]:
     """Return the rows of a read as physical values."""
     rows: list[Values] = []
     for page in outcome.pages:
-        if any(each.type.is_decimal or each.type in TEMPORAL for each in page.block.columns):
+        if any(each.type.descriptor.to_python for each in page.block.columns):
             rows += zip(*map(Column.to_list, page.columns), strict=True)
         else:
             rows += page.rows()

@@ -15,7 +15,6 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.integrity.checks import BoundCheck
 from crescando.engine.scalar.terms import cast_for_column, compile_term, smallest_cause
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEMPORAL, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.row_errors import rows_rejected
 from crescando.engine.statement.shape import Apply, Parameter, Projection, Sort, Term
 from crescando.engine.validate import columns_of
@@ -110,8 +109,8 @@ def _update_guard(layout: TableLayout, write: Request, checks: Sequence[BoundChe
 
     def is_storable(term: Term, column: ColumnDef) -> Term:
         kind = column.type
-        if kind in TEMPORAL:
-            low, high = (DATE_MIN, DATE_MAX) if kind is DataType.DATE else (TIMESTAMP_MIN, TIMESTAMP_MAX)
+        if not kind.is_number and kind.descriptor.bounds:
+            low, high = kind.descriptor.bounds
             fits = _all([_test(">=", term, constant(low, kind)), _test("<=", term, constant(high, kind))])
             return _test("not", _test("is_false", fits)) if column.nullable else fits
         is_null = _test("is_null", _as_type(term, kind))

@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill_slot
+from crescando.datatypes import TYPES
 from crescando.schema import DataType
 from crescando.sql.constant import INTEGER_RANGE, physical
 
@@ -29,13 +30,7 @@ _STABLE_TYPES = frozenset(
 )
 """All values of one of these types normalise to the same type, so they can share a plan."""
 
-PHYSICAL_TYPES: dict[DataType, type] = {
-    **dict.fromkeys(INTEGER_RANGE, int),
-    DataType.BOOL: bool,
-    DataType.FLOAT64: float,
-    DataType.STRING: str,
-    DataType.BYTES: bytes,
-}
+PHYSICAL_TYPES = {kind: each.stored for kind, each in TYPES.items() if each.is_plain}
 """The Python type whose values are already physical values of a data type."""
 
 

@@ -216,14 +216,10 @@ def _format_cell(value: object, width: int = WIDTH_SHOWN) -> str:
 
 def _to_numpy(column: Column) -> NDArray[Any]:
     values: NDArray[Any]
-    if column.type.is_textual:
-        values = np.array(column.to_list(), object)
-    elif column.type.is_decimal:
+    if column.type is DataType.DATE or column.type.is_timestamp:
+        values = column.values.astype("datetime64[us]" if column.type.is_timestamp else "datetime64[D]")
+    elif column.type.is_textual or column.type.descriptor.to_python:
         values = np.array(python_values(column), object)
-    elif column.type is DataType.DATE:
-        values = column.values.astype("datetime64[D]")
-    elif column.type.is_timestamp:
-        values = column.values.astype("datetime64[us]")
     else:
         values = column.values.copy()
     if column.valid is None or column.valid.all():

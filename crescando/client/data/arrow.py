@@ -19,7 +19,9 @@ from crescando.client.data.columns import (
 )
 from crescando.client.data.decimals import arrow_decimals, units_from_arrow
 from crescando.engine import kernels
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray, shrink_offsets
+from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.kernels.string_codes import NO_MASK, factorize_strings
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -42,7 +44,7 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
     if array.null_count == len(array):
         return null_column(definition, len(array))
     valid = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
-    if target.is_textual and kind == (pa.large_binary() if target is DataType.BYTES else pa.large_string()):
+    if target.is_textual and target.descriptor.is_plain and kind == _large(pa, target):
         return check_nullable(_from_strings(array, definition, valid), definition)
     if types.is_large_string(kind):
         strings = _from_strings(array, ColumnDef(definition.name, DataType.STRING), valid)
@@ -57,7 +59,15 @@ def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = 
         return column_from_array(_fill_nulls(pa, array), definition, valid=valid, takes_whole_floats=True)
     if types.is_date(kind) or types.is_timestamp(kind):
         return _from_temporal(pa, array, definition, valid)
+    if kind == target.descriptor.arrow(pa) and not target.is_textual:
+        values = _fill_nulls(pa, array.view(pa.from_numpy_dtype(PHYSICAL[target]))).copy()
+        if domain_errors(target, values) is None:
+            return check_nullable(Column(target, values, valid), definition)
     raise _mismatch(definition, kind, "cast it")
+
+
+def _large(pa: Any, kind: DataType) -> Any:
+    return pa.large_binary() if kind.descriptor.stored is bytes else pa.large_string()
 
 
 def _fill_nulls(pa: Any, array: Any) -> Any:
@@ -92,7 +102,7 @@ def _from_temporal(pa: Any, array: Any, definition: ColumnDef, valid: Mask | Non
 
 
 def _from_strings(array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
-    strings = _strings_of(array, definition.type is DataType.BYTES)
+    strings = _strings_of(array, definition.type.descriptor.stored is bytes)
     mask = NO_MASK if valid is None else valid
     if not _is_mostly_distinct(strings, mask):
         codes, first_rows = kernels.selected(factorize_strings)(strings.heap, strings.offsets, mask)
@@ -139,17 +149,6 @@ def _check_unicode(strings: StringArray, definition: ColumnDef) -> StringArray:
     return strings
 
 
-_ARROW_TYPES = {
-    DataType.BOOL: "bool_",
-    DataType.INT8: "int8",
-    DataType.INT16: "int16",
-    DataType.INT32: "int32",
-    DataType.INT64: "int64",
-    DataType.FLOAT32: "float32",
-    DataType.FLOAT64: "float64",
-}
-
-
 def arrow_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
     """Return columns as a pyarrow Table; strings are not dictionary encoded."""
     import pyarrow as pa
@@ -163,21 +162,12 @@ def _array(pa: Any, column: Column) -> Any:
         return _string_array(pa, column)
     if column.type.is_decimal:
         return arrow_decimals(pa, column)
-    if column.type is DataType.DATE:
-        return pa.array(column.values, pa.int32(), mask=mask).cast(pa.date32())
-    if column.type.is_timestamp:
-        zone = "UTC" if column.type is DataType.TIMESTAMP else None
-        return pa.array(column.values, pa.int64(), mask=mask).cast(pa.timestamp("us", tz=zone))
-    return pa.array(column.values, getattr(pa, _ARROW_TYPES[column.type])(), mask=mask)
+    return pa.array(column.values, mask=mask).cast(column.type.descriptor.arrow(pa))
 
 
 def _string_array(pa: Any, column: Column) -> Any:
     """Return a string or bytes column as an Arrow array without a dictionary."""
-    kind, wide = (
-        (pa.binary(), pa.large_binary())
-        if column.type is DataType.BYTES
-        else (pa.string(), pa.large_string())
-    )
+    kind, wide = column.type.descriptor.arrow(pa), _large(pa, column.type)
     n, valid = len(column), column.valid
     if len(column.strings) == 0:
         return pa.nulls(n, kind)

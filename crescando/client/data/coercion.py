@@ -15,6 +15,7 @@ from typing import Any
 
 from crescando.client.data.columns import check_nullable, column_from_array, column_from_list
 from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
@@ -96,6 +97,8 @@ def _parsed(string: str, kind: DataType) -> Any:
         if kind.is_float and _NOT_FINITE.fullmatch(word):
             return float(word)
         return _fraction(Decimal(word), kind) if _NUMBER.fullmatch(word) else string
+    if kind not in TEMPORAL:
+        return string
     moment = parse_datetime(string.strip(), keeps_zone=True)
     if kind is DataType.DATE:
         return moment.date()

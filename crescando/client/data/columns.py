@@ -21,12 +21,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.client.data.decimals import rescaled
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Dictionary
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.kernels.grouping import factorize_codes
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
@@ -34,18 +34,6 @@ from crescando.sql.constant import INTEGER_RANGE, normalise, to_stored
 
 I64 = NDArray[np.int64]
 Mask = NDArray[np.bool_]
-
-_EXACT_TYPES: dict[DataType, type] = {
-    DataType.BOOL: bool,
-    DataType.INT8: int,
-    DataType.INT16: int,
-    DataType.INT32: int,
-    DataType.INT64: int,
-    DataType.FLOAT64: float,
-    DataType.STRING: str,
-    DataType.BYTES: bytes,
-}
-
 
 _YEAR_ERROR = "is outside the years 1 to 9999"
 
@@ -59,7 +47,7 @@ _SAMPLE = 1_024
 def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_null: bool = False) -> Column:
     """Convert Python values, of any type that `normalise` accepts, to a column."""
     kind = definition.type
-    exact = _EXACT_TYPES.get(kind)
+    exact = kind.descriptor.stored if kind.descriptor.is_plain else None
     types = set(map(type, values))
     has_null = type(None) in types
     types.discard(type(None))

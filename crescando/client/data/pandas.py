@@ -30,18 +30,13 @@ def _array(pd: Any, column: Column) -> Any:
         strings, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
         # Before pandas 3, "str" is NumPy's dtype, which would turn None into a string.
         return strings if isinstance(kind, np.dtype) else pd.array(strings, dtype=kind)
-    if column.type.is_decimal or column.type is DataType.BYTES:
-        return np.array(python_values(column), object)
-    if column.type is DataType.DATE:
-        days = column.values.astype("datetime64[D]").astype(object)
-        if missing is not None:
-            days[missing] = None
-        return days
     if column.type.is_timestamp:
         instants = column.values.astype("datetime64[us]")
         if missing is not None:
             instants[missing] = np.datetime64("NaT")
         return pd.DatetimeIndex(instants).tz_localize("UTC" if column.type is DataType.TIMESTAMP else None)
+    if column.type.is_textual or column.type.descriptor.to_python:
+        return np.array(python_values(column), object)
     if missing is None:
         return column.values.copy()
     kinds = {"b": pd.arrays.BooleanArray, "i": pd.arrays.IntegerArray, "f": pd.arrays.FloatingArray}

@@ -29,7 +29,7 @@ from crescando.client.execution.defaults import check_not_supplied, with_default
 from crescando.client.execution.dispatcher import Catalog, Dispatcher
 from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import fit_column
-from crescando.engine.statement.functions import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.datatypes.datetimes import TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.partition import (
     carries_positions,
     position_function,

@@ -31,9 +31,7 @@ from crescando.sql.constant import (
     adapt,
     describe,
     normalise,
-    parse_date,
     parse_datetime,
-    parse_timestamp,
     physical,
     to_stored,
     type_of,
@@ -122,12 +120,10 @@ def type_constant(value: Constant | Unbound, peer_type: DataType | None) -> tupl
     if peer_type is DataType.TIMESTAMP and isinstance(value, dt.datetime):
         return peer_type, physical(value)  # Without a zone it is read as UTC, as a string is.
     if isinstance(value, str):
-        if peer_type is DataType.DATE:
-            return peer_type, physical(parse_date(value))
         if peer_type is DataType.TIMESTAMP:
             return peer_type, physical(parse_datetime(value))
-        if peer_type is DataType.TIMESTAMP_NTZ:
-            return peer_type, physical(parse_timestamp(value, peer_type))
+        if peer_type is not None and peer_type.descriptor.parse:
+            return peer_type, to_stored(value, peer_type)
         return DataType.STRING, physical(value)
     if peer_type is not None and (
         (peer_type.is_decimal and (type(value) is int or isinstance(value, Decimal)))

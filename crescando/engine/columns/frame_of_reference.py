@@ -156,18 +156,7 @@ def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
 
 def can_encode(kind: DataType) -> bool:
     """Return whether this encoding supports a type."""
-    return kind in _SUPPORTED or kind.is_decimal
-
-
-_SUPPORTED = (
-    DataType.INT16,
-    DataType.INT32,
-    DataType.INT64,
-    DataType.DATE,
-    DataType.TIMESTAMP,
-    DataType.TIMESTAMP_NTZ,
-    DataType.FLOAT64,
-)
+    return (kind.descriptor.stored is int and PHYSICAL[kind].itemsize > 1) or kind is DataType.FLOAT64
 
 
 def placeholder(kind: DataType, capacity: int) -> FrameOfReference:

@@ -12,9 +12,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.expressions.decimals import digit_errors, from_decimal, to_decimal
+from crescando.engine.expressions.decimals import from_decimal, to_decimal
 from crescando.engine.expressions.values import Errors, Value, errors_where, with_errors
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
+from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
 
@@ -62,9 +62,8 @@ def _truncate(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Err
 
 
 def domain_errors(kind: DataType, data: NDArray[Any]) -> Errors | None:
-    """Return errors for dates and timestamps outside the years 1 to 9999, and for oversized decimals."""
-    if kind is DataType.DATE:
-        return errors_where((data < DATE_MIN) | (data > DATE_MAX), Cause.OUT_OF_RANGE)
-    if kind.is_timestamp:
-        return errors_where((data < TIMESTAMP_MIN) | (data > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
-    return digit_errors(kind, data) if kind.is_decimal else None
+    """Return errors for the stored values outside `Descriptor.bounds`."""
+    bounds = kind.descriptor.bounds
+    return (
+        None if bounds is None else errors_where((data < bounds[0]) | (data > bounds[1]), Cause.OUT_OF_RANGE)
+    )

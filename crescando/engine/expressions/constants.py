@@ -134,7 +134,7 @@ class Constants:
     def _quick_check(self, parameter: Parameter) -> bool:
         """Check the common types without building arrays, which most small groups never need."""
         index, kind = parameter.index, parameter.type
-        accepted, bound = _ACCEPTED.get(kind, int), _BOUNDS.get(kind)
+        accepted, bound = kind.descriptor.stored, _BOUNDS.get(kind)
         if self.n > _LOOP_MAX or kind is DataType.FLOAT32:
             return False
         for batch in self._batches:
@@ -199,7 +199,7 @@ def _check_column(column: Column, kind: DataType) -> None:
         )
     if kind.is_textual and len(column):
         column.strings.check()
-        if len(column.strings) and column.strings.binary is not (kind is DataType.BYTES):
+        if len(column.strings) and column.strings.binary is not (kind.descriptor.stored is bytes):
             raise TypeMismatchError(f"dictionary contains values that are not of type {kind.value}")
         codes = column.values if column.valid is None else column.values[column.valid]
         if len(codes) and not (int(codes.min()) >= 0 and int(codes.max()) < len(column.dictionary)):
@@ -208,18 +208,10 @@ def _check_column(column: Column, kind: DataType) -> None:
         raise TypeMismatchError(f"a constant does not fit {kind.value}")
 
 
-_ACCEPTED: dict[DataType, type] = {
-    DataType.BOOL: bool,
-    DataType.FLOAT32: float,
-    DataType.FLOAT64: float,
-    DataType.STRING: str,
-    DataType.BYTES: bytes,
-}
-
 _BOUNDS = {
     kind: 10**kind.precision if kind.is_decimal else 1 << 8 * dtype.itemsize - 1
     for kind, dtype in PHYSICAL.items()
-    if kind not in _ACCEPTED
+    if kind.descriptor.stored is int
 }
 """Integers of a smaller magnitude fit the type."""
 
@@ -231,7 +223,7 @@ def as_value(items: list[Any], kind: DataType) -> Value:
 
     Raise `TypeMismatchError` if a constant has the wrong Python type or does not fit `kind`.
     """
-    accepted = _ACCEPTED.get(kind, int)
+    accepted = kind.descriptor.stored
     found = set(map(type, items))
     valid = None
     if type(None) in found:

@@ -14,16 +14,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.arithmetic import add
 from crescando.engine.expressions.values import Errors, errors_where
-from crescando.engine.statement.functions import (
-    DATE_MAX,
-    DATE_MIN,
-    TIMESTAMP_MAX,
-    TIMESTAMP_MIN,
-    Cause,
-)
+from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
 DAY_US = 86_400_000_000

@@ -28,7 +28,7 @@ from crescando.engine.columns.scaled import (
 )
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.arithmetic import Checked, add, divide, division_errors, multiply, subtract
-from crescando.engine.expressions.values import Errors, Value, errors_where
+from crescando.engine.expressions.values import Value, errors_where
 from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
@@ -258,8 +258,3 @@ def parse_decimal(string: str, target: DataType) -> int | Cause:
     number = Decimal(found[1]).scaleb(exponent + target.scale, _CONTEXT)
     units = int(number.to_integral_value(context=_CONTEXT))
     return units if abs(units) < 10**target.precision else Cause.OUT_OF_RANGE
-
-
-def digit_errors(kind: DataType, units: Array) -> Errors | None:
-    """Return errors for the numbers that have more digits than their type allows."""
-    return errors_where(exceeds_precision(units, kind), Cause.OUT_OF_RANGE)

@@ -25,13 +25,13 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as dates
 from crescando.engine.expressions import decimals, predicates, string_cost
-from crescando.engine.expressions import strings as string_ops
 from crescando.engine.expressions.arithmetic import BINARY, UNARY
 from crescando.engine.expressions.casts import convert
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.row_hash import hash_rows
+from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.expressions.values import (
     Errors,
     Value,
@@ -43,7 +43,7 @@ from crescando.engine.expressions.values import (
     recode,
 )
 from crescando.engine.functions import FUNCTIONS
-from crescando.engine.functions.vectors import on_columns
+from crescando.engine.functions.vectors import map_distinct, on_columns
 from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
@@ -269,11 +269,9 @@ def _cast(term: Apply, values: list[Value]) -> Value:
     if value.type is target:
         return value
     if value.type is DataType.STRING:
-        data, error = string_ops.parse(value.get_dictionary(), value.data, target)
-        return _result(target, values, data, error)
+        return _result(target, values, *map_distinct(lambda x: parse_string(x, target), values, target))
     if target is DataType.STRING:
-        dictionary, codes = string_ops.format_values(value.data, value.type)
-        return _result(target, values, codes, None, dictionary)
+        return _result(target, values, *map_distinct(lambda x: format_value(x, value.type), values, target))
     if target.is_timestamp and value.type.is_timestamp:
         return _result(target, values, value.data)
     if target.is_timestamp:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -21,13 +20,12 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import StringArray
 from crescando.engine.expressions import case
-from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.expressions.decimals import format_decimal, parse_decimal
 from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
 from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, errors_where
 from crescando.engine.kernels.strings import equal_slices
-from crescando.engine.statement.functions import STRING_LENGTH_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
+from crescando.engine.statement.functions import STRING_LENGTH_MAX, Cause
 from crescando.schema import DataType
 
 Array = NDArray[Any]
@@ -35,17 +33,10 @@ Array = NDArray[Any]
 _INTEGER = re.compile(r"[+-]?[0-9]+", re.ASCII)
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?", re.ASCII)
 _SPECIAL = re.compile(r"[+-]?(inf|infinity|nan)", re.ASCII | re.IGNORECASE)
-_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", re.ASCII)
-_TIMESTAMP = re.compile(
-    r"([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]([0-9]{2}:[0-9]{2})(:[0-9]{2}(\.[0-9]{1,6})?)?"
-    r"(Z|[+-][0-9]{2}(?::[0-9]{2})?)?)?",
-    re.ASCII,
-)
 AUTOMATON_ROWS_MIN = 64
 """Fewer strings do not repay building an automaton."""
 _SHORT_BYTES = 256
 """Copying strings up to this length is cheaper than finding the duplicates among them."""
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def decode_used(dictionary: Dictionary, codes: Array) -> tuple[list[Any], I64]:
@@ -259,42 +250,16 @@ def _match_affix_lists(
     return matching
 
 
-def format_values(values: Array, kind: DataType) -> tuple[Dictionary, I64]:
-    """Apply `format_value` once per distinct value."""
-    used, index = np.unique(values, return_inverse=True)
-    target = Dictionary()
-    return target, target.intern(format_value(value, kind) for value in used.tolist())[index]
-
-
-def format_value(value: int, kind: DataType) -> str:
-    """Format an exact number, date or timestamp as PostgreSQL does in the UTC time zone."""
-    if kind.is_exact:
+def format_value(value: Any, kind: DataType) -> str:
+    """Cast a stored value to a string, as PostgreSQL does in the UTC time zone."""
+    own = kind.descriptor
+    if own.format is None:
         return format_decimal(value, kind.scale)
-    micros = value * DAY_US if kind is DataType.DATE else value
     # NULL rows may hold any value.
-    instant = _EPOCH + timedelta(microseconds=min(max(micros, TIMESTAMP_MIN), TIMESTAMP_MAX))
-    if kind is DataType.DATE:
-        return instant.date().isoformat()
-    local = instant.replace(tzinfo=None).isoformat(" ", "microseconds").rstrip("0").rstrip(".")
-    return local + "+00" if kind is DataType.TIMESTAMP else local
+    return own.format(min(max(value, own.bounds[0]), own.bounds[1]) if own.bounds else value)
 
 
-def parse(dictionary: Dictionary, codes: Array, target: DataType) -> tuple[Array, Errors | None]:
-    """Cast strings to numbers, dates or timestamps; also return the errors."""
-    strings, index = decode_used(dictionary, codes)
-    dtype = PHYSICAL[target]
-    data = np.zeros(len(strings), dtype)
-    error = np.zeros(len(strings), np.uint8)
-    for i, string in enumerate(strings):
-        parsed = parse_string(string, target)
-        if isinstance(parsed, Cause):
-            error[i] = parsed
-        else:
-            data[i] = parsed
-    return data[index], error[index] if error.any() else None
-
-
-def parse_string(string: str, target: DataType) -> int | float | Cause:
+def parse_string(string: str, target: DataType) -> Any:
     """Parse one string into a stored value, or return the error's cause."""
     if target.is_integer:
         # The length limit is far above any int64, and bounds the cost of parsing.
@@ -307,10 +272,13 @@ def parse_string(string: str, target: DataType) -> int | float | Cause:
         return _parse_float(string, target)
     if target.is_decimal:
         return parse_decimal(string, target)
+    own = target.descriptor
+    assert own.parse is not None
     try:
-        return _parse_datetime(string, target)
-    except (ValueError, OverflowError):
+        value = own.parse(string)
+    except ValueError:
         return Cause.INVALID_CONVERSION
+    return value if own.bounds is None or own.bounds[0] <= value <= own.bounds[1] else Cause.OUT_OF_RANGE
 
 
 def _parse_float(string: str, target: DataType) -> float | Cause:
@@ -323,25 +291,3 @@ def _parse_float(string: str, target: DataType) -> float | Cause:
     with np.errstate(over="ignore"):
         number = float(PHYSICAL[target].type(float(string)))
     return Cause.OVERFLOW if number in (float("inf"), float("-inf")) else number
-
-
-def _parse_datetime(string: str, target: DataType) -> int | Cause:
-    if target is DataType.DATE:
-        if _DATE.fullmatch(string) is None:
-            return Cause.INVALID_CONVERSION
-        return date.fromisoformat(string).toordinal() - _EPOCH.toordinal()
-    found = _TIMESTAMP.fullmatch(string)
-    if found is None:
-        return Cause.INVALID_CONVERSION
-    day, minute, second, fraction, zone = found.groups()
-    # Python accepts the hour 24 since 3.14.
-    if (zone and target is DataType.TIMESTAMP_NTZ) or (minute or "").startswith("24"):
-        return Cause.INVALID_CONVERSION
-    seconds = (second or ":00")[:3]
-    micros = (fraction or ".0")[1:].ljust(6, "0")
-    offset = "+00:00" if zone in (None, "Z") else zone
-    instant = datetime.fromisoformat(f"{day}T{minute or '00:00'}{seconds}.{micros}{offset}")
-    delta = instant - _EPOCH
-    micros_total = (delta.days * 86_400 + delta.seconds) * 1_000_000 + delta.microseconds
-    in_calendar = TIMESTAMP_MIN <= micros_total <= TIMESTAMP_MAX
-    return micros_total if in_calendar else Cause.OUT_OF_RANGE

@@ -260,7 +260,7 @@ def recode(value: Value, dictionary: Dictionary) -> Value:
 
 def new_dictionary(kind: DataType) -> Dictionary:
     """Return a new dictionary for strings or for bytes."""
-    return Dictionary(binary=kind is DataType.BYTES)
+    return Dictionary(binary=kind.descriptor.stored is bytes)
 
 
 def empty(kind: DataType) -> Value:

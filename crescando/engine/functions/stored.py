@@ -6,8 +6,9 @@ import math
 from fractions import Fraction
 from typing import Any
 
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN
 from crescando.engine.expressions.datetimes import DAY_US
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, Cause
+from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 
 BITS = {DataType.INT8: 8, DataType.INT16: 16, DataType.INT32: 32, DataType.INT64: 64}
@@ -40,9 +41,10 @@ def half_away(value: Fraction) -> int:
     return -magnitude if value < 0 else magnitude
 
 
-def in_calendar(value: int, kind: DataType) -> bool:
-    """Return whether a date or timestamp is in the years 1 to 9999."""
-    return DATE_MIN <= (value if kind is DataType.DATE else value // DAY_US) <= DATE_MAX
+def in_bounds(value: Any, kind: DataType) -> bool:
+    """Return whether a stored value is within `Descriptor.bounds`, such as the years 1 to 9999."""
+    bounds = kind.descriptor.bounds
+    return bounds is None or bounds[0] <= value <= bounds[1]
 
 
 def day_of(value: int, kind: DataType) -> int:

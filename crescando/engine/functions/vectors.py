@@ -55,7 +55,7 @@ def map_distinct(function: Callable[..., Any], values: Sequence[Value], kind: Da
 
     causes = np.array([each if type(each) is Cause else 0 for each in results], np.uint8)
     for failed in causes.nonzero()[0].tolist():
-        results[failed] = "" if kind is DataType.STRING else b"" if kind is DataType.BYTES else 0
+        results[failed] = kind.descriptor.stored()
     dictionary = new_dictionary(kind) if kind.is_textual else None
     data = np.array(results, PHYSICAL[kind]) if dictionary is None else dictionary.intern(results)
     return data[index], causes[index] if causes.any() else None, dictionary

@@ -14,16 +14,16 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
+from crescando.engine.functions.stored import in_bounds
 from crescando.engine.scalar.operators import (
     Operator,
     canonical,
     exact_number,
-    in_calendar,
     operator_for,
     to_common_type,
     to_number,
 )
-from crescando.engine.statement.functions import LOOKUP, TEMPORAL, Cause
+from crescando.engine.statement.functions import LOOKUP, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import ColumnDef, DataType
 
@@ -80,9 +80,7 @@ def cast_for_column(column: ColumnDef, value: Any, kind: DataType) -> Any:
         return None if column.nullable else Cause.NULL_VALUE
     if column.type.is_number:
         return to_number(exact_number(value, kind), column.type)
-    if column.type in TEMPORAL and not in_calendar(value, column.type):
-        return Cause.OUT_OF_RANGE
-    return value
+    return value if in_bounds(value, column.type) else Cause.OUT_OF_RANGE
 
 
 def _strict(term: Apply, arguments: list[Compiled]) -> Compiled:

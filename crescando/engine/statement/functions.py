@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN  # noqa: F401
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -50,12 +51,6 @@ _CAUSE_MESSAGES = {
     Cause.RESERVED_KEY: "key reserved by a load under way",
     Cause.TOO_LONG: "value too long for the column's type",
 }
-
-DATE_MIN, DATE_MAX = -719_162, 2_932_896
-"""0001-01-01 and 9999-12-31 in days since 1970: the range of Python's `date`."""
-
-TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
-"""The same range in microseconds."""
 
 STRING_LENGTH_MAX = 1 << 20
 """Maximum code points in a computed string; a longer one is an OVERFLOW for its row. The value is a guess.
@@ -123,9 +118,9 @@ def can_cast(source: DataType, target: DataType) -> bool:
     if source is target or (source.is_number and target.is_number):
         return True
     if source is DataType.STRING:
-        return target.is_number or target in TEMPORAL
+        return target.is_number or target.descriptor.parse is not None
     if target is DataType.STRING:
-        return source.is_exact or source in TEMPORAL
+        return source.is_exact or source.descriptor.format is not None
     if source is DataType.BOOL:
         return target.is_integer
     return source in TEMPORAL and target in TEMPORAL

@@ -17,7 +17,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.partition import bound_position, position_function, positions_of
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
@@ -226,9 +225,8 @@ def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
     units = Fraction(constant) * 10**kind.scale
     down, up = math.floor(units), math.ceil(units)
     bound = {"<": up - 1, "<=": down, ">": down + 1, ">=": up}[op]
-    if kind is DataType.DATE or kind.is_timestamp:
-        least, most = (TIMESTAMP_MIN, TIMESTAMP_MAX) if kind.is_timestamp else (DATE_MIN, DATE_MAX)
-        return bound if least <= bound <= most else None
+    if not kind.is_number and (bounds := kind.descriptor.bounds):
+        return bound if bounds[0] <= bound <= bounds[1] else None
     return key_constant(kind, number_of(kind, bound))
 
 

@@ -460,7 +460,7 @@ _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_
 _Ext = msgspec.msgpack.Ext
 _ROW_DECODER = msgspec.msgpack.Decoder(list[tuple[DataType, _Ext, _Ext | None, _Ext]])
 _ROW_BYTES_MAX = 1 << 14
-_TEXTUAL = {DataType.STRING: False, DataType.BYTES: True}  # Whether the type is binary.
+_TEXTUAL = {x: x.descriptor.stored is bytes for x in PHYSICAL if x.is_textual}  # Whether it is binary.
 _CELLS = {
     kind: (b"\x03" + dtype.str.encode(), struct.Struct("=4s" + ("q" if dtype == np.int64 else dtype.char)))
     for kind, dtype in PHYSICAL.items()

@@ -30,22 +30,6 @@ _LIST_MAX = 32
 
 COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
 
-_TYPES = {
-    DataType.BOOL: "BOOLEAN",
-    DataType.INT8: "TINYINT",
-    DataType.INT16: "SMALLINT",
-    DataType.INT32: "INTEGER",
-    DataType.INT64: "BIGINT",
-    DataType.FLOAT32: "FLOAT",
-    DataType.FLOAT64: "DOUBLE",
-    DataType.STRING: "VARCHAR",
-    DataType.BYTES: "BLOB",
-    DataType.DATE: "DATE",
-    # Instants are passed as UTC without a zone, so the host's time zone cannot affect them.
-    DataType.TIMESTAMP: "TIMESTAMP",
-    DataType.TIMESTAMP_NTZ: "TIMESTAMP",
-}
-
 _EQUIVALENTS = {
     "not": "(NOT {})",
     "is_null": "({} IS NULL)",
@@ -72,7 +56,7 @@ class Callback(NamedTuple):
 
 def sql_type(kind: DataType) -> str:
     """Return DuckDB's name for a type."""
-    return _TYPES.get(kind) or kind.value.upper()
+    return kind.descriptor.duckdb
 
 
 def bounded(sql: str) -> str:

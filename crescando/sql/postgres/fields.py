@@ -4,32 +4,16 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crescando.datatypes import POSTGRES, STORED_AS
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.sql.postgres import oids
 
-_OIDS = {
-    DataType.BOOL: oids.BOOL,
-    DataType.INT8: oids.INT2,
-    DataType.INT16: oids.INT2,
-    DataType.INT32: oids.INT4,
-    DataType.INT64: oids.INT8,
-    DataType.FLOAT32: oids.FLOAT4,
-    DataType.FLOAT64: oids.FLOAT8,
-    DataType.STRING: oids.TEXT,
-    DataType.BYTES: oids.BYTEA,
-    DataType.DATE: oids.DATE,
-    DataType.TIMESTAMP: oids.TIMESTAMPTZ,
-    DataType.TIMESTAMP_NTZ: oids.TIMESTAMP,
-}
-
 _DATA_TYPES = {
-    **{oid: kind for kind, oid in _OIDS.items() if kind is not DataType.INT8},
-    **dict.fromkeys((oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.CHAR), DataType.STRING),
-    **dict.fromkeys((oids.UUID, oids.JSON, oids.JSONB), DataType.STRING),
+    **{POSTGRES[name].oid: kind for name, kind in STORED_AS.items() if not kind.is_decimal},
+    oids.NAME: DataType.STRING,
+    oids.CHAR: DataType.STRING,
     oids.OID: DataType.INT64,
 }
-
-_STRING_OIDS = {oids.TYPES[oid].name: oid for oid, kind in _DATA_TYPES.items() if kind is DataType.STRING}
 
 
 class Field(NamedTuple):
@@ -55,7 +39,7 @@ def table_oid(schema: TableSchema) -> int:
 
 def oid_of(kind: DataType | None) -> int:
     """Return the PostgreSQL type that holds the values of a store type; ``text`` if it is unknown."""
-    return oids.TEXT if kind is None else _OIDS.get(kind, oids.NUMERIC)
+    return oids.TEXT if kind is None else kind.descriptor.postgres[0].oid
 
 
 def data_type_of(oid: int) -> DataType | None:
@@ -72,5 +56,5 @@ def field_of(column: ColumnDef) -> Field:
         return Field.of(name, oids.NUMERIC, oids.numeric_typmod(kind.precision, kind.scale))
     if kind is DataType.STRING:
         declared, length = column.string_type
-        return Field.of(name, _STRING_OIDS[declared], length + oids.HEADER if length else -1)
-    return Field.of(name, _OIDS[kind])
+        return Field.of(name, POSTGRES[declared].oid, length + oids.HEADER if length else -1)
+    return Field.of(name, oid_of(kind))

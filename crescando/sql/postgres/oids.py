@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crescando.datatypes import POSTGRES
+
 BOOL, BYTEA, CHAR, NAME, INT8, INT2, INT2VECTOR, INT4, REGPROC, TEXT, OID = range(16, 27)
 XID, OIDVECTOR, JSON, PG_NODE_TREE = 28, 30, 114, 194
 FLOAT4, FLOAT8, UNKNOWN, ACLITEM, BPCHAR, VARCHAR = 700, 701, 705, 1033, 1042, 1043
@@ -24,40 +26,24 @@ class Type(NamedTuple):
 
 
 TYPES = {
-    BOOL: Type("bool", "boolean", 1, 1000),
-    BYTEA: Type("bytea", "bytea", -1, 1001),
     CHAR: Type("char", '"char"', 1, 1002),
     NAME: Type("name", "name", 64, 1003),
-    INT8: Type("int8", "bigint", 8, 1016),
-    INT2: Type("int2", "smallint", 2, 1005),
     INT2VECTOR: Type("int2vector", "int2vector", -1, 1006),
-    INT4: Type("int4", "integer", 4, 1007),
     REGPROC: Type("regproc", "regproc", 4, 1008),
-    TEXT: Type("text", "text", -1, 1009),
     OID: Type("oid", "oid", 4, 1028),
     XID: Type("xid", "xid", 4, 1011),
     OIDVECTOR: Type("oidvector", "oidvector", -1, 1013),
-    JSON: Type("json", "json", -1, 199),
     PG_NODE_TREE: Type("pg_node_tree", "pg_node_tree", -1, 0),
-    FLOAT4: Type("float4", "real", 4, 1021),
-    FLOAT8: Type("float8", "double precision", 8, 1022),
     UNKNOWN: Type("unknown", "unknown", -2, 0),
     ACLITEM: Type("aclitem", "aclitem", 12, 1034),
-    BPCHAR: Type("bpchar", "character", -1, 1014),
-    VARCHAR: Type("varchar", "character varying", -1, 1015),
-    DATE: Type("date", "date", 4, 1182),
     TIME: Type("time", "time without time zone", 8, 1183),
-    TIMESTAMP: Type("timestamp", "timestamp without time zone", 8, 1115),
-    TIMESTAMPTZ: Type("timestamptz", "timestamp with time zone", 8, 1185),
     INTERVAL: Type("interval", "interval", 16, 1187),
-    NUMERIC: Type("numeric", "numeric", -1, 1231),
     REGCLASS: Type("regclass", "regclass", 4, 2210),
     REGTYPE: Type("regtype", "regtype", 4, 2211),
     VOID: Type("void", "void", 4, 0),
-    UUID: Type("uuid", "uuid", 16, 2951),
-    JSONB: Type("jsonb", "jsonb", -1, 3807),
     REGNAMESPACE: Type("regnamespace", "regnamespace", 4, 4090),
     REGROLE: Type("regrole", "regrole", 4, 4097),
+    **{x.oid: Type(x.name, x.title, x.size, x.array_oid) for x in POSTGRES.values()},
 }
 """The types that are not arrays."""
 

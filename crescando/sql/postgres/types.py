@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from crescando.datatypes import POSTGRES, STORED_AS, TYPES
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres.fields import Field
 
@@ -17,26 +18,17 @@ class _Facts(NamedTuple):
     title: str
 
 
+_STORED = {name: kind.value for name, kind in STORED_AS.items()}
+_STORED |= {name: "text" for name, kind in STORED_AS.items() if kind is DataType.STRING}
+_STORED |= {"numeric": f"decimal({DIGITS_MAX},0)", "timestamptz": "timestamptz"}
+
 # Within a category, a later type holds the values of an earlier one.
 _FACTS = {
-    "bool": _Facts(16, 1000, 1, "bool", "bool", "boolean"),
-    "int2": _Facts(21, 1005, 2, "number", "int16", "smallint"),
-    "int4": _Facts(23, 1007, 4, "number", "int32", "integer"),
-    "int8": _Facts(20, 1016, 8, "number", "int64", "bigint"),
-    "numeric": _Facts(1700, 1231, -1, "number", f"decimal({DIGITS_MAX},0)", "numeric"),
-    "float4": _Facts(700, 1021, 4, "number", "float32", "real"),
-    "float8": _Facts(701, 1022, 8, "number", "float64", "double precision"),
-    "bpchar": _Facts(1042, 1014, -1, "string", "text", "character"),
-    "varchar": _Facts(1043, 1015, -1, "string", "text", "character varying"),
-    "text": _Facts(25, 1009, -1, "string", "text", "text"),
+    **{
+        x.name: _Facts(x.oid, x.array_oid, x.size, x.category, _STORED[x.name], x.title)
+        for x in POSTGRES.values()
+    },
     "name": _Facts(19, 1003, 64, "string", "text", "name"),
-    "bytea": _Facts(17, 1001, -1, "bytea", "bytes", "bytea"),
-    "date": _Facts(1082, 1182, 4, "time", "date", "date"),
-    "timestamp": _Facts(1114, 1115, 8, "time", "timestamp_ntz", "timestamp without time zone"),
-    "timestamptz": _Facts(1184, 1185, 8, "time", "timestamptz", "timestamp with time zone"),
-    "uuid": _Facts(2950, 2951, 16, "uuid", "text", "uuid"),
-    "json": _Facts(114, 199, -1, "json", "text", "json"),
-    "jsonb": _Facts(3802, 3807, -1, "json", "text", "jsonb"),
     "interval": _Facts(1186, 1187, 16, "interval", "", "interval"),
     "record": _Facts(2249, 2287, -1, "record", "", "record"),
     "unknown": _Facts(0, 0, -1, "unknown", "text", "unknown"),
@@ -113,34 +105,9 @@ BY_OID = {
 }
 SPELLINGS = {
     **{name: name for name in _FACTS if name not in ("record", "unknown", "name")},
-    "boolean": "bool",
-    "smallint": "int2",
-    "int": "int4",
-    "integer": "int4",
-    "bigint": "int8",
-    "decimal": "numeric",
-    "dec": "numeric",
-    "real": "float4",
-    "float": "float8",
-    "double": "float8",
-    "char": "bpchar",
-    "character": "bpchar",
-    "nchar": "bpchar",
+    **{alias: name for name, each in POSTGRES.items() for alias in each.aliases.split()},
 }
-OF_STORED = {
-    DataType.STRING: TEXT,
-    DataType.BOOL: BOOL,
-    DataType.INT8: INT2,
-    DataType.INT16: INT2,
-    DataType.INT32: INT4,
-    DataType.INT64: INT8,
-    DataType.FLOAT32: FLOAT4,
-    DataType.FLOAT64: FLOAT8,
-    DataType.BYTES: BYTEA,
-    DataType.DATE: DATE,
-    DataType.TIMESTAMP: TIMESTAMPTZ,
-    DataType.TIMESTAMP_NTZ: TIMESTAMP,
-}
+OF_STORED = {kind: Type(each.postgres[0].name) for kind, each in TYPES.items()}
 
 
 def type_of(column: ColumnDef) -> Type:

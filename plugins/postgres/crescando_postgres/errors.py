@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from crescando import errors
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 
 _log = logging.getLogger(__name__)
 
@@ -37,18 +37,6 @@ _OUTCOMES = {
     "yes": "The statement has taken effect.",
     "partial": "The statement has taken effect in part.",
     "unknown": "The statement may or may not have taken effect.",
-}
-_TYPE_NAMES = {
-    "bool": "boolean",
-    "int16": "smallint",
-    "int32": "integer",
-    "int64": "bigint",
-    "float32": "real",
-    "float64": "double precision",
-    "decimal": "numeric",
-    "bytes": "bytea",
-    "timestamp": "timestamp with time zone",
-    "timestamp_ntz": "timestamp",
 }
 
 
@@ -123,11 +111,15 @@ def _rejection(error: errors.RowsRejectedError, table: TableSchema | None) -> Pg
 
 
 def _conversion(error: errors.ConversionError) -> PgError:
-    kind = error.type.partition("(")[0]
-    name, value = _TYPE_NAMES.get(kind, kind), f"{error.value!s:.200}"
+    kind = DataType(error.type)
+    # PostgreSQL's input function for timestamp uses the short name.
+    name, value = (
+        kind.descriptor.postgres[0].title.removesuffix(" without time zone"),
+        f"{error.value!s:.200}",
+    )
     if error.sqlstate != "22003":
         message = f'invalid input syntax for type {name}: "{value}"'
-    elif kind == "decimal":
+    elif kind.is_decimal:
         message = "numeric field overflow"
     elif isinstance(error.value, str):
         message = f'value "{value}" is out of range for type {name}'

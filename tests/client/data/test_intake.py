@@ -11,9 +11,9 @@ import pytest
 
 from crescando.client.data.columns import concatenate, take
 from crescando.client.data.intake import convert_rows
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.values import from_column, sort_keys
-from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.tables import BOUND

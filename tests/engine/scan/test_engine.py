@@ -13,11 +13,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.datatypes.datetimes import DATE_MAX
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import index
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.write import replay as order
-from crescando.engine.statement.functions import DATE_MAX, STRING_LENGTH_MAX
+from crescando.engine.statement.functions import STRING_LENGTH_MAX
 from crescando.engine.statement.shape import (
     Apply,
     Assignment,

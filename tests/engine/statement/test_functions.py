@@ -9,6 +9,7 @@ from random import Random
 import numpy as np
 import pytest
 
+from crescando.datatypes.datetimes import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.expressions import arithmetic
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.power import power
@@ -17,17 +18,7 @@ from crescando.engine.kv import KvEngine
 from crescando.engine.scalar.operators import operator_for
 from crescando.engine.scalar.terms import compile_term
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.statement.functions import (
-    DATE_MAX,
-    DATE_MIN,
-    OPERATORS,
-    STRING_LENGTH_MAX,
-    TEMPORAL,
-    TIMESTAMP_MAX,
-    TIMESTAMP_MIN,
-    Cause,
-    result_type,
-)
+from crescando.engine.statement.functions import OPERATORS, STRING_LENGTH_MAX, TEMPORAL, Cause, result_type
 from crescando.engine.statement.shape import Kind, Projection, Shape
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType as T

@@ -263,7 +263,7 @@ class _RowInsert:
         self._bounded = [
             (column, kind)
             for column, kind in zip(shape.columns, self._types, strict=True)
-            if kind is DataType.DATE or kind.is_timestamp or kind.is_decimal
+            if kind.descriptor.bounds
         ]
 
     def execute(self, table: ScanTable, operation: Operation) -> _Outcome:

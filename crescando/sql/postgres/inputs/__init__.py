@@ -7,7 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.errors import PostgresError
+from crescando.datatypes import TYPES
+from crescando.engine.expressions.python_values import python_value
+from crescando.errors import PostgresError, TypeMismatchError
+from crescando.sql.constant import to_stored
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import arrays, datetimes, numbers, strings
 from crescando.sql.postgres.inputs.invalid import SPACE, bad_syntax, quoted
@@ -16,6 +19,8 @@ _INTEGER = re.compile(r"\s*+([+-]?)(?=\d)0*+(\d*+)\s*+", re.ASCII)
 TEMPORAL = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 PLAIN = (0, oids.UNKNOWN, oids.TEXT, oids.VARCHAR, oids.NAME)
 VECTORS = {oids.INT2VECTOR: oids.INT2, oids.OIDVECTOR: oids.OID}
+DESCRIBED = {each.postgres[0].oid: kind for kind, each in TYPES.items() if each.parse}
+"""The types whose descriptor supplies their input and output, unless PostgreSQL has functions of its own."""
 
 BOOLEANS = {
     **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
@@ -71,7 +76,18 @@ def _parse_vector(element: int, string: str) -> list[Any]:
     return list(map(parser(element), string.split(maxsplit=arrays.ELEMENTS_MAX)))
 
 
+def _parse_described(oid: int, string: str) -> Any:
+    """Read a type by its descriptor. A value that is stored as a string stays one."""
+    kind = DESCRIBED[oid]
+    try:
+        stored = to_stored(string.strip(SPACE), kind)
+    except TypeMismatchError:
+        raise bad_syntax(oid, string) from None
+    return stored if kind.is_textual else python_value(kind, stored)
+
+
 _PARSERS: dict[int, Callable[[str], Any]] = {
+    **{oid: partial(_parse_described, oid) for oid in DESCRIBED},
     **dict.fromkeys(PLAIN, str),
     **{oid: _integer_parser(oid) for oid in oids.INTEGER_RANGES},
     **{oid: partial(numbers.parse_float, oid=oid) for oid in (oids.FLOAT4, oids.FLOAT8)},

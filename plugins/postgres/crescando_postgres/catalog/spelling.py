@@ -4,19 +4,10 @@ from __future__ import annotations
 
 import re
 
+from crescando.datatypes import DataType
 from crescando_postgres.catalog.builtin import format_type, quote_ident
 
-_TYPES = {
-    "int16": "smallint",
-    "int32": "integer",
-    "int64": "bigint",
-    "float32": "real",
-    "float64": "double precision",
-    "string": "text",
-    "bytes": "bytea",
-    "timestamp": "timestamp with time zone",
-    "timestamp_ntz": "timestamp without time zone",
-}
+_TYPES = {kind.value: kind.descriptor.postgres[0].title for kind in DataType if kind is not DataType.INT8}
 _WORDS = {"true": "true", "false": "false", "current_date": "CURRENT_DATE"}
 
 _STRING = r"'(?:[^']|'')*+'"

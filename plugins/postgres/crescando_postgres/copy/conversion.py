@@ -27,21 +27,6 @@ from crescando_postgres.types import field_of, oids
 from crescando_postgres.types.decoding import decoder
 from crescando_postgres.types.vectors import content
 
-_ARROW_TYPES = {
-    DataType.BOOL: pa.bool_(),
-    DataType.INT8: pa.int8(),
-    DataType.INT16: pa.int16(),
-    DataType.INT32: pa.int32(),
-    DataType.INT64: pa.int64(),
-    DataType.FLOAT32: pa.float32(),
-    DataType.FLOAT64: pa.float64(),
-    DataType.STRING: pa.large_string(),
-    DataType.BYTES: pa.large_binary(),
-    DataType.DATE: pa.date32(),
-    DataType.TIMESTAMP: pa.timestamp("us", "UTC"),
-    DataType.TIMESTAMP_NTZ: pa.timestamp("us"),
-}
-
 _CHARACTERS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
 _DATE = r"[1-8]\d{3}-\d\d-\d\d"
 _TIMESTAMP = _DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?"
@@ -94,8 +79,8 @@ class _Column:
     def __init__(self, copy: Copy, column: ColumnDef, force_not_null: bool, force_null: bool) -> None:
         self._copy, self._column, self._field = copy, column, field_of(column)
         self._force_not_null, self._force_null = force_not_null, force_null
-        kind = column.type
-        self._type = _ARROW_TYPES.get(kind) or pa.decimal128(kind.precision, kind.scale)
+        kind = column.type.descriptor.arrow(pa)
+        self._type = {pa.string(): pa.large_string(), pa.binary(): pa.large_binary()}.get(kind, kind)
 
     def convert(self, fields: Sequence[bytes | None] | pa.Array) -> pa.Array:
         if isinstance(fields, pa.Array):

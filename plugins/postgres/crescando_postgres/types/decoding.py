@@ -7,8 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from crescando.datatypes import DataType
+from crescando.engine.expressions.python_values import python_value
+from crescando.engine.functions.stored import in_bounds
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import PLAIN, TEMPORAL, VECTORS, parser, refuse_type, strings
+from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, VECTORS, parser, refuse_type, strings
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8
 from crescando_postgres.types import arrays, datetimes, numbers
 
@@ -54,9 +57,17 @@ def _unpack_array(oid: int, element: int, data: bytes) -> list[Any]:
     return [None if each is None else decode(each) for each in arrays.unpack_array(data, oid, element)]
 
 
+def _unpack_described(oid: int, kind: DataType, data: bytes) -> Any:
+    stored = _fixed_unpacker(oid, numbers.struct_format(kind))(data)
+    if not in_bounds(stored, kind):
+        raise bad_binary(oid)
+    return python_value(kind, stored)
+
+
 _unpack_uuid = _fixed_unpacker(oids.UUID, "16s")
 
 _UNPACKERS: dict[int, Callable[[bytes], Any]] = {
+    **{oid: partial(_unpack_described, oid, kind) for oid, kind in DESCRIBED.items() if not kind.is_textual},
     **dict.fromkeys(PLAIN, utf8),
     **{oid: _from_utf8(parser(oid)) for oid in (oids.BPCHAR, oids.JSON)},
     **{oid: _fixed_unpacker(oid, code) for oid, code in {**oids.STRUCT_FORMATS, oids.BOOL: "?"}.items()},

@@ -13,8 +13,9 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
+from crescando.sql.constant import to_stored
 from crescando.sql.postgres import oids
-from crescando.sql.postgres.inputs import parser, strings
+from crescando.sql.postgres.inputs import DESCRIBED, parser, strings
 from crescando.sql.postgres.inputs.invalid import out_of_range
 from crescando.sql.postgres.inputs.numbers import parse_numeric, to_float4, with_scale
 from crescando_postgres.errors import PgError
@@ -42,6 +43,12 @@ def encoder(oid: int, typmod: int, is_binary: bool) -> Encoder:
         return lambda value: _string(value).ljust(typmod - oids.HEADER).encode()
     if oid in _FORMS:
         return _FORMS[oid][is_binary]
+    if (kind := DESCRIBED.get(oid)) and not (is_binary and kind.is_textual):
+        write: Any = struct.Struct(numbers.struct_format(kind)).pack
+        spell: Any = kind.descriptor.format
+        return lambda value: (
+            write(to_stored(value, kind)) if is_binary else spell(to_stored(value, kind)).encode()
+        )
     if is_binary and oid not in _SAME_IN_BINARY:
         raise PgError("42883", f"no binary output function available for type {oids.type_name(oid)}")
     return lambda value: (value if type(value) is str else _string(value)).encode()

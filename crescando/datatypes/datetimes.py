@@ -1,0 +1,84 @@
+"""Dates and timestamps in the years 1 to 9999, as days and microseconds since 1970."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime, timedelta
+from functools import partial
+
+from crescando.datatypes.registry import Descriptor, PostgresType, register
+
+DATE_MIN, DATE_MAX = -719_162, 2_932_896
+TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
+
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EPOCH_NTZ = EPOCH.replace(tzinfo=None)
+_EPOCH_DAY = EPOCH.toordinal()
+_MICROSECOND = timedelta(microseconds=1)
+
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", re.ASCII)
+_TIMESTAMP = re.compile(
+    r"([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]([0-9]{2}:[0-9]{2})(:[0-9]{2}(\.[0-9]{1,6})?)?"
+    r"(Z|[+-][0-9]{2}(?::[0-9]{2})?)?)?",
+    re.ASCII,
+)
+
+
+def days(value: date) -> int:
+    """Return the stored form of a date."""
+    return value.toordinal() - _EPOCH_DAY
+
+
+def microseconds(value: datetime) -> int:
+    """Return the stored form of a timestamp."""
+    return (value - (EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
+
+
+def _date(stored: int) -> date:
+    return date.fromordinal(_EPOCH_DAY + stored)
+
+
+def _parse_date(string: str) -> int:
+    if _DATE.fullmatch(string) is None:
+        raise ValueError
+    return days(date.fromisoformat(string))
+
+
+def _parse_timestamp(has_zone: bool, string: str) -> int:
+    found = _TIMESTAMP.fullmatch(string)
+    # Python accepts the hour 24 since 3.14.
+    if found is None or (found[5] and not has_zone) or (found[2] or "").startswith("24"):
+        raise ValueError
+    return microseconds(datetime.fromisoformat(string))
+
+
+def _format_timestamp(zone: str, stored: int) -> str:
+    return (EPOCH_NTZ + stored * _MICROSECOND).isoformat(" ", "microseconds").rstrip("0").rstrip(".") + zone
+
+
+# fmt: off
+def _timestamp(name: str, epoch: datetime, postgres: PostgresType, spark: str, spellings: str) -> Descriptor:
+    has_zone = epoch.tzinfo is not None
+    return Descriptor(
+        name, int, "int64", epoch.replace(year=2000), [postgres],
+        arrow=lambda pa: pa.timestamp("us", "UTC" if has_zone else None), spark=spark,
+        # Instants are passed as UTC without a zone, so the host's time zone cannot affect them.
+        duckdb="TIMESTAMP", spellings=spellings, family="timestamp", bounds=(TIMESTAMP_MIN, TIMESTAMP_MAX),
+        to_python=lambda stored: epoch + timedelta(microseconds=stored), from_python=microseconds,
+        parse=partial(_parse_timestamp, has_zone), format=partial(_format_timestamp, "+00" * has_zone),
+    )
+
+
+_NAIVE = PostgresType("timestamp", 1114, 1115, 8, "time", "timestamp without time zone")
+_INSTANT = PostgresType("timestamptz", 1184, 1185, 8, "time", "timestamp with time zone")
+
+register(
+    Descriptor(
+        "date", int, "int32", date(2000, 1, 1), [PostgresType("date", 1082, 1182, 4, "time", "date")],
+        arrow=lambda pa: pa.date32(), duckdb="DATE", spark="DateType", bounds=(DATE_MIN, DATE_MAX),
+        to_python=_date, from_python=days, parse=_parse_date, format=lambda stored: _date(stored).isoformat(),
+    ),
+    _timestamp("timestamp_ntz", EPOCH_NTZ, _NAIVE, "TimestampNTZType", "timestamp_ntz datetime"),
+    _timestamp("timestamp", EPOCH, _INSTANT, "TimestampType", "timestamp timestamptz"),
+)
+# fmt: on
