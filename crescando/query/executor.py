@@ -55,7 +55,7 @@ from crescando.query.running import PlannedFor, StatementHandle, StatementRun, v
 from crescando.query.select import plan_query
 from crescando.query.writes import WritePlan
 from crescando.schema import DataType, TableSchema
-from crescando.sql.parser import parse
+from crescando.sql.bound import Bound, Source, parsed_from
 from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.tree import DEFINITIONS, Parsed
 from crescando.transactions.dispatcher import TransactionDispatcher
@@ -97,14 +97,14 @@ class _LockingQuery(SqlPlan):
 
     def __init__(self, context: PlanContext, query: SqlPlan) -> None:
         super().__init__(context)
-        self._query = query.guard_names()
+        self.query = query.guard_names()
 
     def run(self, run: StatementRun, params: Params) -> Any:
         with _writing(run.dispatcher):
-            return self._query.run(run, params)
+            return self.query.run(run, params)
 
     def explain(self, run: StatementRun, params: Params) -> list[str]:
-        return self._query.explain(run, params)
+        return self.query.explain(run, params)
 
 
 def _writing(dispatcher: Dispatcher) -> AbstractContextManager[None]:
@@ -148,14 +148,13 @@ class _SharedEntry:
 class _LiftedPlan(SqlPlan):
     """A shared plan with the literals of one statement as its parameters."""
 
-    is_immediate = True
-
-    def __init__(self, plan: SqlPlan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
+    def __init__(self, plan: SqlPlan, text: Source, literals: tuple[Any, ...], catalog: Catalog) -> None:
         self.catalog, self.keys, self.is_write, self.is_exact = catalog, (), plan.is_write, plan.is_exact
+        self.is_immediate = plan.is_immediate
         self._plan, self._text, self._literals = plan, text, literals
 
     def as_written(self, dispatcher: Dispatcher) -> SqlPlan:
-        context = PlanContext(dispatcher.home, parse(self._text), self.catalog, self.is_exact)
+        context = PlanContext(dispatcher.home, parsed_from(self._text), self.catalog, self.is_exact)
         return plan_statement(context).guard_names()
 
     def submit(self, dispatcher: Dispatcher, params: Any) -> Any:
@@ -171,7 +170,7 @@ class _LiftedPlan(SqlPlan):
         return self.as_written(dispatcher).submit_atomic(dispatcher, params)
 
     def run(self, run: StatementRun, params: Any) -> Any:
-        if not (run.is_atomic and self.is_write):
+        if self.is_immediate and not (run.is_atomic and self.is_write):
             return super().run(run, params)
         if not params:
             with suppress(StatementError):
@@ -235,15 +234,15 @@ class Executor:
             run.is_atomic = is_atomic
         return run
 
-    def perform(self, run: StatementRun, text: str, params: Params) -> Any:
+    def perform(self, run: StatementRun, text: Source, params: Params) -> Any:
         """Execute a statement in this thread, and return its result."""
         return self._retrying(text, run, partial(self._execute, run, _copied(params)))
 
-    def perform_many(self, run: StatementRun, text: str, sets: Iterable[Params]) -> int:
+    def perform_many(self, run: StatementRun, text: Source, sets: Iterable[Params]) -> int:
         """Execute a write for several sets of parameters in this thread, within a transaction."""
         return int(self._retrying(text, run, partial(_write_many, run, list(map(_copied, sets)))))
 
-    def start(self, run: StatementRun, text: str, params: Params) -> Any:
+    def start(self, run: StatementRun, text: Source, params: Params) -> Any:
         """In the worker, start a statement and return its handle, or its result if it must complete first."""
         return self._retrying(text, run, partial(self._start, text, _copied(params), run))
 
@@ -389,7 +388,7 @@ class Executor:
         return self._defer_commit(transaction, lambda: finish(transaction, rest(), timeout_s))
 
     def submit(
-        self, text: str, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
+        self, text: Source, params: Params, planned_for: PlannedFor | None = None, or_enqueue: bool = True
     ) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`.
 
@@ -399,10 +398,10 @@ class Executor:
         if type(params) is not tuple:
             params = _copied(params)
         is_exact = planned_for is not None
-        is_cached = isinstance(text, str) and _key(text, is_exact) in dispatcher.statements
-        if not is_cached and (control := parse_control(text)) is not None:
+        is_cached = isinstance(text, Source) and _key(text, is_exact) in dispatcher.statements
+        if not (is_cached or isinstance(text, Bound)) and (control := parse_control(text)) is not None:
             return self._submit_control(control, params)
-        if not self._queued and not (isinstance(text, str) and len(text) > CACHED_LENGTH_MAX):
+        if not self._queued and not (isinstance(text, Source) and len(text) > CACHED_LENGTH_MAX):
             catalog = verified(dispatcher.catalog(), planned_for)
             found = self._lookup(text, catalog, is_exact)
             try:
@@ -435,15 +434,15 @@ class Executor:
         """Return the tables that the next statement would be planned for."""
         return (self._transaction or self._dispatcher).catalog()
 
-    def describe(self, text: str, given: ParameterTypes | None) -> Description:
+    def describe(self, text: Source, given: ParameterTypes | None) -> Description:
         """Describe a statement; see `Session.describe`."""
         self._dispatcher.check_usable()
-        if parse_control(text) is not None:
+        if not isinstance(text, Bound) and parse_control(text) is not None:
             return Description((), ())
-        parsed, catalog = parse(text), self.catalog()
+        parsed, catalog = parsed_from(text), self.catalog()
         keys = parameter_keys(parsed)
         if parsed.tree.key in ("insert", "update", "delete"):
-            self._plan(parse(text), catalog, False)  # Planning may change the tree.
+            self._plan(parsed_from(text), catalog, False)  # Planning may change the tree.
         types = infer(parsed, catalog, given_types(keys, given))
         return Description(tuple(map(types.get, keys)), describe(parsed, catalog, types))
 
@@ -463,20 +462,21 @@ class Executor:
         if self._transaction is not None:
             self._transaction.rollback()
 
-    def _lookup(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
+    def _lookup(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | Parsed:
         """Return the cached plan, or else the parsed statement."""
         cache = self._dispatcher.statements
-        plan: SqlPlan | None = cache.get(_key(text, is_exact)) if isinstance(text, str) else None
+        plan: SqlPlan | None = cache.get(_key(text, is_exact)) if isinstance(text, Source) else None
         if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
-            return self._lifted(text, catalog, is_exact) or parse(text)
+            return self._lifted(text, catalog, is_exact) or parsed_from(text)
         plan.catalog = catalog
         return plan
 
-    def _lifted(self, text: str, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
+    def _lifted(self, text: Source, catalog: Catalog, is_exact: bool) -> SqlPlan | None:
         """Return the plan that a statement shares with an earlier one that had other literals."""
-        if not isinstance(text, str) or (lifted := lift(text)) is None:
+        lifted = text.lifted if isinstance(text, Bound) else lift(text) if isinstance(text, str) else None
+        if lifted is None:
             return None
-        key = "lifted", lifted[0], is_exact
+        key = "lifted", _key(lifted[0], is_exact)
         entry: _SharedEntry | None = self._dispatcher.statements.get(key)
         if entry is None or (entry.catalog is not catalog and entry.catalog != catalog):
             # The first statement runs as written, so one whose constants never change is parsed only once.
@@ -486,11 +486,10 @@ class Executor:
         if not entry.is_planned:
             with suppress(StatementError, RecursionError):
                 shared = plan_statement(
-                    PlanContext(self._dispatcher.home, parse(lifted[0]), catalog, is_exact)
+                    PlanContext(self._dispatcher.home, parsed_from(lifted[0]), catalog, is_exact)
                 ).guard_names()
-                if isinstance(shared, SharedJoin) or (
-                    isinstance(shared, RequestPlan) and shared.is_immediate
-                ):
+                inner = shared.query if isinstance(shared, _LockingQuery) else shared
+                if isinstance(shared, SharedJoin) or (isinstance(inner, RequestPlan) and inner.is_immediate):
                     entry.plan = shared
             entry.is_planned = True
         if entry.plan is None:
@@ -500,9 +499,9 @@ class Executor:
             plan = entry.plan.with_literals(text, lifted[1])
         else:
             plan = _LiftedPlan(entry.plan, text, lifted[1], catalog)
-        if hash(text) in entry.recent.copy():
-            self._dispatcher.cache(_key(text, is_exact), plan)
-        entry.recent.append(hash(text))
+        if hash(own := _key(text, is_exact)) in entry.recent.copy():
+            self._dispatcher.cache(own, plan)
+        entry.recent.append(hash(own))
         return plan
 
     def _plan(self, parsed: Parsed, catalog: Catalog, is_exact: bool) -> SqlPlan:
@@ -513,10 +512,10 @@ class Executor:
             raise parsed.error(None, "the statement is nested too deeply; simplify it", "54001") from None
         # A long statement without parameters is bulk data and is unlikely to run again.
         if len(parsed.text) <= (CACHED_LENGTH_MAX if parsed.keys else KEY_LENGTH_MAX):
-            self._dispatcher.cache(_key(parsed.text, is_exact), plan)
+            self._dispatcher.cache(_key(parsed.source or parsed.text, is_exact), plan)
         return plan
 
-    def _retrying(self, text: str, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
+    def _retrying(self, text: Source, run: StatementRun, action: Callable[[SqlPlan], Any]) -> Any:
         """Apply `action` to the plan, and again if it failed without effect and may now succeed."""
         is_exact, attempts = run.planned_for is not None, count()
         while True:
@@ -537,7 +536,7 @@ class Executor:
                 if run.dispatcher.catalog() == catalog:
                     raise
 
-    def _start(self, text: str, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
+    def _start(self, text: Source, params: Params, run: StatementRun, plan: SqlPlan) -> Any:
         """Hold the queue only until later statements are certain to see this one's changes."""
         run.check()
         submit = plan.submit_atomic if run.is_atomic else plan.submit
@@ -562,13 +561,18 @@ class Executor:
             return plan.run(run, params)
 
     def _query(
-        self, dispatcher: Dispatcher, text: str, params: Params, plan: SqlPlan, planned_for: PlannedFor | None
+        self,
+        dispatcher: Dispatcher,
+        text: Source,
+        params: Params,
+        plan: SqlPlan,
+        planned_for: PlannedFor | None,
     ) -> Any:
         read = partial(self._read, dispatcher, text, params, planned_for)
         return self._joins.submit(dispatcher, plan, params, read) if isinstance(plan, SharedJoin) else read()
 
     def _read(
-        self, dispatcher: Dispatcher, text: str, params: Params, planned_for: PlannedFor | None
+        self, dispatcher: Dispatcher, text: Source, params: Params, planned_for: PlannedFor | None
     ) -> StatementHandle:
         return self._defer(
             dispatcher,
@@ -643,9 +647,10 @@ class _BatchSource:
         raise TableChangedError
 
 
-def _key(text: str, is_exact: bool) -> Hashable:
+def _key(text: Source, is_exact: bool) -> Hashable:
     """Return the key of a plan in the statement cache."""
-    return ("exact", text) if is_exact else text
+    key = text.key if isinstance(text, Bound) else text
+    return ("exact", key) if is_exact else key
 
 
 def _may_be_stale(error: StatementError) -> bool:

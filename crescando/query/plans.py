@@ -23,7 +23,7 @@ from crescando.errors import StatementError, TableChangedError
 from crescando.protocol.requests import Explanations, Request
 from crescando.query.running import StatementRun
 from crescando.schema import DataType, TableSchema
-from crescando.sql.parser import parse
+from crescando.sql.bound import parsed_from
 from crescando.sql.tree import Node, Parsed
 
 ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
@@ -111,7 +111,7 @@ class RequestPlan(SqlPlan):
     def __init__(self, context: PlanContext, node: Node) -> None:
         super().__init__(context)
         self._names = _input_names(node) if node.key == "select" else set()
-        self._home, self._text = context.dispatcher, context.parsed.text
+        self._home, self._statement = context.dispatcher, context.parsed.source or context.parsed.text
         # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
         self._node = None if node is context.parsed.tree else node
 
@@ -124,7 +124,7 @@ class RequestPlan(SqlPlan):
         """Return the plan for another catalog."""
         if self.is_exact:
             raise TableChangedError
-        parsed = parse(self._text)
+        parsed = parsed_from(self._statement)
         return type(self)(PlanContext(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
 
     def bound(self, template: Template) -> Binding:

@@ -13,7 +13,8 @@ from typing import Any
 
 from crescando.errors import NotSupportedError, SqlError
 
-QUERIES = frozenset({"select", "values", "subquery", "union", "intersect", "except"})
+SET_OPERATIONS = ("union", "intersect", "except")
+QUERIES = frozenset({"select", "values", "subquery", *SET_OPERATIONS})
 WRITES = frozenset({"insert", "update", "delete"})
 DEFINITIONS = frozenset(
     {f"{verb} {kind}" for verb in ("create", "alter", "drop") for kind in ("table", "view", "index")}
@@ -24,6 +25,8 @@ DEFINITIONS = frozenset(
 COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
 BINARY = {**COMPARISONS, "add": "+", "sub": "-", "mul": "*", "div": "/", "mod": "%", "dpipe": "||"}
 """The symbol of each kind of operator."""
+
+OPERATOR_KEYS = {symbol: key for key, symbol in BINARY.items()}
 
 NODES_MAX = 1_000_000
 """Nodes in a copy. Only a builder that repeats operands can exceed the number of tokens."""
@@ -113,6 +116,14 @@ class Node:
         """Whether this is ``*`` or ``table.*``."""
         return self.key == "star" or (self.key == "column" and self.this.key == "star")
 
+    @property
+    def holds_query(self) -> bool:
+        """Whether parentheses in FROM enclose a query, and not a join."""
+        inner: Node = self.this
+        if inner.key != "subquery":
+            return inner.key in QUERIES
+        return not inner.alias and "joins" not in inner.args and inner.holds_query
+
     def unalias(self) -> Node:
         """Return an output without its alias."""
         return self.this if self.key == "alias" else self
@@ -151,23 +162,49 @@ class Node:
         """Return a tree that shares no node with this one, in which `replaced` overrides arguments."""
         root = _alike(self)
         root.args.update(replaced)
-        pending, budget = [root], NODES_MAX
+        return root._rebuilt(_alike)
+
+    def filled(self, fill: Callable[[Node], Node]) -> Node:
+        """Like `copy`, but replace each ``slot`` by the node that `fill` returns for it."""
+
+        def new(node: Node) -> Node:
+            return _alike(fill(node) if node.key == "slot" else node)
+
+        return new(self)._rebuilt(new)
+
+    def _rebuilt(self, new: Callable[[Node], Node]) -> Node:
+        pending, budget = [self], NODES_MAX
         while pending:
             node = pending.pop()
             args = node.args
             for name, value in args.items():
                 if type(value) is Node:
-                    args[name] = value = _alike(value)
+                    args[name] = value = new(value)
                     value.parent, value.arg_key = node, name
                     pending.append(value)
                 elif type(value) is list:
-                    args[name] = value = list(map(_alike, value))
+                    args[name] = value = list(map(new, value))
                     for child in value:
                         child.parent, child.arg_key = node, name
                     pending += value
             if not (budget := budget - 1):
                 raise SqlError("the statement is too complex; split it, or use a subquery", sqlstate="54001")
-        return root
+        return self
+
+    def equals(self, other: Node) -> bool:
+        """Return whether two trees are the same, apart from their offsets."""
+        pending: list[tuple[Any, Any]] = [(self, other)]
+        while pending:
+            a, b = pending.pop()
+            if a is b:
+                continue
+            if type(a) is Node and type(b) is Node and a.key == b.key and a.args.keys() == b.args.keys():
+                pending += (a.value, b.value), *((a.args[name], b.args[name]) for name in a.args)
+            elif type(a) is list and type(b) is list and len(a) == len(b):
+                pending += zip(a, b, strict=True)
+            elif type(a) is not type(b) or a != b:
+                return False
+        return True
 
 
 def _alike(node: Node) -> Node:
@@ -191,12 +228,22 @@ def literal(value: object) -> Node:
     return Node("null") if value is None else Node("literal", -1, value)
 
 
+def function(name: str, *arguments: Node, **clauses: Any) -> Node:
+    """Return a call."""
+    return Node("function", this=name, expressions=list(arguments), **clauses)
+
+
+def binary(left: Node, symbol: str, right: Node) -> Node:
+    """Return a comparison, an arithmetic operation or a concatenation."""
+    return Node(OPERATOR_KEYS[symbol], -1, symbol, this=left, expression=right)
+
+
 def table_alias(name: str, columns: Sequence[str] = ()) -> Node:
     """Return the alias of a FROM item."""
     return Node("tablealias", this=identifier(name), columns=list(map(identifier, columns)))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Parsed:
     """A parsed statement or expression string."""
 
@@ -208,6 +255,8 @@ class Parsed:
     is_explain: bool = False
     locks: bool = False
     """Whether it has FOR UPDATE or FOR SHARE, which are not part of the tree."""
+    source: Any = None
+    """The `Bound` statement that has built the tree, if `text` is not in the store's dialect."""
 
     def error(self, node: Node | None, message: str, sqlstate: str = "42601") -> SqlError:
         """Return an error with a caret at `node`."""

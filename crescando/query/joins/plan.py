@@ -26,7 +26,7 @@ from crescando.query.plans import ParamValues, PlanContext, SqlPlan, indented
 from crescando.query.running import StatementRun
 from crescando.query.select import UnmergeableError, plan_query
 from crescando.query.translate import TableScope
-from crescando.sql.parser import parse
+from crescando.sql.bound import Source, parsed_from
 from crescando.sql.tree import Node
 
 CHOICE_S = 5.0
@@ -132,14 +132,14 @@ class SharedJoin(SqlPlan):
     def __init__(self, context: PlanContext, layouts: LayoutChooser) -> None:
         super().__init__(context)
         self.layouts = layouts
-        self._home, self._text = context.dispatcher, context.parsed.text
+        self._home, self._source = context.dispatcher, context.parsed.source or context.parsed.text
         self._literals: tuple[Any, ...] | None = None
         self._analytic: SqlPlan | None = plan_query(context, context.parsed.tree)
 
-    def with_literals(self, text: str, literals: tuple[Any, ...]) -> SharedJoin:
-        """Return the plan of the statement `text`, whose lifted literals are this plan's parameters."""
+    def with_literals(self, source: Source, literals: tuple[Any, ...]) -> SharedJoin:
+        """Return the plan of the statement `source`, whose lifted literals are this plan's parameters."""
         plan = copy(self)
-        plan._text, plan._literals, plan._analytic = text, literals, None
+        plan._source, plan._literals, plan._analytic = source, literals, None
         return plan
 
     def values(self, params: Params | ParamValues) -> ParamValues:
@@ -150,7 +150,7 @@ class SharedJoin(SqlPlan):
 
     def _as_written(self) -> SqlPlan:
         if self._analytic is None:
-            parsed = parse(self._text)
+            parsed = parsed_from(self._source)
             self._analytic = plan_query(PlanContext(self._home, parsed, self.catalog), parsed.tree)
         return self._analytic
 

@@ -33,6 +33,7 @@ from crescando.query.executor import CACHED_LENGTH_MAX, Executor, UnbatchableErr
 from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
+from crescando.sql.bound import Source
 from crescando.sql.postgres import Translated, Translator
 from crescando.sql.postgres.fields import data_type_of, oid_of
 from crescando.sql.postgres.lexer import scan
@@ -57,10 +58,10 @@ def command_of(text: str) -> str | None:
 
 
 class _Bound(NamedTuple):
-    """A translation with the store's SQL and values for one set of parameters."""
+    """A translation with the statement and values for one set of parameters."""
 
     translated: Translated
-    sql: str
+    source: Source
     values: Any
 
 
@@ -86,7 +87,7 @@ class _Dialect:
             raise PostgresError("42P02", message)
         translated = self.translate(text, parameters.oids, catalog)
         values = parameters.read_as(translated.parameter_oids)
-        return _Bound(translated, translated.sql_for(values), translated.bind(values))
+        return _Bound(translated, translated.source_for(values), translated.bind(values))
 
 
 class PostgresExecutor:
@@ -126,7 +127,7 @@ class PostgresExecutor:
         def start(run: StatementRun, catalog: Catalog) -> Any:
             bound = self._dialect.bind(text, parameters, verified(catalog, planned_for))
             run.planned_for = bound.translated.used
-            return run.track(follow(bound, executor.start(run, bound.sql, bound.values)))
+            return run.track(follow(bound, executor.start(run, bound.source, bound.values)))
 
         def enqueue(work: Callable[[StatementRun, Catalog], Any]) -> StatementHandle:
             return executor.enqueue(dispatcher, lambda run: self._translating(run, partial(work, run)))
@@ -143,7 +144,7 @@ class PostgresExecutor:
             # Only a worker can wait for the current catalog, which decides whether an error stands.
             with suppress(StatementError):
                 bound = self._dialect.bind(text, parameters, verified(dispatcher.catalog(), planned_for))
-                started = executor.submit(bound.sql, bound.values, bound.translated.used, or_enqueue=False)
+                started = executor.submit(bound.source, bound.values, bound.translated.used, or_enqueue=False)
                 if started is not None:
                     return follow(bound, started)
         return enqueue(start)
@@ -160,7 +161,7 @@ class PostgresExecutor:
         translated = self._dialect.translate(text, declared, self._executor.catalog())
         types = [known.get(n) or data_type_of(oid) for n, oid in enumerate(translated.parameter_oids)]
         try:
-            stored = self._executor.describe(translated.sql, types)
+            stored = self._executor.describe(translated.source, types)
         except PredicateError as error:
             raise _without_excerpt(error) from None
         # A numeric or an array has no fixed type in the store, which infers one from the other operand.
@@ -189,18 +190,18 @@ class PostgresExecutor:
                 raise
 
     def _perform(self, run: StatementRun, text: str, parameters: Parameters, catalog: Catalog) -> Any:
-        translated, sql, values = self._dialect.bind(text, parameters, catalog)
+        translated, source, values = self._dialect.bind(text, parameters, catalog)
         run.planned_for = translated.used
-        return presented(self._executor.perform(run, sql, values), translated.outputs)
+        return presented(self._executor.perform(run, source, values), translated.outputs)
 
     def _write_many(self, run: StatementRun, text: str, sets: list[Parameters], catalog: Catalog) -> int:
         bound = [self._dialect.bind(text, each, catalog) for each in sets]
         translated = bound[0].translated if bound else self._dialect.translate(text, (), catalog)
         run.planned_for = translated.used
         # Values of other types can need another translation, and so another request.
-        batches = [(sql, [x.values for x in group]) for sql, group in groupby(bound, lambda x: x.sql)]
+        batches = [(each, [x.values for x in group]) for each, group in groupby(bound, lambda x: x.source)]
         if len(batches) <= 1:
-            return self._executor.perform_many(run, *(batches[0] if batches else (translated.sql, [])))
+            return self._executor.perform_many(run, *(batches[0] if batches else (translated.source, [])))
         transaction, name = run.dispatcher, f"batch {id(run)}"
         if not isinstance(transaction, TransactionDispatcher):
             raise StatementError("a pinned snapshot cannot be written; run the statement on the store")
@@ -280,5 +281,5 @@ class _TranslatedHandle(_Handle[Any]):
 
 
 def _without_excerpt(error: PredicateError) -> PostgresError:
-    """Drop the excerpt and the position of an error, which refer to the translation."""
+    """Return an error of the planner in PostgreSQL's form."""
     return PostgresError(error.sqlstate, error.message)

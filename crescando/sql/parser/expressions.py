@@ -9,10 +9,10 @@ from crescando.errors import PredicateError
 from crescando.sql.dialects import INTERVAL_UNITS, Level
 from crescando.sql.lexer import Parameter, number
 from crescando.sql.parser.cursor import Cursor
-from crescando.sql.tree import BINARY, Node
+from crescando.sql.tree import OPERATOR_KEYS, Node
 from crescando.sql.type_names import read_type
 
-_KEYS = {**{symbol: key for key, symbol in BINARY.items()}, "==": "eq", "!=": "neq"}
+_KEYS = {**OPERATOR_KEYS, "==": "eq", "!=": "neq"}
 _QUERY_STARTS = ("select", "with", "values")
 _AFTER_QUERY = (")", "union", "intersect", "except", "order", "limit", "offset", "fetch")
 _OPERATOR_CHARACTERS = "+-*/<>=~!@#%^&|?"

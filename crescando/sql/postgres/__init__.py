@@ -1,11 +1,11 @@
 """PostgreSQL's dialect. A statement keeps the meaning that it has in PostgreSQL, or is refused.
 
 `lexer` and `reader` set up the common parser. The binder resolves the names in its tree, gives every
-expression its PostgreSQL type and writes the store's SQL; what it does not know is never passed on.
+expression its PostgreSQL type and builds the store's tree; what it does not know is never passed on.
 
 Entry point: `Translator`, which caches the results.
 Reading order: types, literals, values, operators, functions; the binder's layers expressions, calls, sources,
-queries and writes; the DDL in elements, alter and ddl; statements.
+queries and writes; the DDL in elements, alter and ddl; templates and statements.
 """
 
 from crescando.sql.postgres.lexer import split, tokens

@@ -27,11 +27,12 @@ from crescando.sql.postgres.elements import (
     bound_default,
     column_declaration,
 )
-from crescando.sql.postgres.literals import quoted_name, unsupported
-from crescando.sql.postgres.scope import Scope, spaced
+from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.scope import Scope, spaced, stored_sql
 from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.values import Value, assigned, converted
 from crescando.sql.postgres.writes import Binder
+from crescando.sql.printer import quoted_name
 from crescando.sql.tree import BINARY, Node
 
 _DROP, _TYPE, _COLUMN, _NOT_NULL, _CONSTRAINT, _OTHER, _RENAME = range(7)
@@ -110,7 +111,7 @@ class _Table:
         self.types[column.name] = column.type
         if column.default and column.type.category == "string":  # It must fit even if the table is empty.
             value = self.see({}).expression(column.default)
-            self.binder.inputs.resolved(assigned(value, column.type, column.name).sql)
+            stored_sql(assigned(value, column.type, column.name).node)
         if column.is_serial or column.is_identity:
             (self.serials if column.is_serial else self.identities).add(column.name)
         if column.is_required:
@@ -119,7 +120,7 @@ class _Table:
     def see(self, types: Mapping[str, Type]) -> Binder:
         """Return the binder, with these as the columns that expressions can name."""
         self.binder.scope = Scope()
-        self.binder.scope.add(self.schema.name, [Value("", kind, name=name) for name, kind in types.items()])
+        self.binder.scope.add(self.schema.name, [Value.of(kind, name) for name, kind in types.items()])
         return self.binder
 
 
@@ -242,7 +243,7 @@ class Alterations(Elements):
             return _OTHER, partial(_restart, self.verbatim(",", ";").replace(" ", ""))
         self.require("drop expression", "reset", "options", *_COLUMN_SETTINGS)
         sql = self.verbatim(",", ";")
-        return _OTHER, lambda _, column: f"ALTER COLUMN {column.sql} {sql}"
+        return _OTHER, lambda _, column: f"ALTER COLUMN {quoted_name(column.name)} {sql}"
 
 
 def _rename_table(new: str, table: _Table) -> str:
@@ -267,7 +268,7 @@ def _change_default(node: Node | None, table: _Table, column: Value) -> str:
     table.defaults.pop(name, None)
     table.serials.discard(name)
     action = f"SET DEFAULT {bound_default(node, column.type, name, table.binder)}" if node else "DROP DEFAULT"
-    return f"ALTER COLUMN {column.sql} {action}"
+    return f"ALTER COLUMN {quoted_name(column.name)} {action}"
 
 
 def _change_nullability(is_required: bool, table: _Table, column: Value) -> str:
@@ -277,7 +278,7 @@ def _change_nullability(is_required: bool, table: _Table, column: Value) -> str:
         raise unsupported("a serial column that allows NULL", "Drop its default first.")
     else:
         table.required.discard(column.name)
-    return f"ALTER COLUMN {column.sql} {'SET' if is_required else 'DROP'} NOT NULL"
+    return f"ALTER COLUMN {quoted_name(column.name)} {'SET' if is_required else 'DROP'} NOT NULL"
 
 
 def _add_identity(clause: str, table: _Table, column: Value) -> str:
@@ -285,24 +286,24 @@ def _add_identity(clause: str, table: _Table, column: Value) -> str:
         message = f'column "{column.name}" must be declared NOT NULL before identity can be added'
         raise PostgresError("55000", message)
     table.identities.add(column.name)
-    return f"ALTER COLUMN {column.sql} ADD {clause}"
+    return f"ALTER COLUMN {quoted_name(column.name)} ADD {clause}"
 
 
 def _drop_identity(phrase: str, table: _Table, column: Value) -> str:
     table.identities.discard(column.name)
     if column.name in table.serials and phrase.endswith("EXISTS"):
         phrase = "SET NOT NULL"  # No effect, since PostgreSQL sees a default.
-    return f"ALTER COLUMN {column.sql} {phrase}"
+    return f"ALTER COLUMN {quoted_name(column.name)} {phrase}"
 
 
 def _restart(value: str, _table: _Table, column: Value) -> str:
     if value and column.type.is_integer:  # The store also accepts the first value beyond the type.
         literals.reader(column.type)(column.type, value)
-    return spaced("ALTER COLUMN", column.sql, "RESTART", value)
+    return spaced("ALTER COLUMN", quoted_name(column.name), "RESTART", value)
 
 
 def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -> str:
-    head, name, schema = f"ALTER COLUMN {column.sql}", column.name, table.schema
+    head, name, schema = f"ALTER COLUMN {quoted_name(column.name)}", column.name, table.schema
     before = {each.name: type_of(each) for each in schema.columns}
     if before.setdefault(name, column.type) != column.type:
         raise PostgresError("0A000", f'cannot alter type of column "{name}" twice')
@@ -332,7 +333,10 @@ def _change_type(kind: Type, using: Node | None, table: _Table, column: Value) -
         default = default_sql(written_default(stored, table.binder.inputs), kind, name)
     actions = (
         spaced(
-            head, "TYPE", column_declaration(kind), "" if value.sql == column.sql else f"USING {value.sql}"
+            head,
+            "TYPE",
+            column_declaration(kind),
+            "" if value.node.equals(column.node) else f"USING {stored_sql(value.node)}",
         ),
         default and f"{head} SET DEFAULT {default}",
     )

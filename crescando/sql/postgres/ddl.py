@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from crescando.schema import TableSchema
 from crescando.sql.postgres.alter import Alterations
 from crescando.sql.postgres.elements import Part, bound, column_declaration, declaration
-from crescando.sql.postgres.literals import quoted, quoted_name
-from crescando.sql.postgres.scope import columns_of, is_column, spaced
+from crescando.sql.postgres.scope import columns_of, is_column, spaced, stored_sql
 from crescando.sql.postgres.sources import renamed
 from crescando.sql.postgres.types import INT8, NAME
 from crescando.sql.postgres.values import Value, cast, scalar
 from crescando.sql.postgres.writes import Binder
+from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Node
 
 # PostgreSQL's keywords, which distinguish an unsupported statement from a malformed one.
@@ -106,7 +106,7 @@ class Definitions(Alterations):
         self._storage_options()
 
         def write(binder: Binder) -> str:
-            binder.scope.add(self._table_name, [Value("", x.type, name=x.name) for x in elements if x.type])
+            binder.scope.add(self._table_name, [Value.of(x.type, x.name) for x in elements if x.type])
             return f"{head} ({', '.join(bound(binder, *each.parts) for each in elements)})"
 
         return "CREATE TABLE", write
@@ -119,7 +119,9 @@ class Definitions(Alterations):
 
         def write(binder: Binder) -> str:
             value = scalar(binder.expression(node))
-            return spaced(value.sql if value.sql == quoted_name(value.name) else f"({value.sql})", order)
+            return spaced(
+                quoted_name(value.name) if is_column(value) else f"({stored_sql(value.node)})", order
+            )
 
         return write
 
@@ -141,7 +143,14 @@ class Definitions(Alterations):
         def write(binder: Binder) -> str:
             binder.scope.add(table, columns_of(binder.schema_of(table, position)))
             listed = ", ".join(bound(binder, each) for each in keys)
-            return spaced(head, "ON", quoted_name(table), method, f"({listed})", binder.clause(where))
+            return spaced(
+                head,
+                "ON",
+                quoted_name(table),
+                method,
+                f"({listed})",
+                stored_sql(bound_where) if (bound_where := binder.clause(where)) else "",
+            )
 
         return write
 
@@ -153,9 +162,10 @@ def _stored_query(node: Node, binder: Binder) -> tuple[str, list[Value]]:
         is_narrow = (
             value.type.is_integer and value.type != INT8 and not (is_column(value) and any(value.origin))
         )
-        return cast(value.sql, value.type) if is_narrow else scalar(value)
+        return cast(value.node, value.type) if is_narrow else scalar(value)
 
-    return binder.query(node).converted(convert)
+    tree, outputs = binder.query(node).converted(convert)
+    return stored_sql(tree), outputs
 
 
 def _bound_copy(head: str, names: list[str], node: Node, is_empty: bool, binder: Binder) -> str:

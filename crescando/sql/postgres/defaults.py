@@ -12,8 +12,11 @@ from contextlib import suppress
 
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
+from crescando.sql.dialects import Level
+from crescando.sql.parser import parse
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.lexer import STRING
+from crescando.sql.postgres.scope import stored_sql
 from crescando.sql.postgres.types import (
     BOOL,
     DATE,
@@ -28,7 +31,6 @@ from crescando.sql.postgres.types import (
 )
 from crescando.sql.postgres.values import (
     Inputs,
-    Level,
     Literal,
     Value,
     assigned,
@@ -37,6 +39,7 @@ from crescando.sql.postgres.values import (
     number,
     string,
 )
+from crescando.sql.tree import Node, function
 
 _NUMBER = r"-?[0-9]+(?:\.[0-9]+)?"
 _TYPED = {each.stored: each for each in (FLOAT4, FLOAT8, DATE, TIMESTAMP, TIMESTAMPTZ)}
@@ -49,25 +52,23 @@ _CONSTANT = re.compile(
 
 def default_sql(value: Value, kind: Type, column: str) -> str:
     """Return the default for a column of type `kind`. A number keeps its digits."""
-    if value.sql == "now()" and kind.category == "time":
-        return value.sql  # The store converts the current time itself, and clients expect to see now().
+    if value.node.equals(function("now")) and kind.category == "time":
+        return "now()"  # The store converts the current time itself, and clients expect to see now().
     literal = value.literal
     if literal and kind.category == "string" and 0 < kind.length < len(literal.pinned().rstrip(" ")):
         kind = kind.base  # The length is checked when a row uses the default.
     stored = assigned(value, kind, column)
     if literal and kind.category == "number" and (value.type != UNKNOWN or kind.name == "numeric"):
         if value.type.is_integer:
-            return value.sql
+            return stored_sql(value.node)
         with suppress(PostgresError):  # It may have more digits than a numeric.
-            digits = literals.reader(NUMERIC)(NUMERIC, literal.sign + literal.pinned())
+            digits = literals.digits(NUMERIC, literal.sign + literal.pinned())
             return f"round({digits})" if kind.is_integer and "." in digits else digits
     if kind == FLOAT4 and literal and stored.bare:
-        return cast(stored.bare, kind).sql
+        return stored_sql(cast(stored.bare, kind).node)
     # Without its cast, a float would pass for a numeric, which rounds ties differently.
-    return (
-        stored.at(Level.ATOM)
-        if kind == FLOAT8 and not stored.is_null
-        else stored.bare or stored.at(Level.ATOM)
+    return stored_sql(
+        stored.node if kind == FLOAT8 and not stored.is_null else stored.bare or stored.node, Level.ATOM
     )
 
 
@@ -77,7 +78,7 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
     for value in _constants(column.default, inputs):
         with suppress(PostgresError):
             # The store removes the outer parentheses.
-            if inputs.resolved(default_sql(value, kind, column.name)) in (
+            if default_sql(value, kind, column.name) in (
                 column.default,
                 f"({column.default})",
             ):
@@ -87,14 +88,19 @@ def written_default(column: ColumnDef, inputs: Inputs) -> Value:
             string(Literal(inputs, column.default[1:-1].replace("''", "'"))),
             kind.base if kind.category == "string" else kind,
         )
-    return cast(column.default, kind)
+    return cast(_parsed(column.default), kind)
+
+
+def _parsed(sql: str) -> Node:
+    query: Node = parse(f"SELECT {sql}").tree
+    return query.expressions[0].copy()
 
 
 def _constants(sql: str, inputs: Inputs) -> Iterator[Value]:
     for found in _CONSTANT.finditer(sql):
         if found["type"]:
-            yield Value(found[0], _TYPED[found["type"]])
+            yield Value(_parsed(found[0]), _TYPED[found["type"]])
         elif found["word"]:
-            yield Value(found[0], _WORDS[found[0]])
+            yield Value(_parsed(found[0]), _WORDS[found[0]])
         elif found["number"]:
             yield number(Literal(inputs, found[0].lstrip("-"), sign="-" * found[0].startswith("-")))

@@ -12,11 +12,12 @@ from functools import partial
 from crescando.schema import DIGITS_MAX
 from crescando.sql import dialects
 from crescando.sql.postgres.defaults import default_sql
-from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Scope, name_list, spaced
+from crescando.sql.postgres.scope import Scope, name_list, spaced, stored_sql
 from crescando.sql.postgres.types import INT2, INT4, INT8, NUMERIC, Type
 from crescando.sql.postgres.writes import Binder
+from crescando.sql.printer import quoted_name
 from crescando.sql.tree import Node
 
 Part = str | Callable[[Binder], str]
@@ -166,7 +167,7 @@ def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> str:
 
 def _bound_check(node: Node, binder: Binder) -> str:
     binder.is_check = True
-    sql = binder.condition(node, "CHECK")
+    sql = stored_sql(binder.condition(node, "CHECK"))
     binder.is_check = False
     return f"({sql})"
 

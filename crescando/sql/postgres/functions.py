@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import partial, reduce
 
 from crescando.engine.functions import by_name
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.postgres import operators
-from crescando.sql.postgres.literals import quoted, unsupported
+from crescando.sql.postgres.literals import exact, unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
@@ -31,16 +31,15 @@ from crescando.sql.postgres.types import (
     Type,
 )
 from crescando.sql.postgres.values import (
-    Level,
     Value,
     cast,
-    check_length,
     converted,
     round_even,
     scalar,
     tolerant,
     unified,
 )
+from crescando.sql.tree import Node, binary, function, literal
 
 _ALIASES = {
     "ceiling": "ceil",
@@ -85,13 +84,12 @@ _PATTERN_PART = re.compile(
     r'(YYYY|MM|DD(?!D)|HH24|MI|SS(?!S)|yyyy|mm|dd(?!d)|hh24|mi|ss(?!s))|([-/:._, ]+)|"([^"\\]*)"'
 )
 
-Call = Callable[[str, Sequence[Value]], str]
-"""Writes a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
+Call = Callable[[str, Sequence[Value]], Node]
+"""Builds a call of a function of the store, with the DISTINCT, ORDER BY, FILTER and OVER clauses."""
 
 
-def plain_call(name: str, arguments: Sequence[Value]) -> str:
-    """Write a call without clauses."""
-    return f"{name}({', '.join(each.sql for each in arguments)})"
+def _joined(*parts: Node) -> Node:
+    return reduce(lambda left, right: binary(left, "||", right), parts)
 
 
 def is_known(name: str) -> bool:
@@ -100,7 +98,7 @@ def is_known(name: str) -> bool:
 
 
 def called(name: str, arguments: Sequence[Value], call: Call) -> Value:
-    """Translate a call."""
+    """Bind a call."""
     own = _ALIASES.get(name, name)
     value = _SPECIAL.get(own, _plain)(own, arguments, call)
     if value is None:
@@ -119,10 +117,10 @@ def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if name in _PLAIN:
         signatures = [_PLAIN[name]]
     else:
-        function = by_name("postgres")[name]
-        name = (function.names or (function.operator,))[0]
+        entry = by_name("postgres")[name]
+        name = (entry.names or (entry.operator,))[0]
         signatures = [
-            ([OF_STORED[x] for x in kinds], OF_STORED[result]) for kinds, result in function.signatures
+            ([OF_STORED[x] for x in kinds], OF_STORED[result]) for kinds, result in entry.signatures
         ]
     for kinds, result in signatures:
         pairs = list(zip(arguments, kinds, strict=False))
@@ -132,7 +130,7 @@ def _plain(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
 
 
 def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    """Translate the functions and aggregates of one number."""
+    """Bind the functions and aggregates of one number."""
     if name in ("round", "trunc") and len(arguments) == 2:
         return _rounded(name, *arguments)
     if len(arguments) != 1 or arguments[0].type.category not in ("number", "unknown"):
@@ -145,10 +143,10 @@ def _numeric(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
         is_nearest = name == "avg" and (kind == NUMERIC or kind.is_integer)
         return Value(call(name, [x]), FLOAT8 if kind.is_float else APPROXIMATE, is_nearest=is_nearest)
     if name == "sum":
-        sql = call(name, [x])
+        total = call(name, [x])
         if kind == INT8:
-            return replace(cast(sql, NUMERIC), bare=sql, is_total=True)
-        return cast(sql, kind) if kind == FLOAT4 else Value(sql, INT8 if kind.is_integer else kind)
+            return replace(cast(total, NUMERIC), bare=total, is_total=True)
+        return cast(total, kind) if kind == FLOAT4 else Value(total, INT8 if kind.is_integer else kind)
     if name == "sqrt":
         return Value(call(name, [x]), APPROXIMATE if kind.name == "numeric" else FLOAT8)
     if kind.name != "numeric":
@@ -168,12 +166,12 @@ def _rounded(name: str, x: Value, places: Value) -> Value | None:
         return None
     n = places.constant()
     if n is not None and n > DIGITS_MAX:
-        return Value(f"{name}({x.sql}, {places.sql})", x.type.base)
-    sql = f"{name}({tolerant(x, places.sql if n is None else max(n, -DIGITS_MAX))}, {places.sql})"
+        return Value(function(name, x.node, places.node), x.type.base)
+    node = function(name, tolerant(x, places.node if n is None else max(n, -DIGITS_MAX)), places.node)
     if n is None:
-        return Value(sql, x.type.base)
+        return Value(node, x.type.base)
     kind = Type("numeric", DIGITS_MAX, max(n, 0))
-    scaled = converted(x, kind) if name == "round" and n >= 0 else cast(sql, kind)
+    scaled = converted(x, kind) if name == "round" and n >= 0 else cast(node, kind)
     return replace(scaled, type=NUMERIC)
 
 
@@ -189,7 +187,7 @@ def _choice(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
     if len(arguments) == 1:
         return scalar(arguments[0])
     value = operators.chosen(arguments, name.upper(), partial(call, name))
-    return value if name == "coalesce" else replace(value, shown="")
+    return value if name == "coalesce" else replace(value, shown=None)
 
 
 def _nullif(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -206,19 +204,19 @@ def _no_composite(value: Value) -> Value:
 
 
 def _concat(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
-    def text(value: Value) -> str:
+    def string(value: Value) -> Node:
         if value.type == BOOL:
-            return f"left({converted(value, TEXT).sql}, 1)"
-        return converted(operators.padded(value), TEXT).at(Level.ATOM)
+            return function("left", converted(value, TEXT).node, literal(1))
+        return converted(operators.padded(value), TEXT).node
 
     if len(arguments) < (1 if name == "concat" else 2):
         return None
-    parts = list(map(text, arguments))
+    parts, empty = list(map(string, arguments)), literal("")
     if name == "concat":
-        return Value(" || ".join(f"coalesce({part}, '')" for part in parts), TEXT, Level.OTHER)
-    check_length(len(parts[0]) * len(parts))
-    joined = " || ".join(f"coalesce({parts[0]} || {part}, '')" for part in parts[1:])
-    return Value(f"substr({joined}, length({parts[0]}) + 1)", TEXT)
+        return Value(_joined(*(function("coalesce", part, empty) for part in parts)), TEXT)
+    separator = parts.pop(0)
+    joined = _joined(*(function("coalesce", _joined(separator, part), empty) for part in parts))
+    return Value(function("substr", joined, binary(function("length", separator), "+", literal(1))), TEXT)
 
 
 def _count(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -235,9 +233,9 @@ def _row_key(row: Value) -> Value:
         if each.type.is_float or each.type.is_approximate or each.type.category in ("bytea", "json"):
             hint = "Count the rows of a subquery with SELECT DISTINCT."
             raise unsupported("counting rows that contain a float, quotient, bytea or JSON value", hint)
-        string = converted(each, TEXT).at(Level.ATOM)
-        parts.append(f"coalesce(replace({string}, ',', ',,') || ',+', ',-')")
-    return Value(" || ".join(parts), TEXT, Level.OTHER)
+        escaped = function("replace", converted(each, TEXT).node, literal(","), literal(",,"))
+        parts.append(function("coalesce", _joined(escaped, literal(",+")), literal(",-")))
+    return Value(_joined(*parts), TEXT)
 
 
 def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
@@ -257,7 +255,7 @@ def _unsized(kind: Type) -> Type:
 
 
 def _neighbor(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    """Translate the window functions that return the value of another row."""
+    """Bind the window functions that return the value of another row."""
     if not 1 <= len(arguments) <= 3:
         return None
     values, kind = unified(arguments[::2], name)
@@ -279,18 +277,17 @@ def _extract(name: str, arguments: Sequence[Value], _call: Call) -> Value | None
     field, x = _field(arguments[0]), arguments[1]
     if x.type == DATE and name == "date_part":
         x = converted(x, TIMESTAMP)
-    micros = f"micros_between({x.sql}, date_trunc('minute', {x.sql}))"
-    if x.type == INTERVAL and field == "epoch" and x.items[0].sql == "0":
-        sql = f"{cast(x.items[1].sql, NUMERIC).sql} * CAST(0.000001 AS decimal(6,6))"
+    micros = function("micros_between", x.node, function("date_trunc", literal("minute"), x.node))
+    if x.type == INTERVAL and field == "epoch" and operators.is_zero(x.items[0]):
+        node = binary(cast(x.items[1].node, NUMERIC).node, "*", exact("0.000001"))
     elif x.type == INTERVAL or field not in ("epoch", *_DATE_FIELDS, *_CLOCK_FIELDS * (x.type != DATE)):
         raise unsupported(f'the unit "{field:.60}" of type {x.type}')
     elif field in ("second", "milliseconds"):
-        factor = "0.000001 AS decimal(6,6)" if field == "second" else "0.001 AS decimal(3,3)"
-        sql = f"{cast(micros, NUMERIC).sql} * CAST({factor})"
+        node = binary(cast(micros, NUMERIC).node, "*", exact("0.000001" if field == "second" else "0.001"))
     else:
-        sql = micros if field == "microseconds" else f"extract({field} FROM {x.sql})"
-        sql = sql if field == "epoch" and x.type != DATE else cast(sql, NUMERIC).sql
-    return cast(sql, FLOAT8) if name == "date_part" else Value(sql, NUMERIC, Level.PRODUCT)
+        node = micros if field == "microseconds" else function("extract", literal(field), x.node)
+        node = node if field == "epoch" and x.type != DATE else cast(node, NUMERIC).node
+    return cast(node, FLOAT8) if name == "date_part" else Value(node, NUMERIC)
 
 
 def _date_trunc(name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
@@ -300,7 +297,7 @@ def _date_trunc(name: str, arguments: Sequence[Value], _call: Call) -> Value | N
     if field not in ("year", "quarter", "month", "week", "day", "hour", "minute", "second"):
         raise unsupported(f'truncation to the unit "{field:.60}"')
     x = converted(x, TIMESTAMPTZ) if x.type == DATE else x
-    return Value(f"{name}('{field}', {x.sql})", x.type)
+    return Value(function(name, literal(field), x.node), x.type)
 
 
 def _date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
@@ -310,12 +307,13 @@ def _date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
 def _make_date(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
     if len(arguments) != 3 or not all(x.type.is_integer or x.type == UNKNOWN for x in arguments):
         return None
-    parts = []
+    parts: list[Node] = []
     for each, width in zip(arguments, (4, 2, 2), strict=True):
-        digits = converted(converted(each, INT4), TEXT).sql
+        digits = converted(converted(each, INT4), TEXT).node
         # lpad alone would truncate an invalid field to a valid one.
-        parts.append(f"lpad({digits}, greatest(length({digits}), {width}), '0')")
-    return cast(" || '-' || ".join(parts), DATE)
+        length = function("greatest", function("length", digits), literal(width))
+        parts += function("lpad", digits, length, literal("0")), literal("-")
+    return cast(_joined(*parts[:-1]), DATE)
 
 
 def _to_char(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
@@ -329,14 +327,14 @@ def _to_char(_name: str, arguments: Sequence[Value], _call: Call) -> Value | Non
     if _PATTERN_PART.sub("", source) or not any(field for field, _, _ in found):
         hint = f"Use {', '.join(_PATTERN_FIELDS)}, separators and strings in double quotes."
         raise unsupported(f'the to_char pattern "{source:.60}"', hint)
-    moment = converted(x, TIMESTAMP).sql
-    check_length(len(moment) * len(found))
+    moment = converted(x, TIMESTAMP).node
 
-    def digits(unit: str) -> str:
-        return f"lpad(CAST(extract({unit} FROM {moment}) AS text), {4 if unit == 'year' else 2}, '0')"
+    def digits(unit: str) -> Node:
+        number = cast(function("extract", literal(unit), moment), TEXT).node
+        return function("lpad", number, literal(4 if unit == "year" else 2), literal("0"))
 
-    parts = (digits(_PATTERN_FIELDS[field.upper()]) if field else quoted(a + b) for field, a, b in found)
-    return Value(" || ".join(parts), TEXT, Level.OTHER)
+    parts = (digits(_PATTERN_FIELDS[field.upper()]) if field else literal(a + b) for field, a, b in found)
+    return Value(_joined(*parts), TEXT)
 
 
 def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | None:
@@ -345,7 +343,7 @@ def _timezone(_name: str, arguments: Sequence[Value], _call: Call) -> Value | No
     zone, x = arguments
     if not zone.literal or zone.literal.pinned().lower() not in ("utc", "gmt", "etc/utc", "z"):
         raise unsupported("a time zone other than the literal 'UTC'")
-    return cast(x.sql, TIMESTAMPTZ if x.type == TIMESTAMP else TIMESTAMP)
+    return cast(x.node, TIMESTAMPTZ if x.type == TIMESTAMP else TIMESTAMP)
 
 
 _SPECIAL: dict[str, Callable[[str, Sequence[Value], Call], Value | None]] = {

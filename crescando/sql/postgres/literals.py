@@ -1,4 +1,4 @@
-"""Reads literals as PostgreSQL's input functions do, and writes them in the store's SQL."""
+"""Reads literals as PostgreSQL's input functions do, and returns them as nodes of the store's tree."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Any, NoReturn
 
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX
+from crescando.schema import DIGITS_MAX, DataType
+from crescando.sql.constant import Numeral
 from crescando.sql.postgres.inputs import parser
 from crescando.sql.postgres.lexer import NUMBER, STRING
 from crescando.sql.postgres.types import INTERVAL, NUMERIC, Type
+from crescando.sql.tree import Node, literal
 
 DAY_US = 86_400_000_000
 
@@ -37,6 +39,7 @@ _UNITS = {
     **{name: (n, 0) for names, n in _MONTHS.items() for name in names.split(" ")},
     **{name: (0, n) for names, n in _MICROS.items() for name in names.split(" ")},
 }
+_WRITTEN_MAX = 1_100
 _WIDE = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
@@ -49,16 +52,6 @@ def _invalid(kind: Type, text: str, sqlstate: str = "22P02") -> NoReturn:
     raise PostgresError(sqlstate, f'invalid input syntax for type {kind}: "{text:.200}"')
 
 
-def quoted(text: str) -> str:
-    """Return a string literal."""
-    return "'" + text.replace("'", "''") + "'"
-
-
-def quoted_name(name: str) -> str:
-    """Return a name in double quotes, which the store matches exactly."""
-    return '"' + name.replace('"', '""') + '"'
-
-
 def number_type(text: str) -> str:
     """Return the name of the type of an unsigned number literal."""
     if not text.isdigit() or len(text) > 19:
@@ -66,12 +59,17 @@ def number_type(text: str) -> str:
     return "int4" if (value := int(text)) < 1 << 31 else "int8" if value < 1 << 63 else "numeric"
 
 
-def _integer(kind: Type, text: str) -> str:
+def cast_node(node: Node, kind: DataType) -> Node:
+    """Return the store's own cast."""
+    return Node("cast", this=node, to=Node("type", -1, kind))
+
+
+def _integer(kind: Type, text: str) -> Node:
     if not _INTEGER.fullmatch(text):
         _invalid(kind, text)
     if not -(1 << _BITS[kind.name]) <= int(text) < 1 << _BITS[kind.name]:
         raise PostgresError("22003", f'value "{text:.200}" is out of range for type {kind}')
-    return str(int(text))
+    return literal(int(text))
 
 
 def _decimal(text: str) -> Decimal:
@@ -84,15 +82,16 @@ def _decimal(text: str) -> Decimal:
     return Decimal(text)
 
 
-def rounded(kind: Type, text: str) -> str:
+def rounded(kind: Type, text: str) -> Node:
     """Convert a number literal to an integer type."""
     value = _decimal(text).to_integral_value(ROUND_HALF_UP)
     if not -(1 << _BITS[kind.name]) <= value < 1 << _BITS[kind.name]:
         raise PostgresError("22003", f"{kind} out of range")
-    return str(int(value))
+    return literal(int(value))
 
 
-def _numeric(kind: Type, text: str) -> str:
+def digits(kind: Type, text: str) -> str:
+    """Return a number without an exponent, rounded to the scale of a numeric type."""
     value = _decimal(text)
     if kind.length:
         limit = 10 ** (min(kind.length, DIGITS_MAX) - kind.scale)
@@ -105,25 +104,34 @@ def _numeric(kind: Type, text: str) -> str:
     return f"{value:f}"
 
 
-def exact(text: str) -> str:
+def _numeric(kind: Type, text: str) -> Node:
+    value = Decimal(written := digits(kind, text))
+    if len(written) > _WRITTEN_MAX:
+        raise unsupported(f"a number with more than {_WRITTEN_MAX:,} digits")
+    return literal(Numeral(value) if "." in written else int(value))
+
+
+def exact(text: str) -> Node:
     """Return a number as a decimal of its own scale; the store reads a bare ``0.1`` as a float."""
-    text = _numeric(NUMERIC, text)
+    text = digits(NUMERIC, text)
     whole, _, fraction = text.lstrip("-0").partition(".")
     if len(whole) + len(fraction) > DIGITS_MAX:
         hint = "Shorten it, or cast it to double precision."
         raise unsupported(f"the numeric value {text:.60}, which has more than {DIGITS_MAX} digits,", hint)
-    return f"CAST({text} AS decimal({len(whole) + len(fraction) or 1},{len(fraction)}))"
+    return cast_node(
+        _numeric(NUMERIC, text), DataType.decimal(len(whole) + len(fraction) or 1, len(fraction))
+    )
 
 
-def _float(kind: Type, text: str) -> str:
+def _float(kind: Type, text: str) -> Node:
     if _SPECIAL.fullmatch(text):
         name = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}[repr(float(text))]
-        return f"CAST('{name}' AS float64)"
+        return cast_node(literal(name), DataType.FLOAT64)
     if not _NUMBER.fullmatch(text):
         _invalid(kind, text)
     if math.isinf(value := float(text)) or (not value and _decimal(text)):
         raise PostgresError("22003", f'"{text:.200}" is out of range for type {kind}')
-    return repr(value)
+    return literal(value if "e" in repr(value) else Numeral(Decimal(repr(value))))
 
 
 def _decoded(kind: Type, text: str) -> Any:
@@ -131,9 +139,9 @@ def _decoded(kind: Type, text: str) -> Any:
     return parser(kind.oid)(text)
 
 
-def _moment(kind: Type, text: str) -> str:
+def _moment(kind: Type, text: str) -> Node:
     value = _decoded(kind, text)
-    return f"'{value.astimezone(UTC) if kind.name == 'timestamptz' else value}'"
+    return literal(str(value.astimezone(UTC) if kind.name == "timestamptz" else value))
 
 
 def fitted(kind: Type, text: str) -> str:
@@ -150,19 +158,18 @@ def checked(kind: Type, text: str) -> str:
     return str(_decoded(kind, text))
 
 
-_READERS: dict[str, Callable[[Type, str], str]] = {
+_READERS: dict[str, Callable[[Type, str], Node]] = {
     **dict.fromkeys(_BITS, _integer),
     **dict.fromkeys(("float4", "float8"), _float),
     **dict.fromkeys(("date", "timestamp", "timestamptz"), _moment),
-    **dict.fromkeys(("text", "varchar", "bpchar", "name"), lambda kind, text: quoted(fitted(kind, text))),
-    **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: quoted(checked(kind, text))),
+    **dict.fromkeys(("text", "varchar", "bpchar", "name"), lambda kind, text: literal(fitted(kind, text))),
+    **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: literal(checked(kind, text))),
     "numeric": _numeric,
-    "bool": lambda kind, text: "TRUE" if _decoded(kind, text) else "FALSE",
-    "bytea": lambda kind, text: f"x'{_decoded(kind, text).hex()}'",
+    **dict.fromkeys(("bool", "bytea"), lambda kind, text: literal(_decoded(kind, text))),
 }
 
 
-def reader(kind: Type) -> Callable[[Type, str], str]:
+def reader(kind: Type) -> Callable[[Type, str], Node]:
     """Return the function that turns the input of a scalar type into a literal of the store."""
     return _READERS[kind.name]
 

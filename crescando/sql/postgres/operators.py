@@ -9,7 +9,7 @@ from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
-from crescando.sql.postgres.literals import DAY_US, quoted, reader, unsupported
+from crescando.sql.postgres.literals import DAY_US, digits, unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
     BOOL,
@@ -30,11 +30,9 @@ from crescando.sql.postgres.types import (
     Type,
 )
 from crescando.sql.postgres.values import (
-    Level,
-    Literal,
+    NULL,
     Value,
     cast,
-    check_length,
     common_type,
     converted,
     interval,
@@ -42,17 +40,23 @@ from crescando.sql.postgres.values import (
     scalar,
     unified,
 )
+from crescando.sql.tree import Node, binary, function, literal
 
-_ONE = Value("1", INT4)
+_ONE = Value(literal(1), INT4)
 
 
 def _missing(a: Value, symbol: str, b: Value) -> PostgresError:
     return PostgresError("42883", f"operator does not exist: {a.type} {symbol} {b.type}", hint="Add a cast.")
 
 
-def predicate(sql: str, level: Level = Level.COMPARISON) -> Value:
+def predicate(node: Node, *, is_negated: bool = False) -> Value:
     """Return a boolean expression."""
-    return Value(sql, BOOL, level)
+    return Value(Node("not", this=node) if is_negated else node, BOOL)
+
+
+def connected(word: str, tests: Sequence[Node]) -> Node:
+    """Join one or more conditions with ``and`` or ``or``."""
+    return Node(word, expressions=list(tests)) if len(tests) > 1 else tests[0]
 
 
 def ignores_spaces(values: Sequence[Value]) -> bool:
@@ -72,7 +76,7 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
         if len({len(each.items) for each in values}) > 1:
             raise PostgresError("42601", "unequal number of entries in row expressions")
         columns = [operands(column, symbol) for column in zip(*(x.items for x in values), strict=True)]
-        return [Value(f"({', '.join(row)})", RECORD) for row in zip(*columns, strict=True)]
+        return [Value(Node("tuple", expressions=list(row)), RECORD) for row in zip(*columns, strict=True)]
     if kind == INTERVAL:
         return [Value(microseconds(converted(each, kind)), INT8) for each in values]
     if kind.category in ("json", "array"):
@@ -86,30 +90,31 @@ def comparable(values: Sequence[Value], symbol: str) -> list[Value]:
     return [converted(each, kind) if each.type == UNKNOWN or is_time else each for each in values]
 
 
-def operands(values: Sequence[Value], symbol: str) -> list[str]:
-    """Return the SQL of the operands of a comparison, with bare literals where a column gives their type."""
+def operands(values: Sequence[Value], symbol: str) -> list[Node]:
+    """Return the operands of a comparison, with bare literals where a column gives their type."""
     values = comparable(values, symbol)
-    has_column = any(not each.bare and not each.parameter and "\0" not in each.sql[:1] for each in values[:2])
-    return [(has_column and each.bare) or each.at(Level.SUM) for each in values]
+    has_column = any(not each.bare and not each.parameter and each.node.key != "slot" for each in values[:2])
+    return [each.bare if has_column and each.bare else each.node for each in values]
 
 
 def compared(a: Value, symbol: str, b: Value) -> Value:
-    """Translate a comparison."""
-    return predicate(f" {symbol} ".join(operands((a, b), symbol)))
+    """Bind a comparison."""
+    x, y = operands((a, b), symbol)
+    return predicate(binary(x, symbol, y))
 
 
-def between(value: Value, low: Value, high: Value, negation: str) -> Value:
-    """Translate BETWEEN, whose comparisons are typed separately."""
+def between(value: Value, low: Value, high: Value) -> Node:
+    """Bind BETWEEN, whose comparisons are typed separately."""
     if value.type.is_integer:  # Released programs can pass an untyped fraction beside a numeric bound.
         low, high = comparable((value, low, high), ">=")[1:]
     (x, a), (y, b) = operands((value, low), ">="), operands((value, high), "<=")
-    if x == y:
-        return predicate(f"{x} {negation}BETWEEN {a} AND {b}")
-    return predicate(f"{negation}({x} >= {a} AND {y} <= {b})", Level.NOT)
+    if x.equals(y):
+        return Node("between", this=x, low=a, high=b)
+    return connected("and", (binary(x, ">=", a), binary(y, "<=", b)))
 
 
-def among(value: Value, items: Sequence[Value], *, is_negated: bool) -> Value:
-    """Translate IN with a list."""
+def among(value: Value, items: Sequence[Value]) -> Node:
+    """Bind IN with a list."""
     constants = [each for each in items if each.literal or each.parameter]
     if value.type == FLOAT4 and len(constants) > 1 and all(x.type != FLOAT8 for x in constants):
         # Several constants take their common type with the value, whereas a single one is a double.
@@ -117,11 +122,11 @@ def among(value: Value, items: Sequence[Value], *, is_negated: bool) -> Value:
             converted(x, FLOAT4) if x.literal or (x.parameter and x.type == NUMERIC) else x for x in items
         ]
     first, *rest = operands((value, *items), "=")
-    return predicate(f"{first} {'NOT ' * is_negated}IN ({', '.join(rest)})")
+    return Node("in", this=first, expressions=rest)
 
 
 def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Value:
-    """Translate a comparison with ANY or ALL of an array."""
+    """Bind a comparison with ANY or ALL of an array."""
     if array.type == UNKNOWN:
         value = scalar(value)
         array = converted(
@@ -134,15 +139,14 @@ def quantified(value: Value, symbol: str, array: Value, *, is_all: bool) -> Valu
         if not is_membership:
             raise unsupported(f"{symbol} {'ALL' if is_all else 'ANY'} with an array parameter")
         array.parameter[0].checks.append(partial(_check_array, array.parameter[1]))
-        tested = operands((value, Value("NULL", Type(array.type.name), bare="NULL")), symbol)[0]
-        return predicate(f"{tested} {'NOT ' * is_all}IN {array.sql}")
+        tested = operands((value, Value(NULL.node, Type(array.type.name), bare=NULL.node)), symbol)[0]
+        return predicate(Node("in", this=tested, field=array.node), is_negated=is_all)
     if not array.items:
-        return Value("TRUE" if is_all else "FALSE", BOOL)
+        return predicate(literal(is_all))
     if is_membership:
-        return among(value, array.items, is_negated=is_all)
-    check_length(len(value.sql) * len(array.items))
-    tests = (compared(value, symbol, each).sql for each in array.items)
-    return predicate((" AND " if is_all else " OR ").join(tests), Level.OR)
+        return predicate(among(value, array.items), is_negated=is_all)
+    tests = [compared(value, symbol, each).node for each in array.items]
+    return predicate(connected("and" if is_all else "or", tests))
 
 
 def _check_array(index: int, parameters: list[Any]) -> None:
@@ -153,64 +157,58 @@ def _check_array(index: int, parameters: list[Any]) -> None:
 def padded(value: Value) -> Value:
     """Restore the trailing spaces of a char(n), which the store omits."""
     if value.type.name == "bpchar" and value.type.length:
-        return Value(f"rpad({value.sql}, {value.type.length})", TEXT)
+        return Value(function("rpad", value.node, literal(value.type.length)), TEXT)
     return Value(value.shown, TEXT) if value.shown else value
 
 
-def chosen(choices: Sequence[Value], place: str, write: Callable[[Sequence[Value]], str]) -> Value:
-    """Translate an expression that yields one of its operands, such as CASE."""
+def chosen(choices: Sequence[Value], place: str, build: Callable[[Sequence[Value]], Node]) -> Value:
+    """Bind an expression that yields one of its operands, such as CASE."""
     values, kind = unified(choices, place)
-    result = Value(write(values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
+    result = Value(build(values), kind, is_wide=kind.is_integer and any(each.is_wide for each in values))
     if kind == BPCHAR:
-        result.shown = write([converted(padded(each), TEXT) for each in choices])
+        result.shown = build([converted(padded(each), TEXT) for each in choices])
     return result
 
 
-def like(value: Value, keyword: str, pattern: Value, escape: Value | None) -> Value:
-    """Translate LIKE or ILIKE, where `keyword` may start with NOT."""
+def like(value: Value, key: str, pattern: Value, escape: Value | None = None) -> Node:
+    """Bind ``like`` or ``ilike``."""
     if not {value.type.category, pattern.type.category} <= {"string", "unknown"}:
-        raise _missing(value, keyword, pattern)
+        raise _missing(value, key.upper(), pattern)
     if escape and not escape.literal:
         raise unsupported("an ESCAPE that is not a literal")
     character = escape.literal.pinned() if escape and escape.literal else "\\"
     # Only a pattern without ESCAPE becomes a range scan.
     is_plain = character == "\\" and pattern.literal and character not in pattern.literal.text
-    suffix = f" ESCAPE {quoted(character)}" if character and not is_plain else ""
-    if character == "\\" and pattern.parameter and pattern.parameter[1] < pattern.parameter[0].n_parameters:
-        inputs, index = pattern.parameter
-        inputs.patterns.append(index)
-        suffix = Literal(inputs, suffix).marker(lambda clause: clause * inputs.has_escapes)
-    return predicate(
-        f"{padded(scalar(value)).at(Level.SUM)} {keyword} {scalar(pattern).at(Level.SUM)}{suffix}"
-    )
+    node = Node(key, this=padded(scalar(value)).node, expression=scalar(pattern).node)
+    if character and not is_plain:
+        node.args["escape"] = literal(character)
+    return node
 
 
 def concatenated(a: Value, b: Value) -> Value:
-    """Translate ``||``."""
+    """Bind ``||``."""
     kinds = {a.type.category, b.type.category}
     kind = BYTEA if "bytea" in kinds and "string" not in kinds else TEXT
     if "json" in kinds and "string" not in kinds:
         raise unsupported("concatenation of JSON values")
     if not kinds & {"string", "unknown"} and kinds != {"bytea"}:
         raise _missing(a, "||", b)
-    left, right = converted(a, kind), converted(b, kind)
-    first = left.sql if left.level == Level.OTHER else left.at(Level.ATOM)
-    return Value(f"{first} || {right.at(Level.ATOM)}", kind, Level.OTHER)
+    return Value(binary(converted(a, kind).node, "||", converted(b, kind).node), kind)
 
 
 def negated(value: Value) -> Value:
-    """Translate a prefix minus."""
+    """Bind a prefix minus."""
     if value.type == INTERVAL:
-        return _scaled(value, "-1")
+        return _scaled(value, literal(-1))
     if value.type.category != "number":
         raise PostgresError("42883", f"operator does not exist: - {value.type}")
     if value.literal:
         return number(replace(value.literal, sign="" if value.literal.sign else "-"))
-    return Value(f"-({value.sql})", value.type.base, Level.SIGN, is_wide=value.is_wide)
+    return Value(Node("neg", this=value.node), value.type.base, is_wide=value.is_wide)
 
 
 def arithmetic(a: Value, symbol: str, b: Value) -> Value:
-    """Translate ``+``, ``-``, ``*``, ``/``, ``%`` and ``^``."""
+    """Bind ``+``, ``-``, ``*``, ``/``, ``%`` and ``^``."""
     kinds = {a.type.category, b.type.category}
     if kinds == {"unknown"}:
         raise PostgresError("42725", f"operator is not unique: unknown {symbol} unknown", hint="Add a cast.")
@@ -221,7 +219,7 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
     kind = common_type((a, b), symbol).base
     if symbol == "^":
         kind = APPROXIMATE if kind.name == "numeric" else FLOAT8
-        return Value(f"power({converted(a, FLOAT8).sql}, {converted(b, FLOAT8).sql})", kind)
+        return Value(function("power", converted(a, FLOAT8).node, converted(b, FLOAT8).node), kind)
     a, b = (
         converted(x, NUMERIC if kind == APPROXIMATE else kind) if x.type == UNKNOWN else x for x in (a, b)
     )
@@ -234,17 +232,15 @@ def arithmetic(a: Value, symbol: str, b: Value) -> Value:
         return _divided(*parts)
     elif kind == NUMERIC and symbol == "/":
         return _divided(a, b)
-    level = Level.SUM if symbol in "+-" else Level.PRODUCT
-    sql = f"{a.at(level)} {symbol} {b.at(level + 1)}"
+    node = binary(a.node, symbol, b.node)
     if kind == FLOAT4:
-        return cast(sql, kind)
+        return cast(node, kind)
     is_wide = kind.is_integer and kind != INT8 and (symbol in "+-*" or a.is_wide or b.is_wide)
-    return Value(sql, kind, level, is_wide=is_wide)
+    return Value(node, kind, is_wide=is_wide)
 
 
 def _divided(a: Value, b: Value) -> Value:
-    sql = f"{a.at(Level.PRODUCT)} / {b.at(Level.POWER)}"
-    return Value(sql, APPROXIMATE, Level.PRODUCT, is_nearest=True, quotient=(a, b))
+    return Value(binary(a.node, "/", b.node), APPROXIMATE, is_nearest=True, quotient=(a, b))
 
 
 def _one_quotient(a: Value, symbol: str, b: Value) -> tuple[Value, Value] | None:
@@ -276,30 +272,34 @@ def _exact(a: Value | None, symbol: str, b: Value | None) -> Value | None:
         return None
     # Two integers would make the division an integer division.
     first = converted(a, NUMERIC) if a.type.is_integer and b.type.is_integer else a
-    level = Level.PRODUCT if symbol == "*" else Level.SUM
-    return Value(
-        f"{first.at(level)} {symbol} {b.at(level + 1)}", Type("numeric", whole + scale, scale), level
-    )
+    return Value(binary(first.node, symbol, b.node), Type("numeric", whole + scale, scale))
 
 
 def _digits(value: Value) -> tuple[int, int] | None:
     """Return the maximum number of digits before and after the point, if it is known."""
     if value.literal:
-        whole, _, fraction = reader(NUMERIC)(NUMERIC, value.literal.pinned()).partition(".")
+        whole, _, fraction = digits(NUMERIC, value.literal.pinned()).partition(".")
         return len(whole), len(fraction)
     if value.type.length:
         return value.type.length - value.type.scale, value.type.scale
     return None if value.is_wide else {INT2: (5, 0), INT4: (10, 0)}.get(value.type)
 
 
-def microseconds(value: Value) -> str:
+def is_zero(part: Value) -> bool:
+    """Return whether an interval is known to lack a part."""
+    return part.node.key == "literal" and part.node.value == 0
+
+
+def microseconds(value: Value) -> Node:
     """Return the length of an interval, in which a month has 30 days."""
-    months, micros = (each.sql for each in value.items)
-    return micros if months == "0" else f"({months} * {30 * DAY_US} + {micros})"
+    months, micros = value.items
+    if is_zero(months):
+        return micros.node
+    return binary(binary(months.node, "*", literal(30 * DAY_US)), "+", micros.node)
 
 
-def _scaled(value: Value, factor: str) -> Value:
-    return interval(*("0" if each.sql == "0" else f"({each.sql} * {factor})" for each in value.items))
+def _scaled(value: Value, factor: Node) -> Value:
+    return interval(*(each.node if is_zero(each) else binary(each.node, "*", factor) for each in value.items))
 
 
 def _temporal(a: Value, symbol: str, b: Value) -> Value:
@@ -315,28 +315,31 @@ def _temporal(a: Value, symbol: str, b: Value) -> Value:
     pair = a.type.category, b.type.category
     if pair == ("interval", "number") and symbol in "*/":
         if b.type.is_integer and symbol == "*":
-            return _scaled(a, b.at(Level.ATOM))
-        if a.items[0].sql != "0":
+            return _scaled(a, b.node)
+        months, micros = a.items
+        if not is_zero(months):
             raise unsupported("a fraction of an interval with months")
-        factor = converted(b, FLOAT8).at(Level.ATOM)
-        return interval(
-            "0", converted(Value(f"{a.items[1].sql} {symbol} {factor}", FLOAT8, Level.PRODUCT), INT8).sql
-        )
+        product = Value(binary(micros.node, symbol, converted(b, FLOAT8).node), FLOAT8)
+        return interval(months.node, converted(product, INT8).node)
     if symbol not in "+-":
         raise _missing(a, symbol, b)
     if pair == ("interval", "interval"):
         parts = zip(a.items, b.items, strict=True)
-        return interval(*(x.sql if y.sql == "0" else f"({x.sql} {symbol} {y.sql})" for x, y in parts))
+        return interval(*(x.node if is_zero(y) else binary(x.node, symbol, y.node) for x, y in parts))
     if pair == ("time", "interval"):
         a = converted(a, TIMESTAMP) if a.type == DATE else a
-        steps = zip(b.items, ("MONTH", "MICROSECOND"), strict=True)
-        moves = "".join(f" {symbol} INTERVAL ({n.sql}) {unit}" for n, unit in steps if n.sql != "0")
-        return Value(a.at(Level.SUM) + moves, a.type, Level.SUM)
+        node = a.node
+        for amount, unit in zip(b.items, ("MONTH", "MICROSECOND"), strict=True):
+            if not is_zero(amount):
+                node = binary(node, symbol, function("interval", amount.node, literal(unit)))
+        return Value(node, a.type)
     if a.type == DATE and b.type.is_integer:
-        return Value(f"date_add({a.sql}, {'-' * (symbol == '-')}({b.sql}))", DATE)
+        return Value(
+            function("date_add", a.node, b.node if symbol == "+" else Node("neg", this=b.node)), DATE
+        )
     if pair != ("time", "time") or symbol != "-":
         raise _missing(a, symbol, b)
     a, b = comparable((a, b), symbol)
     if a.type == DATE:
-        return Value(f"date_diff({a.sql}, {b.sql})", INT4)
-    return interval("0", f"micros_between({a.sql}, {b.sql})")
+        return Value(function("date_diff", a.node, b.node), INT4)
+    return interval(literal(0), function("micros_between", a.node, b.node))

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from crescando.errors import PostgresError
-from crescando.sql.postgres.literals import number_type, quoted_name
+from crescando.sql.postgres.literals import number_type
 from crescando.sql.postgres.recursion import in_dependency_order, recursive_union
 from crescando.sql.postgres.scope import (
     Query,
     Scope,
     Stars,
+    are_unchanged,
     check_qualifiers,
-    name_list,
     numbered,
     position_of,
     select_list,
     selected_from,
-    spaced,
 )
 from crescando.sql.postgres.sources import Sources, renamed
 from crescando.sql.postgres.types import INT8, RECORD, UNKNOWN
@@ -28,16 +28,16 @@ from crescando.sql.postgres.values import (
     common_type,
     range_checked,
     required,
+    resolved,
     scalar,
     unified,
     widened,
 )
-from crescando.sql.tree import Node
+from crescando.sql.tree import SET_OPERATIONS, Node, literal
 
 UNNAMED = "?column?"
 
-_SET_OPERATIONS = ("union", "intersect", "except")
-_GROUPING_SETS = {"rollup": "ROLLUP", "cube": "CUBE", "groupingsets": "GROUPING SETS"}
+_GROUPINGS = ("rollup", "cube", "groupingsets", "tuple")
 
 
 class Queries(Sources):
@@ -50,21 +50,24 @@ class Queries(Sources):
         """See `Expressions.query`."""
         outer = self.scope
         level = self.scope = Scope(outer)
-        prefix = self.with_clause(node)
+        clauses = {"with_": self.with_clause(node)}
         body = self._body(node)
         self.scope = body.scope or level
-        suffix = spaced(self._sort_clause(node.args.get("order"), body), self._limits(node))
+        clauses["order"] = self._sort_clause(node.args.get("order"), body)
+        clauses |= {word: self._limit(node.args.get(word)) for word in ("limit", "offset")}
         self.scope = outer
-        return replace(
-            body,
-            outputs=[replace(each, is_required=False) for each in body.outputs],
-            write=lambda outputs: spaced(prefix, body.write(outputs), suffix),
-        )
 
-    def with_clause(self, node: Node) -> str:
+        def build(outputs: Sequence[Value]) -> Node:
+            tree = body.build(outputs)
+            return Node(tree.key, node.start, **tree.args, **{x: y for x, y in clauses.items() if y})
+
+        outputs = [replace(each, is_required=False) if each.is_required else each for each in body.outputs]
+        return replace(body, outputs=outputs, build=build)
+
+    def with_clause(self, node: Node) -> Node | None:
         """Bind the WITH clause of a statement into the current scope."""
         if not (clause := node.args.get("with_")):
-            return ""
+            return None
         ctes, is_recursive, parts = clause.expressions, clause.args["recursive"], []
         names = [each.alias for each in ctes]
         if len(set(names)) < len(names):
@@ -74,16 +77,16 @@ class Queries(Sources):
             columns, outer = [each.name for each in cte.args["alias"].columns], self._recursion
             if is_recursive and (union := recursive_union(cte)):
                 self._recursion = union, self.scope, cte.alias, columns
-            sql, outputs = self.query(cte.this).finished()
+            tree, outputs = self.query(cte.this).finished()
             self.scope.queries[cte.alias], self._recursion = renamed(outputs, columns), outer
             self.scope.recursive = ""
-            parts.append(f"{quoted_name(cte.alias)}{name_list(columns)} AS ({sql})")
-        return f"WITH {'RECURSIVE ' * is_recursive}{', '.join(parts)}"
+            parts.append(Node("cte", this=tree, alias=cte.args["alias"]))
+        return Node("with", clause.start, expressions=parts, recursive=is_recursive)
 
     def _body(self, node: Node) -> Query:
         """Bind a query without its WITH, ORDER BY and LIMIT."""
         operations = []
-        while node.key in _SET_OPERATIONS:  # A long chain must not exhaust the stack.
+        while node.key in SET_OPERATIONS:  # A long chain must not exhaust the stack.
             operations.append(node)
             node = node.this
         body = self._operand(node)
@@ -92,14 +95,13 @@ class Queries(Sources):
                 _, scope, name, columns = self._recursion
                 scope.recursive = name
                 scope.queries[name] = renamed(list(map(scalar, body.outputs)), columns)
-            right = self._operand(each.expression)
-            body = _combined(body, spaced(each.key.upper(), "" if each.args["distinct"] else "ALL"), right)
+            body = _combined(body, each, self._operand(each.expression))
         return body
 
     def _operand(self, node: Node) -> Query:
         if node.key == "subquery":
             inner = self.query(node.this)
-            return replace(inner, write=lambda outputs: f"({inner.write(outputs)})")
+            return replace(inner, build=lambda outputs: Node("subquery", this=inner.build(outputs)))
         outer = self.scope
         self.scope = Scope(outer)
         query = self._values(node) if node.key == "values" else self._select(node)
@@ -111,38 +113,45 @@ class Queries(Sources):
         if len(set(map(len, rows))) > 1:
             raise PostgresError("42601", "VALUES lists must all be the same length")
         columns = [unified(column, "VALUES") for column in zip(*rows, strict=True)]
-        written = (
-            ", ".join(range_checked(x).sql for x in row) for row in zip(*(x for x, _ in columns), strict=True)
-        )
-        outputs = [Value("", kind, name=f"column{n}") for n, (_, kind) in enumerate(columns, 1)]
-        return _opaque(f"VALUES ({'), ('.join(written)})", outputs)
+        tuples = [
+            Node("tuple", expressions=[range_checked(x).node for x in row])
+            for row in zip(*(x for x, _ in columns), strict=True)
+        ]
+        outputs = [Value.of(kind, f"column{n}") for n, (_, kind) in enumerate(columns, 1)]
+        return _opaque(Node("values", expressions=tuples), outputs)
 
     def _select(self, node: Node) -> Query:
-        args = node.args
-        source = (
-            f"FROM {self.sources(args['from_'].this, args.get('joins') or ())}" if "from_" in args else ""
-        )
+        args, bound = node.args, dict[str, Any]()
+        if "from_" in args:
+            first, joins = self.sources(args["from_"].this, args.get("joins") or ())
+            bound.update(from_=Node("from", this=first), joins=joins)
         outputs, stars = self.outputs(node.expressions)
-        query = Query(outputs, lambda final: spaced("SELECT", head, select_list(final, stars), rest))
-        query.scope, head = self.scope, ""
+        query = Query(outputs, lambda final: Node("select", expressions=select_list(final, stars), **bound))
+        query.scope = self.scope
         if (distinct := args.get("distinct")) and (on := distinct.args["on"]):
-            head = f"DISTINCT ON ({', '.join(self._sort_value(x, query).sql for x in on.expressions)})"
+            keys = [self._sort_value(each, query).node for each in on.expressions]
+            bound["distinct"] = Node("distinct", on=Node("tuple", expressions=keys))
         elif distinct:
-            head, query.is_distinct, query.keys = "DISTINCT", True, set(range(len(outputs)))
-        where, group = self.clause(args.get("where")), ""
+            bound["distinct"], query.is_distinct, query.keys = distinct, True, set(range(len(outputs)))
+        if "where" in args:
+            bound["where"] = self.clause(args["where"])
         if "group" in args:
             query.is_grouped = True
-            group = f"GROUP BY {', '.join(self._group_key(x, query) for x in args['group'].expressions)}"
-        windows = ", ".join(f"{quoted_name(x.name)} AS {self.window(x)}" for x in args.get("windows") or ())
-        rest = spaced(source, where, group, self.clause(args.get("having")), windows and f"WINDOW {windows}")
+            bound["group"] = Node(
+                "group", expressions=[self._group_key(x, query) for x in args["group"].expressions]
+            )
+        if args.get("windows"):
+            bound["windows"] = list(map(self.window, args["windows"]))
+        if args.get("having"):
+            bound["having"] = self.clause(args["having"])
         if self.scope.is_recursive_term and self.scope.has_aggregate:
             message = "aggregate functions are not allowed in a recursive query's recursive term"
             raise PostgresError("42P19", message, position=position_of(node))
         return query
 
-    def clause(self, node: Node | None) -> str:
+    def clause(self, node: Node | None) -> Node | None:
         """Bind a WHERE or HAVING clause."""
-        return f"{node.key.upper()} {self.condition(node.this, node.key.upper())}" if node else ""
+        return node and Node(node.key, this=self.condition(node.this, node.key.upper()))
 
     def outputs(self, nodes: Sequence[Node]) -> tuple[list[Value], Stars]:
         """Bind a select list."""
@@ -161,23 +170,30 @@ class Queries(Sources):
                 raise PostgresError(
                     "42601", "SELECT * with no tables specified is not valid", position=position
                 )
-            stars.append((len(outputs), f"{quoted_name(alias)}.*" if alias else "*", columns))
+            stars.append(
+                (
+                    len(outputs),
+                    Node("column", this=node.this, table=node.args["table"]) if alias else node,
+                    columns,
+                )
+            )
             outputs += columns
         return outputs, stars
 
-    def _group_key(self, node: Node, query: Query) -> str:
+    def _group_key(self, node: Node, query: Query) -> Node:
         node = node.unnest()
-        if node.key in _GROUPING_SETS or node.key == "tuple":
+        if node.key in _GROUPINGS:
             self.scope.has_null_rows |= node.key != "tuple"
-            keys = ", ".join(self._group_key(each, query) for each in node.expressions)
-            return spaced(_GROUPING_SETS.get(node.key, ""), f"({keys})")
+            return Node(
+                node.key, node.start, expressions=[self._group_key(x, query) for x in node.expressions]
+            )
         is_input = node.key == "column" and any(each.name == node.name for each in self.scope.columns)
         if not is_input and (position := self._output_position(node, query, "GROUP BY")):
-            return str(position)
+            return literal(position)
         value = self.expression(node)
-        return (
-            f"({', '.join(x.sql for x in value.items)})" if value.type == RECORD else _key(scalar(value)).sql
-        )
+        if value.type == RECORD:
+            return Node("tuple", expressions=[each.node for each in value.items])
+        return _key(scalar(value)).node
 
     def _output_position(self, node: Node, query: Query, clause: str) -> int:
         """Return the position of the output that a number or a bare name stands for, or else 0."""
@@ -192,7 +208,7 @@ class Queries(Sources):
             raise PostgresError("42601", f"non-integer constant in {clause}", position=position_of(node))
         elif node.key == "column" and not node.table:
             named = [n for n, x in enumerate(outputs, 1) if x.name == node.name]
-            if len({outputs[n - 1].sql.rpartition('".')[2] for n in named}) > 1:
+            if not all(_is_same(outputs[n - 1].node, outputs[named[0] - 1].node) for n in named):
                 message = f'{clause} "{node.name}" is ambiguous'
                 raise PostgresError("42702", message, position=position_of(node))
             found = named[0] if named else 0
@@ -208,51 +224,66 @@ class Queries(Sources):
             value = scalar(self.expression(node))
             if query.is_distinct and (value.is_wide or value.is_total):
                 # The output has a cast, so the store would not recognize the expression.
-                written = [self.inputs.resolved(each.sql) for each in (value, *outputs)]
-                index = written.index(written[0], 1) if written[0] in written[1:] else 0
-            elif any(value.sql == quoted_name(each.name) != each.sql for each in outputs):
+                key = resolved(value.node)
+                index = next((n for n, x in enumerate(outputs, 1) if key.equals(resolved(x.node))), 0)
+            elif _is_bare(value.node) and any(
+                x.name == value.node.name and not x.node.equals(value.node) for x in outputs
+            ):
                 self.scope.is_qualifying = True
                 value = self.expression(node)
             if not index:
                 # The store reads the name of an output as that output, even after its conversion.
-                query.keys.update(n for n, x in enumerate(outputs) if quoted_name(x.name) in value.sql)
-                return replace(value, sql=value.bare) if value.is_total else _key(value)
-        return replace(outputs[index - 1], sql=str(index))
+                names = {each.name for each in node.walk() if each.key == "column"}
+                query.keys.update(n for n, x in enumerate(outputs) if x.name in names)
+                return replace(value, node=value.bare) if value.is_total and value.bare else _key(value)
+        return replace(outputs[index - 1], node=literal(index))
 
-    def _sort_clause(self, node: Node | None, query: Query) -> str:
+    def _sort_clause(self, node: Node | None, query: Query) -> Node | None:
         if node is None:
-            return ""
-        keys = (self.sort_key(self._sort_value(each.this, query), each) for each in node.expressions)
-        return f"ORDER BY {', '.join(keys)}"
+            return None
+        keys = []
+        for each in node.expressions:
+            value = self._sort_value(each.this, query)
+            keys.append(
+                self.sort_key(value, each, has_nulls=not value.is_required or self.scope.has_null_rows)
+            )
+        return Node("order", expressions=keys)
 
-    def _limits(self, node: Node) -> str:
-        parts = []
-        for word in ("LIMIT", "OFFSET"):
-            if clause := node.args.get(word.lower()):
-                value = required(self.expression(clause.expression), INT8, word)
-                parts.append("" if value.is_null else f"{word} {value.sql}")
-        return spaced(*parts)
+    def _limit(self, node: Node | None) -> Node | None:
+        """Bind LIMIT or OFFSET."""
+        if (
+            node is None
+            or (value := required(self.expression(node.expression), INT8, node.key.upper())).is_null
+        ):
+            return None
+        return Node(node.key, expression=value.node)
+
+
+def _is_bare(node: Node) -> bool:
+    return node.key == "column" and not node.table
+
+
+def _is_same(a: Node, b: Node) -> bool:
+    """Return whether two outputs are one expression. Columns with one name count as the same."""
+    return a.name == b.name if a.key == b.key == "column" else a.equals(b)
 
 
 def _key(value: Value) -> Value:
     """Keep the store from reading a constant key, such as ``1::int``, as an output position."""
-    return cast(value.sql, value.type) if value.type.is_integer and value.sql[0] in "\0$" else value
+    is_constant = value.node.key in ("slot", "placeholder")
+    return cast(value.node, value.type) if value.type.is_integer and is_constant else value
 
 
-def _opaque(sql: str, outputs: list[Value]) -> Query:
+def _opaque(tree: Node, outputs: list[Value]) -> Query:
     """Return a query whose outputs are converted by selecting from it."""
     columns = numbered(outputs)
-
-    def write(final: Sequence[Value]) -> str:
-        return (
-            sql if [x.sql for x in final] == [x.sql for x in columns] else selected_from(sql, columns, final)
-        )
-
-    return Query(columns, write)
+    return Query(
+        columns, lambda final: tree if are_unchanged(final, columns) else selected_from(tree, columns, final)
+    )
 
 
-def _combined(left: Query, operator: str, right: Query) -> Query:
-    word = operator.partition(" ")[0]
+def _combined(left: Query, operation: Node, right: Query) -> Query:
+    word = operation.key.upper()
     if len(left.outputs) != len(right.outputs):
         raise PostgresError("42601", f"each {word} query must have the same number of columns")
     kinds = [common_type(pair, word) for pair in zip(left.outputs, right.outputs, strict=True)]
@@ -260,5 +291,8 @@ def _combined(left: Query, operator: str, right: Query) -> Query:
     def convert(index: int, value: Value) -> Value:
         return value if value.type == UNKNOWN and value.is_null else widened(value, kinds[index])
 
-    outputs = [Value("", kind, name=x.name) for x, kind in zip(left.outputs, kinds, strict=True)]
-    return _opaque(f"{left.converted(convert)[0]} {operator} {right.converted(convert)[0]}", outputs)
+    this, other = (each.converted(convert)[0] for each in (left, right))
+    tree = Node(
+        operation.key, operation.start, this=this, expression=other, distinct=operation.args["distinct"]
+    )
+    return _opaque(tree, [Value.of(kind, x.name) for x, kind in zip(left.outputs, kinds, strict=True)])

@@ -11,9 +11,10 @@ from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX, Scanner
 from crescando.sql.lexicon import POSTGRES_ROW
 from crescando.sql.parser import Parser
-from crescando.sql.postgres.literals import quoted, quoted_name, unsupported
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import relation_name
 from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, Type
+from crescando.sql.printer import quoted, quoted_name
 from crescando.sql.tree import Node
 
 __all__ = ["TEMPLATE_LENGTH_MAX", "Reader"]

@@ -8,16 +8,17 @@ from dataclasses import dataclass, field, replace
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.postgres.fields import table_oid
-from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import UNKNOWN, type_of
-from crescando.sql.postgres.values import Value, range_checked, scalar
-from crescando.sql.tree import Node, start_of
+from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
+from crescando.sql.printer import printed, quoted_name
+from crescando.sql.tree import Node, column, identifier, start_of, table_alias
 
 DATABASE = "crescando"
 """The name of the only database."""
 
-Stars = Sequence[tuple[int, str, list[Value]]]
-"""The index, the SQL and the columns of each ``*`` in a select list."""
+Stars = Sequence[tuple[int, Node, list[Value]]]
+"""The index, the node and the columns of each ``*`` in a select list."""
 
 
 @dataclass(eq=False)
@@ -27,7 +28,7 @@ class Scope:
     parent: Scope | None = None
     tables: dict[str, list[Value]] = field(default_factory=dict)
     columns: list[Value] = field(default_factory=list)
-    """What ``*`` selects; the SQL of each is qualified unless USING merged it."""
+    """What ``*`` selects; each is qualified unless USING merged it."""
     queries: dict[str, list[Value]] = field(default_factory=dict)
     """The output columns of each WITH query."""
     has_null_rows: bool = False
@@ -54,12 +55,12 @@ class Scope:
         """Add a table, and return its columns."""
         if alias in self.tables:
             raise PostgresError("42712", f'table name "{alias}" specified more than once')
-        prefix = quoted_name(alias)
+        table = identifier(alias)
         self.tables[alias] = [
             Value(
-                f"{prefix}.{quoted_name(x.name)}",
+                Node("column", this=identifier(x.name), table=table),
                 x.type,
-                name=x.name,
+                x.name,
                 is_required=x.is_required,
                 origin=x.origin,
             )
@@ -83,8 +84,12 @@ class Scope:
                 raise PostgresError("42702", f'column reference "{name}" is ambiguous', position=position)
             if found:
                 scope.n_references += 1
-                is_short = not alias and scope is self and not self.is_qualifying and is_column(found[0])
-                return replace(found[0], sql=quoted_name(name)) if is_short else found[0]
+                if (value := found[0]).node.key != "column":
+                    return value
+                is_short = not alias and scope is self and not self.is_qualifying
+                node = Node("column", position - 1, this=value.node.this)
+                node.args["table"] = None if is_short else value.node.args["table"]
+                return Value(node, value.type, name, is_required=value.is_required, origin=value.origin)
         shown = f"{alias}.{name}" if alias else f'"{name}"'
         raise PostgresError("42703", f"column {shown} does not exist", position=position)
 
@@ -99,10 +104,10 @@ class Scope:
 
 @dataclass
 class Query:
-    """A bound query. `write` returns its SQL for the outputs."""
+    """A bound query. `build` returns its tree for the outputs."""
 
     outputs: list[Value]
-    write: Callable[[Sequence[Value]], str]
+    build: Callable[[Sequence[Value]], Node]
     keys: set[int] = field(default_factory=set)
     """The indexes of the outputs whose values decide which rows it returns, or their order."""
     scope: Scope | None = None
@@ -110,58 +115,63 @@ class Query:
     is_distinct: bool = False
     is_grouped: bool = False
 
-    def converted(self, convert: Callable[[int, Value], Value]) -> tuple[str, list[Value]]:
-        """Return the SQL and the outputs after a conversion, which follows sorting and DISTINCT."""
+    def converted(self, convert: Callable[[int, Value], Value]) -> tuple[Node, list[Value]]:
+        """Return the tree and the outputs after a conversion, which follows sorting and DISTINCT."""
         old = self.outputs
         new = [replace(convert(n, x), name=x.name) for n, x in enumerate(old)]
-        late = {n for n in self.keys if old[n].sql != new[n].sql and old[n].type != UNKNOWN}
+        late = {n for n in self.keys if not old[n].node.equals(new[n].node) and old[n].type != UNKNOWN}
         if not late:
-            return self.write(new), new
+            return self.build(new), new
         inner = [old[n] if n in late else x for n, x in enumerate(new)]
         columns = numbered(inner)
         new = [replace(convert(n, x), name=x.name) if n in late else x for n, x in enumerate(columns)]
-        return selected_from(self.write(inner), columns, new), new
+        return selected_from(self.build(inner), columns, new), new
 
-    def finished(self) -> tuple[str, list[Value]]:
-        """Return the SQL and the outputs, in which what has no type yet is a string."""
+    def finished(self) -> tuple[Node, list[Value]]:
+        """Return the tree and the outputs, in which what has no type yet is a string."""
         return self.converted(lambda _, value: scalar(value))
 
 
 def numbered(outputs: Sequence[Value]) -> list[Value]:
     """Return references to the outputs of a query by their positions."""
-    return [Value(f'"column{n}"', x.type, name=x.name) for n, x in enumerate(outputs, 1)]
+    return [Value(column("", f"column{n}"), x.type, x.name) for n, x in enumerate(outputs, 1)]
 
 
-def selected_from(sql: str, columns: Sequence[Value], outputs: Sequence[Value]) -> str:
-    """Write a query that computes `outputs` from the `numbered` columns of another."""
-    return f"SELECT {select_list(outputs)} FROM ({sql}) AS q ({', '.join(x.sql for x in columns)})"
+def selected_from(query: Node, columns: Sequence[Value], outputs: Sequence[Value]) -> Node:
+    """Return a query that computes `outputs` from the `numbered` columns of another."""
+    source = Node("subquery", this=query, alias=table_alias("q", [each.node.name for each in columns]))
+    return Node("select", expressions=select_list(outputs), from_=Node("from", this=source), joins=[])
 
 
 def is_column(value: Value) -> bool:
-    """Return whether the SQL of a value is a reference to the column of its name."""
-    return value.sql[:1] == '"' and value.sql.endswith(quoted_name(value.name))
+    """Return whether a value is a reference to the column of its name."""
+    return value.node.key == "column" and value.node.name == value.name
 
 
-def select_list(outputs: Sequence[Value], stars: Stars = ()) -> str:
-    """Write a select list, with ``*`` where its columns were not converted."""
-    parts = []
-    for value in map(range_checked, outputs):
-        name = quoted_name(value.name)
-        is_named = value.sql == name or (value.sql.endswith(f'".{name}') and value.sql.count('"') == 4)
-        parts.append(value.sql if is_named and value.sql[0] == '"' else f"{value.sql} AS {name}")
-    for index, sql, columns in stars:
-        is_unchanged = [x.sql for x in outputs[index : index + len(columns)]] == [x.sql for x in columns]
-        if is_unchanged and all(map(is_column, columns)):
-            parts[index : index + len(columns)] = [sql] + [""] * (len(columns) - 1)
-    return ", ".join(filter(None, parts))
+def are_unchanged(values: Sequence[Value], before: Sequence[Value]) -> bool:
+    """Return whether no conversion has changed the expressions."""
+    return all(x.node is y.node for x, y in zip(values, before, strict=True))
+
+
+def select_list(outputs: Sequence[Value], stars: Stars = ()) -> list[Node]:
+    """Return a select list, with ``*`` where its columns were not converted."""
+    items = [
+        x.node if is_column(x) else Node("alias", this=x.node, alias=identifier(x.name))
+        for x in map(range_checked, outputs)
+    ]
+    for start, star, columns in reversed(stars):
+        end = start + len(columns)
+        if are_unchanged(outputs[start:end], columns) and all(map(is_column, columns)):
+            items[start:end] = [star]
+    return items
 
 
 def columns_of(schema: TableSchema) -> list[Value]:
-    """Return the columns of a table or view."""
+    """Return the columns of a table or view, for `Scope.add`."""
     is_table, oid = not schema.view, table_oid(schema)
     return [
         Value(
-            quoted_name(x.name),
+            NULL.node,
             type_of(x),
             name=x.name,
             is_required=is_table and not x.nullable,
@@ -194,6 +204,11 @@ def relation_name(node: Node) -> str:
     """Return the name of a table, view or index without its qualifiers."""
     check_qualifiers(node)
     return node.name
+
+
+def stored_sql(node: Node, level: int = 0) -> str:
+    """Return a bound expression or query as the catalog stores it."""
+    return printed(resolved(node), level)
 
 
 def name_list(names: Sequence[str]) -> str:

@@ -9,12 +9,15 @@ from typing import Any, cast
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
+from crescando.sql.bound import Bound, Source
+from crescando.sql.lexer import Scanner
 from crescando.sql.postgres.ddl import Definitions
 from crescando.sql.postgres.elements import Part, bound
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.lexer import scan, tokens
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.scope import Query
+from crescando.sql.postgres.templates import Template
 from crescando.sql.postgres.types import TEXT
 from crescando.sql.postgres.values import Derivation, SessionFunction, Value, scalar
 from crescando.sql.postgres.writes import Binder
@@ -31,7 +34,6 @@ _OTHERS = frozenset({
     "security", "set", "show", "start", "unlisten",
 })
 # fmt: on
-_PARAMETER = re.compile(r"""'[^']*'|"[^"]*"|\$([0-9]+)""")
 _SYSTEM_NAME = re.compile(
     r"pg_.*|information_schema|current_(?:catalog|database|role|schemas?|setting|user)|(?:session_)?user"
     r"|(?:to_)?reg(?:class|type|proc|procedure|namespace|role)|oid"
@@ -48,33 +50,33 @@ def _no_session(name: str, _arguments: Sequence[Any]) -> None:
 
 @dataclass(slots=True)
 class Translated:
-    """A statement in the store's SQL. Callers share it, and must not change it.
+    """A bound statement. Callers share it, and must not change it.
 
     `kind` is "query", "insert", "update", "delete", "ddl", "explain", "catalog" (a query for the system
-    catalog), "other" (a command for the session) or "empty". `sql` is the original for the last three.
+    catalog), "other" (a command for the session) or "empty". The last three have no `source`.
     `parameter_oids` has one entry per parameter; 0 means unknown, which occurs only for "catalog".
     """
 
     kind: str
     tag: str
-    sql: str
+    source: Source = ""
     parameter_oids: tuple[int, ...] = ()
     outputs: tuple[Field, ...] = ()
     checks: Sequence[Callable[[list[Any]], None]] = ()
     patterns: Sequence[int] = ()
     """The parameters that are LIKE patterns."""
-    constants: Sequence[int | str] = ()
-    """The literals of a write that has no parameters."""
-    faster_sql: str = ""
-    """`sql` without the ESCAPE clauses of `patterns`, or with parameters for `constants`."""
+    unescaped: Bound | None = None
+    """`source` without the ESCAPE clauses of `patterns`, which allows a range scan."""
     unused: Set[int] = frozenset()
-    """The parameters that the client declared and `sql` lacks."""
+    """The parameters that the client declared and the tree lacks."""
     used: Mapping[str, TableSchema | None] = field(default_factory=dict)
     """The definitions that the translation depends on; None for a name that was unused."""
     derived: Sequence[Derivation] = ()
-    """Compute the parameters that `sql` has after those of the client."""
+    """Compute the parameters that the tree has after those of the client."""
     is_locking: bool = False
     """Whether it is a query with FOR UPDATE or FOR SHARE, at any depth."""
+    target: str = ""
+    """The table that it writes or creates."""
 
     def is_current(self, schemas: Mapping[str, TableSchema]) -> bool:
         """Return whether the translation holds for these definitions."""
@@ -93,18 +95,31 @@ class Translated:
         """Whether the statement can change the store."""
         return self.kind in _WRITES or self.kind == "ddl"
 
-    def sql_for(self, parameters: Sequence[Any]) -> str:
-        """Return the fastest SQL that is right for these values, to be run with the result of `bind`."""
-        if self.faster_sql and not any("\\" in str(parameters[index]) for index in self.patterns):
-            return self.faster_sql
-        return self.sql
+    def with_source(self, source: Bound) -> Translated:
+        """Return the translation of a statement that has no parameters, and differs only in literals."""
+        return Translated(
+            self.kind,
+            self.tag,
+            source,
+            (),
+            self.outputs,
+            used=self.used,
+            is_locking=self.is_locking,
+            target=self.target,
+        )
+
+    def source_for(self, parameters: Sequence[Any]) -> Source:
+        """Return the fastest statement that is right for these values, to run with the result of `bind`."""
+        if self.unescaped and not any("\\" in str(parameters[index]) for index in self.patterns):
+            return self.unescaped
+        return self.source
 
     def bind(
         self, parameters: Sequence[Any], session: SessionFunction = _no_session
     ) -> Sequence[Any] | dict[Any, Any]:
         """Return the values to run the statement with; raise for those that PostgreSQL would reject."""
         if not (self.checks or self.unused or self.derived):
-            return self.constants or parameters
+            return parameters
         values = list(parameters)
         for derive in self.derived:
             values.append(derive(values, session))
@@ -156,38 +171,61 @@ class Statement:
         self.kind = "explain" if is_explain else node.key if node.key in _WRITES else "query"
         self.tag = "SELECT" if self.kind == "query" else self.kind.upper()
 
-    def bound(self, binder: Binder) -> Translated:
-        """Return the translation, in which literals are still markers; see `Inputs`."""
+    def bound(
+        self, schemas: Mapping[str, TableSchema], oids: Sequence[int]
+    ) -> tuple[Translated, Template | None]:
+        """Return the translation, and the template of a query or write."""
+        if self.kind in ("empty", "other"):
+            return Translated(self.kind, self.tag), None
+        binder = Binder(self.text, schemas, oids, self.reader.n_parameters)
         body, inputs = self._body, binder.inputs
-        outputs: list[Value] = []
         try:
             if not isinstance(body, Node):
-                sql = bound(binder, body)
-            else:
-                sql, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
+                return self._definition(bound(binder, body), binder), None
+            tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
         except RecursionError:
             raise _too_deep() from None
-        if self.kind == "explain":
-            sql, outputs = f"EXPLAIN {sql}", [Value("", TEXT, name="QUERY PLAN")]
-        elif self.kind == "ddl" and self.tag != "SELECT":  # The catalog would store the parameter.
+        is_explain, is_locking = self.kind == "explain", self.kind == "query" and self.reader.locks
+        template = Template(self.text, tree, binder, is_explain=is_explain, is_locking=is_locking)
+        translated = Translated(
+            self.kind,
+            self.tag,
+            template.statement(),
+            _oids(binder),
+            tuple(
+                x.type.field(x.name, x.origin)
+                for x in ([Value.of(TEXT, "QUERY PLAN")] if is_explain else outputs)
+            ),
+            inputs.checks,
+            template.patterns,
+            template.statement(has_escapes=False) if template.patterns else None,
+            set(range(inputs.n_parameters + len(inputs.derived))) - set(template.keys),
+            binder.used,
+            inputs.derived,
+            is_locking,
+            body.this.name if body.key in _WRITES else "",
+        )
+        return translated, template
+
+    def _definition(self, sql: str, binder: Binder) -> Translated:
+        """DDL is still a string here."""
+        inputs, found = binder.inputs, Scanner(sql)
+        if self.tag != "SELECT":  # The catalog would store the parameter.
             if self.reader.n_parameters:
                 raise PostgresError("42P02", f"there is no parameter ${self.reader.n_parameters}")
             if inputs.derived:
                 raise unsupported("a function of the session in a definition")
-        is_locking = self.kind == "query" and self.reader.locks
-        n = inputs.n_parameters + len(inputs.derived)
+        keys = set(found.keys)
         return Translated(
             self.kind,
             self.tag,
-            sql + " FOR UPDATE" * is_locking,
+            sql,
             _oids(binder),
-            tuple(each.type.field(each.name, each.origin) for each in outputs),
-            inputs.checks,
-            inputs.patterns,
-            unused=set(range(n)) - {int(x) - 1 for x in _PARAMETER.findall(sql) if x} if n else set(),
+            checks=inputs.checks,
+            unused=set(range(inputs.n_parameters + len(inputs.derived))) - keys,
             used=binder.used,
             derived=inputs.derived,
-            is_locking=is_locking,
+            target=next((each.value for each in scan(sql) if each.kind == "quoted"), ""),
         )
 
 
@@ -205,18 +243,18 @@ def _first_word(text: str) -> str:
     return "" if first is None else first.value if first.kind == "word" else first.text
 
 
-def _returned(query: Query) -> tuple[str, list[Value]]:
-    """Write a query whose outputs go to the client."""
+def _returned(query: Query) -> tuple[Node, list[Value]]:
+    """Finish a query whose outputs go to the client."""
     is_plain = not (query.is_distinct or query.is_grouped)
     outputs = [
-        replace(x, sql=x.bare)
-        if x.is_total
-        else replace(x, sql=x.shown)
+        replace(x, node=x.bare)
+        if x.is_total and x.bare
+        else replace(x, node=x.shown)
         if x.shown and is_plain
         else scalar(x)
         for x in query.outputs
     ]
-    return query.write(outputs), outputs
+    return query.build(outputs), outputs
 
 
 def _oids(binder: Binder) -> tuple[int, ...]:
@@ -246,4 +284,4 @@ def catalog_query(text: str, schemas: Mapping[str, TableSchema], oids: Sequence[
     if not is_system or max(numbers, default=0) > 65_535:
         return None
     unknown = (0,) * (max(numbers, default=0) - len(oids))
-    return Translated("catalog", "SELECT", text, (*oids, *unknown), used={x: schemas.get(x) for x in names})
+    return Translated("catalog", "SELECT", "", (*oids, *unknown), used={x: schemas.get(x) for x in names})

@@ -83,6 +83,11 @@ class Type(NamedTuple):
             return f"decimal({min(self.length, DIGITS_MAX)},{self.scale})"
         return "float64" if self.is_approximate else _FACTS[self.name].stored
 
+    @property
+    def data_type(self) -> DataType:
+        """The store's type for these values."""
+        return DataType({"text": "string", "timestamptz": "timestamp"}.get(self.stored, self.stored))
+
     def field(self, name: str, origin: tuple[int, int]) -> Field:
         """Describe a result column of this type."""
         modifier = (self.length << 16 | self.scale if self.name == "numeric" else self.length) + 4

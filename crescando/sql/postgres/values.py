@@ -1,15 +1,16 @@
-"""Translated expressions with their PostgreSQL types, and the conversions between types."""
+"""Bound expressions with their PostgreSQL types, and the conversions between types."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from enum import IntEnum
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
+from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
@@ -25,111 +26,85 @@ from crescando.sql.postgres.types import (
     UNKNOWN,
     Type,
 )
+from crescando.sql.tree import Node, binary, function
+from crescando.sql.tree import literal as constant
 
-SQL_LENGTH_MAX = 1 << 24
-
-Render = Callable[[str], str]
+Render = Callable[[str], Node]
 SessionFunction = Callable[[str, Sequence[Any]], Any]
 """Evaluates a function such as ``current_user``, given its name and arguments."""
 Derivation = Callable[[list[Any], SessionFunction], Any]
 
 
-def check_length(length: int, limit: int = SQL_LENGTH_MAX) -> None:
-    """Refuse a translation that grows too long; some translations repeat an operand."""
-    if length > min(limit, SQL_LENGTH_MAX):
-        raise PostgresError("54001", "the statement is too complex", hint="Split it, or use a subquery.")
-
-
-class Level(IntEnum):
-    """How tightly an operator binds."""
-
-    ANY = 0
-    OR = 1
-    AND = 2
-    NOT = 3
-    IS = 4
-    COMPARISON = 5
-    LIKE = 6
-    OTHER = 7
-    SUM = 8
-    PRODUCT = 9
-    POWER = 10
-    ZONE = 11
-    SIGN = 12
-    ATOM = 13
+_ABSENT = Node("absent")
 
 
 @dataclass
 class Inputs:
-    """The literals and parameters of the statement that is being translated.
-
-    A literal appears in the translation as a marker, so that the translation also serves other values.
-    """
+    """The literals and parameters of the statement that is being bound."""
 
     parameters: dict[int, Type]
     n_parameters: int = 0
     derived: list[Derivation] = field(default_factory=list)
-    slots: list[tuple[Literal, Render]] = field(default_factory=list)
-    free: set[int] = field(default_factory=set)
-    """The offsets of the literals that were bound as values."""
     pinned: set[int] = field(default_factory=set)
-    """Those of them on whose values the translation depends."""
+    """The offsets of the literals on whose values the tree depends."""
     checks: list[Callable[[list[Any]], None]] = field(default_factory=list)
     """Functions that validate or convert the parameter values in place."""
-    patterns: list[int] = field(default_factory=list)
-    """The parameters that are LIKE patterns with the default escape character."""
-    has_escapes: bool = True
-    """Whether `resolved` writes the ESCAPE clauses of those patterns."""
 
     def derive(self, derivation: Derivation) -> int:
         """Add a parameter that is computed from the others or from the session, and return its index."""
         self.derived.append(derivation)
         return self.n_parameters + len(self.derived) - 1
 
-    def resolved(self, sql: str) -> str:
-        """Replace the markers in `sql`, which pins their literals."""
-        parts, length = sql.split("\0"), 0
-        for index in range(1, len(parts), 2):
-            literal, render = self.slots[int(parts[index])]
-            parts[index] = render(literal.pinned())
-            check_length(length := length + len(parts[index]))
-        return "".join(parts)
-
 
 @dataclass(frozen=True, slots=True)
 class Literal:
-    """A number or string at an offset of the statement; -1 if the translator made it."""
+    """A number or string at an offset of the statement; -1 if the binder made it."""
 
     inputs: Inputs
     text: str
     start: int = -1
     sign: str = ""
 
-    def marker(self, render: Render) -> str:
-        """Return a stand-in for ``render(text)``."""
-        self.inputs.slots.append((self, (lambda text: render(self.sign + text)) if self.sign else render))
-        return f"\0{len(self.inputs.slots) - 1}\0"
+    def slot(self, render: Render) -> Node:
+        """Return a stand-in for ``render(text)``, so that the tree can also serve other values."""
+        return Node("slot", self.start, (self, render))
 
     def pinned(self) -> str:
-        """Return the text without `sign`, and make the translation specific to it."""
+        """Return the string without `sign`, and make the tree specific to it."""
         self.inputs.pinned.add(self.start)
         return self.text
 
 
+def rendered(slot: Node, text: str | None = None) -> Node:
+    """Return what a slot stands for, or what it would for another literal."""
+    source, render = slot.value
+    node: Node = render(source.sign + (source.text if text is None else text))
+    node.start = slot.start
+    return node
+
+
+def resolved(node: Node) -> Node:
+    """Return a tree without slots, which pins their literals."""
+
+    def fill(slot: Node) -> Node:
+        return rendered(slot, slot.value[0].pinned())
+
+    return node.filled(fill)
+
+
 @dataclass(slots=True)
 class Value:
-    """An expression in the store's SQL, with its PostgreSQL type."""
+    """An expression of the store's tree, with its PostgreSQL type."""
 
-    sql: str
+    node: Node
     type: Type
-    level: Level = Level.ATOM
     name: str = ""
     """The name of an output column with this expression."""
     is_name_weak: bool = False
-    bare: str = ""
+    bare: Node | None = None
     """A literal without its cast, for places where the store infers the type and shares the plan."""
-    shown: str = ""
-    """For a character string whose rows differ in padding, the SQL that keeps the padding."""
+    shown: Node | None = None
+    """For a character string whose rows differ in padding, the expression that keeps the padding."""
     literal: Literal | None = None
     parameter: tuple[Inputs, int] | None = None
     items: Sequence[Value] = ()
@@ -147,14 +122,15 @@ class Value:
     origin: tuple[int, int] = (0, 0)
     """The OID of its table and its number, if it is a column."""
 
-    def at(self, level: int) -> str:
-        """Return the SQL, in parentheses unless it binds at least as tightly as `level`."""
-        return self.sql if self.level >= level else f"({self.sql})"
+    @classmethod
+    def of(cls, kind: Type, name: str = "", items: Sequence[Value] = ()) -> Value:
+        """Return a value without an expression of its own."""
+        return cls(_ABSENT, kind, name, items=items)
 
     @property
     def is_null(self) -> bool:
         """Whether this is the constant NULL."""
-        return (self.bare or self.sql) == "NULL"
+        return (self.bare or self.node).key == "null"
 
     def constant(self) -> int | None:
         """Return the value if this is an integer literal."""
@@ -163,31 +139,45 @@ class Value:
         return None
 
 
-NULL = Value("NULL", UNKNOWN)
+NULL = Value(constant(None), UNKNOWN)
 
 
 def number(literal: Literal) -> Value:
     """Return the value of a number literal."""
     kind = Type(literals.number_type(literal.text))
     if kind.is_integer:
-        return Value(literal.marker(str), kind, literal=literal)
-    bare = literal.marker(partial(literals.reader(kind), kind))
-    return Value(literal.marker(literals.exact), kind, bare=bare, literal=literal)
+        return Value(literal.slot(_integer), kind, literal=literal)
+    bare = literal.slot(partial(literals.reader(kind), kind))
+    return Value(literal.slot(literals.exact), kind, bare=bare, literal=literal)
+
+
+def _integer(text: str) -> Node:
+    return constant(int(text))
 
 
 def string(literal: Literal) -> Value:
     """Return the value of a string literal, whose type depends on its use."""
-    return Value(literal.marker(literals.quoted), UNKNOWN, literal=literal)
+    return Value(literal.slot(constant), UNKNOWN, literal=literal)
 
 
-def interval(months: str, micros: str) -> Value:
-    """Return an interval from the SQL of its parts."""
-    return Value("", INTERVAL, items=(Value(months, INT4), Value(micros, INT4)))
+def parameter(inputs: Inputs, index: int, kind: Type) -> Value:
+    """Return the value of a parameter."""
+    return Value(Node("placeholder", -1, index), kind, parameter=(inputs, index))
 
 
-def cast(sql: str, kind: Type) -> Value:
+def interval(months: Node, micros: Node) -> Value:
+    """Return an interval from its parts."""
+    return Value.of(INTERVAL, items=(Value(months, INT4), Value(micros, INT4)))
+
+
+def cast(node: Node, kind: Type) -> Value:
     """Apply the store's own cast."""
-    return Value(f"CAST({sql} AS {kind.stored})", kind)
+    return Value(literals.cast_node(node, kind.data_type), kind)
+
+
+def numeral(digits: str) -> Node:
+    """Return a constant with a decimal point."""
+    return constant(Numeral(Decimal(digits)))
 
 
 def scalar(value: Value) -> Value:
@@ -200,30 +190,37 @@ def scalar(value: Value) -> Value:
 
 def range_checked(value: Value) -> Value:
     """Make a computed integer report an overflow of its PostgreSQL type."""
-    return replace(cast(value.sql, value.type), name=value.name) if value.is_wide else value
+    return replace(cast(value.node, value.type), name=value.name) if value.is_wide else value
 
 
-def round_even(value: Value) -> str:
+def round_even(value: Value) -> Node:
     """Round a float to a whole number with ties to even; the store rounds them away from zero."""
-    x = value.at(Level.ATOM)
-    return f"CASE WHEN abs({x} - trunc({x})) = 0.5 THEN 2 * round({x} / 2) ELSE round({x}) END"
+    x, two = value.node, constant(2)
+    is_tie = binary(function("abs", binary(x, "-", function("trunc", x))), "=", numeral("0.5"))
+    even = binary(two, "*", function("round", binary(x, "/", two)))
+    return Node("case", ifs=[Node("if", this=is_tie, true=even)], default=function("round", x))
 
 
-def tolerant(value: Value, places: int | str = 0, direction: str = "") -> str:
+def tolerant(value: Value, places: int | Node = 0, direction: str = "") -> Node:
     """Move a float past its likely error, so that the error cannot decide a rounding to `places`.
 
     `direction` is "+" or "-"; by default it is away from zero.
     """
-    is_inexact = value.type.is_approximate or (value.type == FLOAT8 and not value.parameter)
+    x, is_inexact = value.node, value.type.is_approximate or (value.type == FLOAT8 and not value.parameter)
     # With variable places, the store rounds the binary value, in which even the nearest float misses a tie.
     if not is_inexact or (value.is_nearest and isinstance(places, int)):
-        return value.sql
+        return x
     # The lower limit covers cancellation, as in (a / b - 1) * 100; the upper one protects large values.
     low, high = (
-        f"1e{-places - n}" if isinstance(places, int) else f"power(10, -({places}) - {n})" for n in (11, 3)
+        constant(float(f"1e{-places - n}"))
+        if isinstance(places, int)
+        else function("power", constant(10), binary(Node("neg", this=places), "-", constant(n)))
+        for n in (11, 3)
     )
-    margin = f"least(greatest(abs({value.sql}) * 2e-15, {low}), {high})"
-    return f"{value.at(Level.SUM)} {direction or f'+ sign({value.sql}) *'} {margin}"
+    margin = function(
+        "least", function("greatest", binary(function("abs", x), "*", constant(2e-15)), low), high
+    )
+    return binary(x, direction or "+", margin if direction else binary(function("sign", x), "*", margin))
 
 
 def _typed(value: Value, kind: Type) -> Value:
@@ -240,23 +237,23 @@ def _typed(value: Value, kind: Type) -> Value:
     if (literal := value.literal) is None:
         if kind.category in ("interval", "record", "array"):
             raise unsupported(f"NULL of type {kind}")
-        return Value(f"CAST(NULL AS {kind.stored})", kind, bare="NULL")
+        return replace(cast(NULL.node, kind), bare=NULL.node)
     if kind == INTERVAL:
-        return interval(*map(str, literals.interval(literal.pinned())))
+        return interval(*map(constant, literals.interval(literal.pinned())))
     if kind.is_array:
         items = [
             NULL if x is None else string(Literal(literal.inputs, x))
             for x in literals.elements(literal.pinned())
         ]
-        return converted(Value("", UNKNOWN._replace(is_array=True), items=items), kind)
+        return converted(Value.of(UNKNOWN._replace(is_array=True), items=items), kind)
     if kind.category == "record":
         raise unsupported("input of a row")
     read = literals.rounded if kind.is_integer and value.type != UNKNOWN else literals.reader(kind)
-    bare = literal.marker(partial(read, kind))
+    bare = literal.slot(partial(read, kind))
     if kind.name == "numeric" and not kind.length:
-        return Value(literal.marker(literals.exact), NUMERIC, bare=bare)
+        return Value(literal.slot(literals.exact), NUMERIC, bare=bare)
     if kind.category in ("number", "time") and not kind.is_integer:
-        return replace(cast(bare, kind), bare="" if kind == FLOAT4 else bare)
+        return replace(cast(bare, kind), bare=None if kind == FLOAT4 else bare)
     return Value(bare, kind)
 
 
@@ -282,12 +279,12 @@ def converted(value: Value, kind: Type) -> Value:
                 f"conversion of {'a quotient or mean' if source.is_approximate else source} to a string", hint
             )
         if source == BOOL:
-            return Value(f"('' || {value.at(Level.ATOM)})", kind)
+            return Value(binary(constant(""), "||", value.node), kind)
         if source.stored != "text":
-            return cast(value.sql, kind)
+            return cast(value.node, kind)
         if kind.name == "bpchar" and source.name != "bpchar":
-            return Value(f"rtrim({value.sql})", kind)
-        return replace(value, type=kind, shown="")
+            return Value(function("rtrim", value.node), kind)
+        return replace(value, type=kind, shown=None)
     if (source.name, kind.name) == ("jsonb", "json"):
         return replace(value, type=kind)
     if (
@@ -296,14 +293,13 @@ def converted(value: Value, kind: Type) -> Value:
         and value.parameter
     ):
         inputs = value.parameter[0]
-        index = inputs.derive(partial(_document, kind, value.parameter[1]))
-        return Value(f"${index + 1}", kind, parameter=(inputs, index))
+        return parameter(inputs, inputs.derive(partial(_document, kind, value.parameter[1])), kind)
     if (source, kind) == (INT4, BOOL):
-        return Value(f"{value.at(Level.SUM)} <> 0", BOOL, Level.COMPARISON)
+        return Value(binary(value.node, "<>", constant(0)), BOOL)
     if source.category == "string" and kind.category in ("number", "time") and kind != NUMERIC:
-        return cast(f"trim({value.sql})", kind)
+        return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
-        return cast(value.sql, kind)
+        return cast(value.node, kind)
     if "string" in pair or pair == ("json", "json"):
         raise unsupported(
             f"a cast from {source} to {kind}", "Give a precision and scale." * (kind == NUMERIC)
@@ -320,7 +316,7 @@ def _number(value: Value, kind: Type) -> Value:
     source = value.type
     if kind.is_integer:
         if not source.is_integer:
-            return cast(round_even(value) if source.is_float else f"round({tolerant(value)})", kind)
+            return cast(round_even(value) if source.is_float else function("round", tolerant(value)), kind)
         if RANKS[source.name] < RANKS[kind.name] and not value.is_wide:
             return replace(value, type=kind, is_wide=False)
     elif kind == NUMERIC and source.name == "numeric":
@@ -332,16 +328,17 @@ def _number(value: Value, kind: Type) -> Value:
     elif kind.length and kind.scale < DIGITS_MAX and (source.is_float or source.is_approximate):
         # The store's cast rounds the binary value, which turns 2.675 into 2.67; trunc uses the printed one.
         finer = Type("numeric", DIGITS_MAX, kind.scale + 1)
-        return cast(cast(f"trunc({tolerant(value, kind.scale)}, {finer.scale})", finer).sql, kind)
-    return cast(value.sql, kind)
+        cut = function("trunc", tolerant(value, kind.scale), constant(finer.scale))
+        return cast(cast(cut, finer).node, kind)
+    return cast(value.node, kind)
 
 
 def explicitly(value: Value, kind: Type) -> Value:
     """Convert a value as CAST does, which truncates strings."""
     if kind.category != "string" or not kind.length:
         return converted(value, kind)
-    cut = f"left({converted(value, kind.base).sql}, {kind.length})"
-    return Value(f"rtrim({cut})" if kind.name == "bpchar" else cut, kind)
+    cut = function("left", converted(value, kind.base).node, constant(kind.length))
+    return Value(function("rtrim", cut) if kind.name == "bpchar" else cut, kind)
 
 
 def assigned(value: Value, kind: Type, column: str) -> Value:

@@ -3,62 +3,63 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from crescando.constraints import Unique
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef, TableSchema
+from crescando.sql.lexer import number
 from crescando.sql.postgres import literals
-from crescando.sql.postgres.literals import quoted_name, unsupported
+from crescando.sql.postgres.lexer import STRING
+from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.queries import Queries
 from crescando.sql.postgres.reader import FURTHER_ROW, Reader
 from crescando.sql.postgres.scope import (
     Scope,
     columns_of,
-    name_list,
     position_of,
     relation_name,
     select_list,
-    spaced,
 )
 from crescando.sql.postgres.types import UNKNOWN, type_of
-from crescando.sql.postgres.values import Value, assigned, scalar
-from crescando.sql.tree import Node
+from crescando.sql.postgres.values import Value, assigned, resolved, scalar
+from crescando.sql.tree import Node, identifier
 
-_DEFAULT = Value("DEFAULT", UNKNOWN)
+_DEFAULT = Value(Node("default"), UNKNOWN)
+_CELL = re.compile(rf"[nN]?({STRING})|(-?[0-9.]++)|(\w++)")
+_WORDS = {"null": None, "true": True, "false": False}
 
 
 class Binder(Queries):
-    """Binds the tree of one statement. In the SQL that it returns, literals are markers; see `Inputs`."""
+    """Binds the tree of one statement. In the tree that it returns, literals are slots; see `Literal`."""
 
-    def write(self, node: Node) -> tuple[str, list[Value]]:
-        """Bind a write, and return its SQL and the returned columns."""
-        prefix, table = self.with_clause(node), node.this
+    def write(self, node: Node) -> tuple[Node, list[Value]]:
+        """Bind a write, and return its tree and the returned columns."""
+        ctes, table = self.with_clause(node), node.this
         schema = self.schema_of(relation_name(table), position_of(table))
         if table.alias and table.args["alias"].columns:
             raise PostgresError("42601", 'syntax error at or near "("', position=position_of(table))
         alias = table.alias or schema.name
-        sql = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
+        target = Node("table", this=table.this, alias=table.args.get("alias"))
+        clauses = (self._insert if node.key == "insert" else self._change)(node, schema, alias)
+        tree = Node(node.key, node.start, this=target, **clauses, with_=ctes)
         if "returning" not in node.args:
-            return spaced(prefix, sql), []
+            return tree, []
         outputs, stars = self.outputs(node.args["returning"].expressions)
         outputs = list(map(scalar, outputs))
-        return spaced(prefix, sql, "RETURNING", select_list(outputs, stars)), outputs
+        tree.args["returning"] = Node("returning", expressions=select_list(outputs, stars))
+        return tree, outputs
 
-    def _change(self, node: Node, schema: TableSchema, alias: str) -> str:
+    def _change(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         self.scope = Scope(self.scope)
         self.scope.add(alias, columns_of(schema))
-        others = self.sources(node.args["sources"]) if node.args["sources"] else ""
-        if node.key == "delete":
-            sql = spaced("DELETE FROM", _target(schema, alias), others and f"USING {others}")
-        else:
-            assignments = self._assignments(node, schema)
-            sql = spaced("UPDATE", _target(schema, alias), "SET", assignments, others and f"FROM {others}")
-        return spaced(sql, self.clause(node.args["where"]))
+        sources = node.args["sources"] and self.joined(node.args["sources"])
+        assignments = self._assignments(node, schema)
+        return {"expressions": assignments, "sources": sources, "where": self.clause(node.args["where"])}
 
-    def _insert(self, node: Node, schema: TableSchema, alias: str) -> str:
+    def _insert(self, node: Node, schema: TableSchema, alias: str) -> dict[str, Any]:
         args, source = node.args, node.expression
         names = [each.name for each in node.columns]
         columns = [_column(schema, name) for name in names] or list(schema.columns)
@@ -72,42 +73,48 @@ class Binder(Queries):
             del columns[width:]
 
         if source is None:
-            sql = "DEFAULT VALUES"
+            tree = None
         elif source.key == "values" and list(source.args) == ["expressions"]:
             check_width(len(source.expressions[0].expressions))
-            sql = (
-                f"VALUES {', '.join(self._rows(each, schema, columns, rows) for each in source.expressions)}"
-            )
+            items = [row for each in source.expressions for row in self._rows(each, schema, columns, rows)]
+            tree = Node("values", expressions=items)
         else:
             query = self.query(source.this if list(source.args) == ["this"] else source)
             check_width(len(query.outputs))
-            sql = query.converted(lambda n, value: self._stored(value, schema, columns[n]))[0]
+            tree = query.converted(lambda n, value: self._stored(value, schema, columns[n]))[0]
+            tree = Node("subquery", this=tree) if tree.key == "values" and len(tree.args) > 1 else tree
         names = names if source is None else [each.name for each in columns]
         self.scope = Scope(self.scope)
         self.scope.add(alias, columns_of(schema))
-        conflict = self._conflict(args["conflict"], schema, alias, names, rows) if "conflict" in args else ""
-        overriding = args["overriding"] and f"OVERRIDING {args['overriding'].upper()} VALUE"
-        return spaced("INSERT INTO", _target(schema, alias), name_list(names), overriding, sql, conflict)
+        return {
+            "columns": list(map(identifier, names)),
+            "overriding": args["overriding"],
+            "expression": tree,
+            "conflict": self._conflict(args["conflict"], schema, alias, names, rows)
+            if "conflict" in args
+            else None,
+        }
 
     def _rows(
         self, node: Node, schema: TableSchema, columns: Sequence[ColumnDef], rows: list[list[Value]]
-    ) -> str:
-        """Return the SQL of a row or of a span of rows; add those that were bound to `rows`."""
+    ) -> Iterator[Node]:
+        """Yield the nodes for a row or a span of rows; add those that were bound to `rows`."""
         if node.key == "tuple":
             if len(node.expressions) != len(columns):
                 raise PostgresError("42601", "VALUES lists must all be the same length")
             pairs = zip(node.expressions, columns, strict=True)
             rows.append([self._stored(self._value(x), schema, column) for x, column in pairs])
-            return f"({', '.join(each.bare or each.sql for each in rows[-1])})"
-        (at, end), plain, parts = node.value, _plain_rows(columns), []
-        # Rows that mean the same in the store are copied without being parsed.
+            yield Node("tuple", expressions=[each.bare or each.node for each in rows[-1]])
+            return
+        (at, end), plain, width = node.value, _plain_rows(columns), len(columns)
+        # Rows that mean the same in the store need neither the parser nor the binder.
         while found := plain.match(self.text, at, end) or FURTHER_ROW.match(self.text, at, end):
-            at = found.end()
             if found.re is plain:
-                parts.append(found[0].partition(",")[2].lstrip())
+                cells = [_cell(*each) for each in _CELL.findall(self.text, at, found.end())]
+                yield Node("rows", at, [cells[n : n + width] for n in range(0, len(cells), width)])
             else:
-                parts.append(self._rows(Reader(self.text, *found.span("row")).row(), schema, columns, rows))
-        return ", ".join(parts)
+                yield from self._rows(Reader(self.text, *found.span("row")).row(), schema, columns, rows)
+            at = found.end()
 
     def _value(self, node: Node) -> Value:
         return _DEFAULT if node.key == "default" else self.expression(node)
@@ -125,18 +132,18 @@ class Binder(Queries):
 
     def _conflict(
         self, node: Node, schema: TableSchema, alias: str, names: Sequence[str], rows: Sequence[list[Value]]
-    ) -> str:
+    ) -> Node:
         keys = node.args.get("keys", ())
         if any(each.key != "column" or each.table for each in keys):
             raise unsupported("an expression as a conflict target", position=position_of(node))
         key: Sequence[str] = [_column(schema, each.name).name for each in keys]
-        target = name_list(key)
+        clause = Node("conflict", node.start, **node.args)
         if name := node.text("constraint"):
             unique = (x.columns for x in schema.constraints if isinstance(x, Unique) and x.name == name)
-            key, target = next(unique, schema.primary_key), f"ON CONSTRAINT {quoted_name(name)}"
+            key = next(unique, schema.primary_key)
         if not node.expressions:
-            return spaced("ON CONFLICT", target, "DO NOTHING")
-        if not target:
+            return clause
+        if not (keys or name):
             raise PostgresError(
                 "42601", "ON CONFLICT DO UPDATE requires inference specification or constraint name"
             )
@@ -146,26 +153,26 @@ class Binder(Queries):
         self.scope = Scope(outer.parent)
         for name in (alias, "excluded"):
             self.scope.add(name, columns_of(schema))
-        action = spaced(self._assignments(node, schema), self.clause(node.args["where"]))
+        clause.args.update(expressions=self._assignments(node, schema), where=self.clause(node.args["where"]))
         self.scope = outer
-        return f"ON CONFLICT {target} DO UPDATE SET {action}"
+        return clause
 
     def _require_distinct(self, keys: Sequence[Sequence[Value]]) -> None:
         """Refuse to update a row twice; the store would apply both rows in order."""
-        resolve = self.inputs.resolved
         known = [key for key in keys if not any(x is _DEFAULT or x.is_null for x in key)]
         sources = [
-            [x.parameter[1] if x.parameter else resolve(x.bare or x.sql) for x in key] for key in known
+            [x.parameter[1] if x.parameter else repr(resolved(x.bare or x.node)) for x in key]
+            for key in known
         ]
         if any(x.parameter for key in known for x in key):
             self.inputs.checks.append(partial(_check_distinct, sources))
         else:
             _check_distinct(sources, [])
 
-    def _assignments(self, node: Node, schema: TableSchema) -> str:
-        return ", ".join(self._assignment(each, schema) for each in node.expressions)
+    def _assignments(self, node: Node, schema: TableSchema) -> list[Node]:
+        return [bound for each in node.expressions for bound in self._assignment(each, schema)]
 
-    def _assignment(self, node: Node, schema: TableSchema) -> str:
+    def _assignment(self, node: Node, schema: TableSchema) -> list[Node]:
         columns, source = [_column(schema, each.name) for each in node.columns], node.expression
 
         def stored(index: int, value: Value) -> Value:
@@ -180,13 +187,14 @@ class Binder(Queries):
         if len(row) != len(columns):
             raise PostgresError("42601", "number of columns does not match number of values")
         if query:
-            return f"{name_list([each.name for each in columns])} = ({query.converted(stored)[0]})"
-        pairs = zip(columns, (stored(*each) for each in enumerate(row)), strict=True)
-        return ", ".join(f"{quoted_name(column.name)} = {x.bare or x.sql}" for column, x in pairs)
+            value = Node("subquery", this=query.converted(stored)[0])
+            return [Node("assignment", columns=node.columns, expression=value, is_row=True)]
+        pairs = zip(node.columns, (stored(*each) for each in enumerate(row)), strict=True)
+        return [Node("assignment", columns=[x], expression=y.bare or y.node, is_row=False) for x, y in pairs]
 
 
-def _target(schema: TableSchema, alias: str) -> str:
-    return quoted_name(schema.name) + ("" if alias == schema.name else f" AS {quoted_name(alias)}")
+def _cell(string: str, digits: str, word: str) -> object:
+    return string[1:-1].replace("''", "'") if string else number(digits) if digits else _WORDS[word.lower()]
 
 
 def _column(schema: TableSchema, name: str) -> ColumnDef:
@@ -197,7 +205,7 @@ def _column(schema: TableSchema, name: str) -> ColumnDef:
 
 
 def _plain_rows(columns: Sequence[ColumnDef]) -> re.Pattern[str]:
-    """Return a pattern for further rows that need no translation."""
+    """Return a pattern for further rows that need no binding."""
     values = (literals.plain_pattern(type_of(x)) + ("" if x.identity else "|(?i:null)") for x in columns)
     row = ",".join(rf"\s*+(?:{value})\s*+" for value in values)
     return re.compile(rf"(?:\s*+,\s*+\({row}\))++", re.ASCII)
@@ -214,7 +222,7 @@ def _check_not_null(schema: TableSchema, column: ColumnDef, index: int, paramete
 
 
 def _check_distinct(sources: Sequence[Sequence[int | str]], parameters: list[Any]) -> None:
-    """Check keys that consist of the indexes of parameters and the SQL of other values."""
+    """Check keys that consist of the indexes of parameters and the trees of other values."""
     keys = [tuple(parameters[x] if isinstance(x, int) else (x,) for x in key) for key in sources]
     complete = [key for key in keys if None not in key]
     if len(set(complete)) < len(complete):

@@ -16,7 +16,11 @@ from crescando_postgres.errors import PgError
 
 from benchmarks.peers.databases import postgres_server
 from benchmarks.peers.processes import HOST, free_ports
+from crescando.sql.bound import Bound, parsed_from
+from crescando.sql.parser import parse
 from crescando.sql.postgres import Translator, split, tokens
+from crescando.sql.printer import printed
+from crescando.sql.tree import Node
 from tests.scale import full_only, scaled
 from tests.sql import differential, generator
 
@@ -230,13 +234,26 @@ def test_a_long_insert_is_copied_where_it_can_be(ours, referee):
     assert not _differences(ours, referee, [(insert + each,) for each in endings])
 
 
+def tree_of(translated):
+    """Return the tree that runs, with lifted literals in the place of their parameters."""
+    source = translated.source
+    if not isinstance(source, Bound):
+        return source
+    shared, values = source.lifted or (source, ())
+    tree = parsed_from(shared).tree
+    for node in tree.walk() if values else ():
+        if node.key == "placeholder":
+            node.key, node.value = "literal", values[node.value]
+    return repr(tree)
+
+
 def test_a_template_gives_the_translation_of_each_statement(ours, server):
     def translated(translator, text):
         try:
             found = translator.translate(text, schemas)
         except PgError as error:
             return error.sqlstate
-        return found.kind, found.sql, found.outputs
+        return found.kind, tree_of(found), found.outputs
 
     def changed(found):
         if found[0][0] == "'":
@@ -244,9 +261,41 @@ def test_a_template_gives_the_translation_of_each_statement(ours, server):
         return str(int(found[0]) + 1)
 
     schemas, shared = server.store.schemas(), Translator()
-    for text in cases.EQUAL[:: scaled(3, 1)]:
+    for text in cases.EQUAL:
         for each in (text, re.sub(r"'[^']*'|\b\d+\b", changed, text)):
             assert translated(shared, each) == translated(Translator(), each), each
+
+
+def test_a_printed_query_is_parsed_as_the_bound_tree(ours, server):
+    def normal(node):
+        if isinstance(node, list):
+            return list(map(normal, node))
+        if not isinstance(node, Node):
+            return node
+        if node.key == "paren":
+            return normal(node.this)
+        if node.key == "neg" and node.this.key == "literal":
+            return "literal", -node.this.value, {}
+        if node.name == "current_date":
+            return "current_date"
+        args = {name: normal(value) for name, value in node.args.items() if value}
+        if node.key in ("and", "or"):
+            parts = args["expressions"]
+            args["expressions"] = [
+                y for x in parts for y in (x[2]["expressions"] if x[0] == node.key else [x])
+            ]
+        return node.key, node.value if node.key in ("literal", "type", "frame", "bound") else None, args
+
+    schemas, n_queries = server.store.schemas(), 0
+    for text in cases.EQUAL:
+        try:
+            translated = Translator().translate(text, schemas)
+        except PgError:
+            continue
+        if translated.kind == "query":
+            tree, n_queries = parsed_from(translated.source).tree, n_queries + 1
+            assert normal(parse(printed(tree)).tree) == normal(tree), text
+    assert n_queries > 200
 
 
 @pytest.mark.parametrize(
@@ -264,22 +313,26 @@ def test_a_template_gives_the_translation_of_each_statement(ours, server):
     ],
 )
 def test_translations_share_scans_and_plans(ours, server, statement, path):
-    from crescando.query.literals import lift
-
     assert path in str(ours.execute(f"EXPLAIN {statement}").fetchall()).lower()
-    lifted, _ = lift(Translator().translate(statement, server.store.schemas()).sql)
-    assert not re.search(r"'|1\.5|= 5", lifted)
+    translator, schemas = Translator(), server.store.schemas()
+    translator.translate(statement, schemas)
+    shared, _ = translator.translate(statement.replace("LIMIT 3", "LIMIT 4"), schemas).source.lifted
+    assert not re.search(r"'|1\.5|= 5|LIMIT \d", printed(parsed_from(shared).tree))
 
 
 def test_a_pattern_without_a_backslash_needs_no_escape(ours, server):
     translated = Translator().translate("SELECT 1 FROM item WHERE s LIKE $1", server.store.schemas())
-    assert ["ESCAPE" in translated.sql_for([each]) for each in ("a%", "a\\%")] == [False, True]
+    trees = (parsed_from(translated.source_for([each])).tree for each in ("a%", "a\\%"))
+    assert ["ESCAPE" in printed(each) for each in trees] == [False, True]
 
 
 def test_writes_that_differ_in_literals_share_a_plan(ours, server):
-    texts = (f"UPDATE item SET i = i + -{n}, s = 'a''{n}' WHERE id = {n}" for n in (1, 2))
-    a, b = (Translator().translate(text, server.store.schemas()) for text in texts)
-    assert (a.sql_for(()), b.bind(())) == (b.sql_for(()), [-2, "a'2", 2])
+    texts, translator = (
+        (f"UPDATE item SET i = i + -{n}, s = 'a''{n}' WHERE id = {n}" for n in (1, 2, 3)),
+        Translator(),
+    )
+    _, a, b = (translator.translate(text, server.store.schemas()).source.lifted for text in texts)
+    assert (a[0], b[1]) == (b[0], (-3, "a'3", 3))
 
 
 def test_classification(ours, server):

@@ -9,7 +9,7 @@ import pytest
 import crescando
 
 PUBLIC_MODULES = {"crescando.constraints", "crescando.errors", "crescando.schema"}
-DIALECT = "crescando.sql.postgres."
+FRONT_END = "crescando.sql."
 
 
 def is_public(name):
@@ -18,7 +18,7 @@ def is_public(name):
         return True
     if module == "crescando":
         return last in {*crescando.__all__, "__version__"}
-    return (module in PUBLIC_MODULES or name.startswith(DIALECT)) and not last.startswith("_")
+    return (module in PUBLIC_MODULES or name.startswith(FRONT_END)) and not last.startswith("_")
 
 
 def private_names(source):

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import crescando
 from crescando.errors import CrescandoError, TableChangedError, TableInUseError
+from crescando.sql.bound import Source
 from crescando.sql.parser.control import Control
 from crescando.sql.postgres.lexer import scan
-from crescando.sql.postgres.literals import quoted_name
+from crescando.sql.printer import quoted_name
 from crescando_postgres import messages
 from crescando_postgres.catalog import Context
 from crescando_postgres.catalog.functions import session_value
@@ -141,7 +142,7 @@ class Executor:
                 pass
             except CrescandoError as error:
                 report = from_exception(
-                    error, plan.schemas.get(_target(plan)) if translated.is_write else None
+                    error, plan.schemas.get(translated.target) if translated.is_write else None
                 )
                 if not await self.planner.may_be_outdated(plan, report):
                     raise report from None
@@ -174,7 +175,13 @@ class Executor:
     def _submit(self, plan: Plan, parameters: tuple[Any, ...]) -> crescando.SqlHandle:
         translated = plan.translated
         values = self._bound(plan, parameters)
-        return self._store.sql_nowait(translated.sql_for(parameters), values, planned_for=translated.used)
+        return self._start(translated.source_for(parameters), values, translated.used)
+
+    def _start(
+        self, source: Source, values: Any, used: Mapping[str, crescando.TableSchema | None] | None = None
+    ) -> crescando.SqlHandle:
+        # The public signature has only strings, but the executor also takes a bound statement.
+        return self._store.sql_nowait(cast("str", source), values, planned_for=used)
 
     async def _change_schema(self, plan: Plan, parameters: tuple[Any, ...]) -> Result:
         translated, transaction = plan.translated, self.transaction
@@ -187,17 +194,19 @@ class Executor:
             if not transaction.is_open:
                 raise
             await transaction.commit_early(translated.tag)
-            await self.interrupts.wait(self._store.sql_nowait(translated.sql, self._bound(plan, parameters)))
+            await self.interrupts.wait(self._start(translated.source, self._bound(plan, parameters)))
         # With IF EXISTS or IF NOT EXISTS, DDL can succeed without changing anything.
         if translated.tag.startswith(_SCHEMA_CHANGES) and self._store.schemas() is not before:
             transaction.record_schema_change()
         if translated.tag != "SELECT":
             return Result(translated.tag)
         ending = [each.value for each in scan(plan.text) if each.kind == "word"][-3:]
-        if _target(plan) not in before and ending != ["with", "no", "data"]:
+        if translated.target not in before and ending != ["with", "no", "data"]:
             # The tag has the number of rows, which the store does not return. The table exists in any case.
             with suppress(CrescandoError):
-                [(n,)] = await self._store.sql_nowait(f"SELECT count(*) FROM {quoted_name(_target(plan))}")
+                [(n,)] = await self._store.sql_nowait(
+                    f"SELECT count(*) FROM {quoted_name(translated.target)}"
+                )
                 return Result(f"SELECT {n}")
         return Result("CREATE TABLE AS")
 
@@ -384,11 +393,6 @@ class Executor:
         result = Result("FETCH", portal.result.fields, portal.result.rows, True)
         result.indexes, result.is_binary = indexes, portal.formats == (1,)
         return result
-
-
-def _target(plan: Plan) -> str:
-    """Return the table that a statement writes or creates, which its translation names first."""
-    return next((each.value for each in scan(plan.translated.sql) if each.kind == "quoted"), "")
 
 
 def _only_query(plan: Plan) -> Plan:

@@ -1,0 +1,48 @@
+"""A statement that reaches the executor as a tree instead of a string."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Any
+
+from crescando.sql.parser import parse
+from crescando.sql.tree import Parsed
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Bound:
+    """A statement whose tree a binder has built.
+
+    Attributes
+    ----------
+    text : str
+        What the user wrote, to which the offsets in the tree refer.
+    key : hashable
+        Equal for statements that can share a plan.
+    build : callable
+        Returns the statement with a new tree, which a planner may change.
+    lifted : tuple or None
+        The statement with parameters in place of some literals, and the values of those.
+    """
+
+    text: str
+    key: Hashable
+    build: Callable[[], Parsed]
+    lifted: tuple[Bound, tuple[Any, ...]] | None = None
+
+    def __len__(self) -> int:
+        return len(self.text)
+
+
+Source = str | Bound
+"""What an executor runs. A string is in the store's dialect."""
+
+
+def parsed_from(source: Source) -> Parsed:
+    """Return a statement with a tree of its own."""
+    if not isinstance(source, Bound):
+        return parse(source)
+    parsed = source.build()
+    parsed.source = source
+    return parsed
