@@ -77,6 +77,8 @@ def _expression(node: Node) -> str:
             return quoted_name(node.this) if node.quoted else str(node.this)
         case "column":
             return ".".join(printed(each) for each in (args.get("table"), node.this) if each)
+        case "stored":  # An operand of CAST that is already in the catalog.
+            return str(node.value)
         case "star":
             return "*"
         case "literal" | "null":

@@ -1,4 +1,4 @@
-"""Translates a column's default, and recovers its value from the translation when the type changes.
+"""Converts a column's default, and recovers its value from the stored one when the type changes.
 
 PostgreSQL converts the default as it was written to each new type. For example, ``DEFAULT 0.99`` yields 1
 while its column is an integer, and 0.99 again after a change to numeric.
@@ -6,16 +6,15 @@ while its column is an integer, and 0.99 again after a change to numeric.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
 from contextlib import suppress
 
 from crescando.errors import PostgresError
 from crescando.schema import ColumnDef
-from crescando.sql.dialects import Level
-from crescando.sql.parser import parse
+from crescando.sql import lexer
+from crescando.sql.constant import Numeral
+from crescando.sql.dialects import EXPRESSION
+from crescando.sql.parser import Parser
 from crescando.sql.postgres import literals
-from crescando.sql.postgres.lexer import STRING
 from crescando.sql.postgres.scope import stored_sql
 from crescando.sql.postgres.types import (
     BOOL,
@@ -29,78 +28,75 @@ from crescando.sql.postgres.types import (
     Type,
     type_of,
 )
-from crescando.sql.postgres.values import (
-    Inputs,
-    Literal,
-    Value,
-    assigned,
-    cast,
-    converted,
-    number,
-    string,
-)
-from crescando.sql.tree import Node, function
+from crescando.sql.postgres.values import Inputs, Literal, Value, assigned, cast, converted, number, string
+from crescando.sql.printer import printed
+from crescando.sql.tree import Node, function, literal
 
-_NUMBER = r"-?[0-9]+(?:\.[0-9]+)?"
-_TYPED = {each.stored: each for each in (FLOAT4, FLOAT8, DATE, TIMESTAMP, TIMESTAMPTZ)}
-_WORDS = {"TRUE": BOOL, "FALSE": BOOL, "now()": TIMESTAMPTZ, "current_date": DATE}
-_CONSTANT = re.compile(
-    rf"CAST\((?:{STRING}|{_NUMBER}) AS (?P<type>{'|'.join(_TYPED)})\)|{STRING}"
-    rf"|(?P<word>TRUE|FALSE|now\(\)|current_date)|(?<!\w)(?P<number>{_NUMBER})"
-)
+_TYPED = {each.data_type: each for each in (FLOAT4, FLOAT8, DATE, TIMESTAMP, TIMESTAMPTZ)}
 
 
-def default_sql(value: Value, kind: Type, column: str) -> str:
+def default_of(value: Value, kind: Type, column: str) -> Node:
     """Return the default for a column of type `kind`. A number keeps its digits."""
     if value.node.equals(function("now")) and kind.category == "time":
-        return "now()"  # The store converts the current time itself, and clients expect to see now().
-    literal = value.literal
-    if literal and kind.category == "string" and 0 < kind.length < len(literal.pinned().rstrip(" ")):
+        return value.node  # The store converts the current time itself, and clients expect to see now().
+    written = value.literal
+    if written and kind.category == "string" and 0 < kind.length < len(written.pinned().rstrip(" ")):
         kind = kind.base  # The length is checked when a row uses the default.
     stored = assigned(value, kind, column)
-    if literal and kind.category == "number" and (value.type != UNKNOWN or kind.name == "numeric"):
+    if written and kind.category == "number" and (value.type != UNKNOWN or kind.name == "numeric"):
         if value.type.is_integer:
-            return stored_sql(value.node)
+            return value.node
         with suppress(PostgresError):  # It may have more digits than a numeric.
-            digits = literals.digits(NUMERIC, literal.sign + literal.pinned())
-            return f"round({digits})" if kind.is_integer and "." in digits else digits
-    if kind == FLOAT4 and literal and stored.bare:
-        return stored_sql(cast(stored.bare, kind).node)
+            digits = literals.reader(NUMERIC)(NUMERIC, written.sign + written.pinned())
+            return function("round", digits) if kind.is_integer and type(digits.value) is Numeral else digits
+    if kind == FLOAT4 and written and stored.bare:
+        return cast(stored.bare, kind).node
     # Without its cast, a float would pass for a numeric, which rounds ties differently.
-    return stored_sql(
-        stored.node if kind == FLOAT8 and not stored.is_null else stored.bare or stored.node, Level.ATOM
-    )
+    return stored.node if kind == FLOAT8 and not stored.is_null else stored.bare or stored.node
 
 
 def written_default(column: ColumnDef, inputs: Inputs) -> Value:
-    """Return the value from which `default_sql` made a column's default, or else the default itself."""
-    kind = type_of(column)
-    for value in _constants(column.default, inputs):
+    """Return the value from which `default_of` made a column's default, or else the default itself."""
+    kind, default = type_of(column), parse_stored(column.default)
+    for value in filter(None, (_constant(each, inputs) for each in default.walk())):
         with suppress(PostgresError):
-            # The store removes the outer parentheses.
-            if default_sql(value, kind, column.name) in (
-                column.default,
-                f"({column.default})",
-            ):
+            if stored_sql(default_of(value, kind, column.name).unnest()) == column.default:
                 return value
-    if re.fullmatch(STRING, column.default):
+    if default.key == "literal" and isinstance(default.value, str):
         return converted(
-            string(Literal(inputs, column.default[1:-1].replace("''", "'"))),
-            kind.base if kind.category == "string" else kind,
+            string(Literal(inputs, default.value)), kind.base if kind.category == "string" else kind
         )
-    return cast(_parsed(column.default), kind)
+    return cast(Node("stored", -1, column.default), kind)
 
 
-def _parsed(sql: str) -> Node:
-    query: Node = parse(f"SELECT {sql}").tree
-    return query.expressions[0].copy()
+def parse_stored(sql: str) -> Node:
+    """Return the tree of a default or a check of the catalog."""
+    return Parser.of(sql, EXPRESSION).expression().linked()
 
 
-def _constants(sql: str, inputs: Inputs) -> Iterator[Value]:
-    for found in _CONSTANT.finditer(sql):
-        if found["type"]:
-            yield Value(_parsed(found[0]), _TYPED[found["type"]])
-        elif found["word"]:
-            yield Value(_parsed(found[0]), _WORDS[found[0]])
-        elif found["number"]:
-            yield number(Literal(inputs, found[0].lstrip("-"), sign="-" * found[0].startswith("-")))
+def _constant(node: Node, inputs: Inputs) -> Value | None:
+    """Return the value of a part of a default, if it can be what the user wrote."""
+    if digits := _digits(node):
+        return number(Literal(inputs, digits.lstrip("-"), sign="-" * digits.startswith("-")))
+    match node.key:
+        case "cast" if kind := _TYPED.get(node.args["to"].value):
+            if digits := _digits(node.this):
+                return cast(literal(lexer.number(digits)), kind)
+            return (
+                cast(node.this, kind)
+                if isinstance(node.this.value, str) and node.this.key == "literal"
+                else None
+            )
+        case "literal" if isinstance(node.value, bool):
+            return Value(node, BOOL)
+        case "function" if node.name == "now":
+            return Value(function("now"), TIMESTAMPTZ)
+        case "column" if node.name == "current_date":
+            return Value(function("current_date"), DATE)
+    return None
+
+
+def _digits(node: Node) -> str:
+    """Return a number that has no exponent, with its sign, or else an empty string."""
+    sign, node = ("-", node.this) if node.key == "neg" else ("", node)
+    return sign + printed(node) if node.key == "literal" and type(node.value) in (int, Numeral) else ""

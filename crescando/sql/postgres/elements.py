@@ -1,184 +1,38 @@
-"""Parses the columns and constraints that CREATE TABLE and ALTER TABLE share.
-
-Reading DDL needs no tables. It yields a `Part`, which a binder later turns into the store's SQL.
-"""
+"""Binds the columns and constraints that CREATE TABLE and ALTER TABLE share."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import partial
-
-from crescando.schema import DIGITS_MAX
-from crescando.sql import dialects
-from crescando.sql.postgres.defaults import default_sql
-from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.reader import Reader
-from crescando.sql.postgres.scope import Scope, name_list, spaced, stored_sql
-from crescando.sql.postgres.types import INT2, INT4, INT8, NUMERIC, Type
+from crescando.sql.postgres.defaults import default_of
+from crescando.sql.postgres.scope import Scope, position_of, stored_sql
+from crescando.sql.postgres.types import Type, type_of
 from crescando.sql.postgres.writes import Binder
-from crescando.sql.printer import quoted_name
 from crescando.sql.tree import Node
 
-Part = str | Callable[[Binder], str]
 
-SERIALS = {
-    "smallserial": INT2,
-    "serial2": INT2,
-    "serial": INT4,
-    "serial4": INT4,
-    "bigserial": INT8,
-    "serial8": INT8,
-}
-CONSTRAINTS = ("constraint", "primary", "unique", "check", "foreign")
-_ATTRIBUTES = ("not valid", "not deferrable", "deferrable", "initially deferred", "initially immediate")
-SEQUENCE_OPTIONS = (
-    "as",
-    "cache",
-    "cycle",
-    "increment",
-    "maxvalue",
-    "minvalue",
-    "no",
-    "owned",
-    "restart",
-    "start",
-)
+def bind_element(node: Node, table: str, binder: Binder) -> None:
+    """Bind a column or a constraint in place. The binder's scope has the columns of `table`."""
+    args = node.args
+    if node.key == "add column":
+        if "default" in args:
+            args["default"] = bound_default(args["default"], type_of(args["to"].value), node.name, binder)
+        for each in node.expressions:
+            bind_element(each, table, binder)
+    elif node.key == "check":
+        binder.is_check = True
+        args["this"] = stored(binder.condition(node.this, "CHECK"))
+        binder.is_check = False
+    elif node.key == "foreign key" and node.table != table:  # The store would accept a missing table.
+        binder.schema_of(node.table, position_of(args["table"]))
 
 
-def bound(binder: Binder, *parts: Part) -> str:
-    """Return the SQL of consecutive parts."""
-    return spaced(*(each if isinstance(each, str) else each(binder) for each in parts))
-
-
-@dataclass
-class Element:
-    """A column with its constraints, or else a table constraint, which has no `type`."""
-
-    parts: list[Part]
-    name: str = ""
-    type: Type | None = None
-    default: Node | None = None
-    is_serial: bool = False
-    is_identity: bool = False
-    is_required: bool = False
-
-
-class Elements(Reader):
-    """The part of the parser that reads the elements of a table."""
-
-    _table_name = ""
-
-    def _column_type(self) -> Type:
-        node = self.type_name()
-        kind: Type = node.value
-        if kind == NUMERIC:
-            hint = f"Declare numeric(p,s) with at most {DIGITS_MAX} digits, or double precision."
-            raise unsupported("a numeric column without a precision", hint, node.start + 1)
-        if kind.is_array or kind.name == "interval":
-            raise unsupported("an interval or array column", position=node.start + 1)
-        return kind
-
-    def _element(self) -> Element:
-        self.refuse("like", "exclude using")
-        if self.key() in CONSTRAINTS:
-            return Element(self._constraint(is_column=False))
-        name = self.name()
-        column = Element([quoted_name(name)], name)
-        if kind := SERIALS.get(self.key()):
-            self.take()
-            column.is_serial = True
-            column.parts += {INT2: "smallserial", INT4: "serial", INT8: "bigserial"}[kind], "NOT NULL"
-        else:
-            kind = self._column_type()
-            column.parts.append(column_declaration(kind))
-        while self.key() not in (",", ")", ";", ""):
-            if self.accept("default"):
-                column.default = self.expression(dialects.Level.IS)
-                column.parts += "DEFAULT", partial(bound_default, column.default, kind, name)
-            elif self.key() == "collate":
-                self.collation()
-            elif self.key() == "generated":
-                column.is_identity = True
-                column.parts.append(self._identity())
-            else:
-                column.parts += self._constraint(is_column=True)
-        column.type = kind
-        column.is_required = column.is_identity or any(x in column.parts for x in ("NOT NULL", "PRIMARY KEY"))
-        return column
-
-    def _identity(self) -> str:
-        self.refuse("generated always as (", hint="there are no generated columns; use a view")
-        phrase = self.expect("generated always as identity", "generated by default as identity").upper()
-        if not self.accept("("):
-            return phrase
-        start = self.at
-        while self.accept(*SEQUENCE_OPTIONS, "sequence", "by", "with", "-", "+") or self.key().isdecimal():
-            if self.key(-1) in ("as", "owned", "sequence"):
-                self.at += self.find()
-            self.at += self.key().isdecimal()
-        self.require(")")
-        self.at = start
-        options = self.verbatim()
-        self.expect(")")
-        return f"{phrase} ({options})"
-
-    def _constraint_name(self) -> str:
-        return quoted_name(self.name())
-
-    def _constraint(self, *, is_column: bool) -> list[Part]:
-        parts: list[Part] = ["CONSTRAINT", self._constraint_name()] if self.accept("constraint") else []
-        self.refuse("unique nulls not distinct", "exclude")
-        if is_column and (nullability := self.accept("not null", "null")):
-            return [nullability.upper()]
-        kind = self.expect("primary key", "unique", "check", "references" if is_column else "foreign key")
-        parts.append(kind.upper())
-        self.accept("nulls distinct")
-        if kind == "check":
-            parts.append(partial(_bound_check, self.enclosed(self.expression)))
-        elif not is_column:
-            parts.append(name_list(self.names()))
-        if kind in ("references", "foreign key"):
-            parts += "" if is_column else self.expect("references").upper(), self._referenced()
-            parts.append(name_list(self.names()) if self.key() == "(" else "")
-            self.refuse("match full", "match partial")
-            self.accept("match simple")
-            while event := self.accept("on delete", "on update"):
-                action = self.expect("no action", "restrict", "cascade", "set null", "set default")
-                parts.append(f"{event} {action}".upper())
-        while attribute := self.accept(*_ATTRIBUTES):
-            parts.append(attribute.upper())
-        return parts
-
-    def _referenced(self) -> Part:
-        position, name = self.peek().start + 1, self.object_name()
-        if name == self._table_name:
-            return quoted_name(name)
-        return lambda binder: quoted_name(binder.schema_of(name, position).name)
-
-
-def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> str:
+def bound_default(node: Node, kind: Type, column: str, binder: Binder) -> Node:
     """Bind the default of a column, which can name no column."""
     scope, binder.scope = binder.scope, Scope()
     value = binder.expression(node)
     binder.scope = scope
-    return default_sql(value, kind, column)
+    return stored(default_of(value, kind, column))
 
 
-def _bound_check(node: Node, binder: Binder) -> str:
-    binder.is_check = True
-    sql = stored_sql(binder.condition(node, "CHECK"))
-    binder.is_check = False
-    return f"({sql})"
-
-
-def declaration(kind: Type) -> str:
-    """Name a type so that the store records what PostgreSQL's clients will ask for."""
-    if kind.stored != "text":
-        return kind.stored
-    return f"{kind.name}({kind.length})" if kind.length else kind.name
-
-
-def column_declaration(kind: Type) -> str:
-    """Like `declaration`, for a table's column, whose length is enforced."""
-    return declaration(kind) + " ENFORCED" * bool(kind.category == "string" and kind.length)
+def stored(node: Node, template: str = "{}") -> Node:
+    """Return a bound expression as the catalog stores it."""
+    return Node("stored", -1, template.format(stored_sql(node.unnest())))

@@ -1,4 +1,4 @@
-"""The parser, set up for PostgreSQL's dialect, with what its DDL reads besides expressions and queries."""
+"""The parser, set up for PostgreSQL's dialect, whose types and schemas it resolves."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ import re
 from collections.abc import Sequence
 
 from crescando.errors import PostgresError
-from crescando.schema import DIGITS_MAX
+from crescando.schema import DIGITS_MAX, ColumnDef, StringType
 from crescando.sql.dialects import POSTGRES
 from crescando.sql.lexer import TEMPLATE_LENGTH_MAX, Scanner
 from crescando.sql.lexicon import POSTGRES_ROW
 from crescando.sql.parser import Parser
 from crescando.sql.postgres.literals import unsupported
-from crescando.sql.postgres.scope import relation_name
-from crescando.sql.postgres.types import FLOAT4, FLOAT8, SPELLINGS, Type
-from crescando.sql.printer import quoted, quoted_name
+from crescando.sql.postgres.scope import check_qualifiers
+from crescando.sql.postgres.types import FLOAT4, FLOAT8, NUMERIC, SPELLINGS, TEXT, Type
 from crescando.sql.tree import Node
 
 __all__ = ["TEMPLATE_LENGTH_MAX", "Reader"]
@@ -45,29 +44,31 @@ class Reader(Parser):
         node.value = _sized(word, SPELLINGS[word], node.value)._replace(is_array=node.args["is_array"])
         return node
 
-    def require(self, *phrases: str) -> None:
-        """Like `expect`, but consume nothing."""
-        at = self.at
-        self.expect(*phrases)
-        self.at = at
+    def column_type(self) -> Node:
+        """See `Parser.column_type`."""
+        node = self.type_name()
+        kind: Type = node.value
+        if kind == NUMERIC:
+            hint = f"Declare numeric(p,s) with at most {DIGITS_MAX} digits, or double precision."
+            raise unsupported("a numeric column without a precision", hint, node.start + 1)
+        if kind.is_array or kind.name == "interval":
+            raise unsupported("an interval or array column", position=node.start + 1)
+        return column_type_of(kind)
 
-    def name(self) -> str:
-        """Consume a name."""
-        return self.identifier().name
+    def relation(self) -> Node:
+        """See `Parser.relation`."""
+        check_qualifiers(table := self.table_name())
+        name: Node = table.this
+        return name
 
-    def names(self) -> list[str]:
-        """Read a list of names in parentheses."""
-        return [each.name for each in self.identifiers()]
 
-    def object_name(self) -> str:
-        """Consume the name of a table, view or index, with its qualifiers."""
-        return relation_name(self.table_name())
-
-    def verbatim(self, *stops: str) -> str:
-        """Copy tokens that contain no expression and no type, up to one of `stops`."""
-        quote = {"quoted": quoted_name, "string": quoted}
-        found = [self.take() for _ in range(self.find(*stops))]
-        return " ".join(quote.get(token.kind, str)(token.value) for token in found)
+def column_type_of(kind: Type) -> Node:
+    """Return the type of a column that holds values of `kind`, and enforces its length."""
+    column = ColumnDef("", kind.data_type)
+    if kind.stored == "text" and kind != TEXT:
+        declared = str(StringType(kind.name, kind.length))
+        column = ColumnDef("", kind.data_type, declared=declared, max_length=kind.length)
+    return Node("column type", -1, column)
 
 
 def _sized(word: str, name: str, sizes: Sequence[int]) -> Type:

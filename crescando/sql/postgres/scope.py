@@ -11,7 +11,7 @@ from crescando.sql.postgres.fields import table_oid
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import UNKNOWN, type_of
 from crescando.sql.postgres.values import NULL, Value, range_checked, resolved, scalar
-from crescando.sql.printer import printed, quoted_name
+from crescando.sql.printer import printed
 from crescando.sql.tree import Node, column, identifier, start_of, table_alias
 
 DATABASE = "crescando"
@@ -209,13 +209,3 @@ def relation_name(node: Node) -> str:
 def stored_sql(node: Node, level: int = 0) -> str:
     """Return a bound expression or query as the catalog stores it."""
     return printed(resolved(node), level)
-
-
-def name_list(names: Sequence[str]) -> str:
-    """Write names in parentheses, or nothing if there are none."""
-    return f"({', '.join(map(quoted_name, names))})" if names else ""
-
-
-def spaced(*parts: str) -> str:
-    """Join the parts that are not empty."""
-    return " ".join(filter(None, parts))

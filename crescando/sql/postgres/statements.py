@@ -5,17 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import Any, cast
+from typing import Any
 
 from crescando.errors import PostgresError
 from crescando.schema import TableSchema
 from crescando.sql.bound import Bound, Source
-from crescando.sql.lexer import Scanner
-from crescando.sql.postgres.ddl import Definitions
-from crescando.sql.postgres.elements import Part, bound
+from crescando.sql.postgres.ddl import bind_definition
 from crescando.sql.postgres.fields import Field
 from crescando.sql.postgres.lexer import scan, tokens
 from crescando.sql.postgres.literals import unsupported
+from crescando.sql.postgres.reader import Reader
 from crescando.sql.postgres.scope import Query
 from crescando.sql.postgres.templates import Template
 from crescando.sql.postgres.types import TEXT
@@ -129,7 +128,7 @@ class Translated:
 
 
 class Statement:
-    """A statement that is parsed on construction, which needs no tables; see `Definitions.definition`.
+    """A statement that is parsed on construction, which needs no tables, and can be bound once.
 
     Attributes
     ----------
@@ -137,18 +136,23 @@ class Statement:
         As in `Translated`, except that a catalog query is a "query".
     """
 
-    def __init__(self, text: str, schemas: Mapping[str, TableSchema] | None = None) -> None:
-        self.text, self._body = text, cast("Node | Part", "")
+    def __init__(self, text: str) -> None:
+        self.text, self._body = text, Node("empty")
         verb = _first_word(text)
         self.kind, self.tag = ("other", verb.upper()) if verb else ("empty", "")
         if not verb or verb in _OTHERS:
             return
-        reader = self.reader = Definitions(text)
+        reader = self.reader = Reader(text)
         while reader.accept(";"):
             pass
         try:
             if verb in _DEFINITIONS:
-                self.kind, (self.tag, self._body) = "ddl", reader.definition(schemas)
+                node = self._body = reader.definition()
+                is_copy = node.key == "create table" and node.expression
+                self.kind, self.tag = (
+                    "ddl",
+                    "SELECT" if is_copy else node.key.upper() + " TABLE" * (verb == "truncate"),
+                )
             else:
                 self._read_data_statement()
         except RecursionError:
@@ -180,9 +184,10 @@ class Statement:
         binder = Binder(self.text, schemas, oids, self.reader.n_parameters)
         body, inputs = self._body, binder.inputs
         try:
-            if not isinstance(body, Node):
-                return self._definition(bound(binder, body), binder), None
-            tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
+            if self.kind == "ddl":
+                tree, outputs = self._definition(binder)
+            else:
+                tree, outputs = binder.write(body) if body.key in _WRITES else _returned(binder.query(body))
         except RecursionError:
             raise _too_deep() from None
         is_explain, is_locking = self.kind == "explain", self.kind == "query" and self.reader.locks
@@ -203,30 +208,19 @@ class Statement:
             binder.used,
             inputs.derived,
             is_locking,
-            body.this.name if body.key in _WRITES else "",
+            body.this.name if body.this and (body.key in _WRITES or self.kind == "ddl") else "",
         )
-        return translated, template
+        return translated, None if self.kind == "ddl" else template
 
-    def _definition(self, sql: str, binder: Binder) -> Translated:
-        """DDL is still a string here."""
-        inputs, found = binder.inputs, Scanner(sql)
+    def _definition(self, binder: Binder) -> tuple[Node, list[Value]]:
+        bind_definition(self._body, binder)
+        binder.size += len(self.reader.tokens)  # The columns and constraints are nodes too.
         if self.tag != "SELECT":  # The catalog would store the parameter.
             if self.reader.n_parameters:
                 raise PostgresError("42P02", f"there is no parameter ${self.reader.n_parameters}")
-            if inputs.derived:
+            if binder.inputs.derived:
                 raise unsupported("a function of the session in a definition")
-        keys = set(found.keys)
-        return Translated(
-            self.kind,
-            self.tag,
-            sql,
-            _oids(binder),
-            checks=inputs.checks,
-            unused=set(range(inputs.n_parameters + len(inputs.derived))) - keys,
-            used=binder.used,
-            derived=inputs.derived,
-            target=next((each.value for each in scan(sql) if each.kind == "quoted"), ""),
-        )
+        return self._body, []
 
 
 def check_syntax(text: str) -> None:

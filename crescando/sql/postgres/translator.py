@@ -69,7 +69,7 @@ class Translator:
         if "\0" in text:
             raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
         try:
-            statement = Statement(text, schemas)
+            statement = Statement(text)
             translated, template = statement.bound(schemas, oids)
             if template and shape and template.liftable:
                 self._share(translated, template, statement.reader.tokens, shape, fragments)

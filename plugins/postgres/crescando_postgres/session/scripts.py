@@ -50,12 +50,11 @@ def find_suspects(statements: list[Piece], translator: Translator, schemas: Sche
     for statement, start in statements:
         words, catalog_query = [""], ""
         try:
-            words = [each.value for each in islice(scan(statement), 4)]
+            words = [each.value for each in islice(scan(statement), 1)]
             check(statement)
         except PgError as error:
             error.position += start if error.position else 0
-            may_be_skipped = words == ["alter", "table", "if", "exists"]
-            suspects.append(Suspect(error, catalog_query, follows_ddl and not may_be_skipped))
+            suspects.append(Suspect(error, catalog_query, follows_ddl))
             if error.sqlstate == SYNTAX and not catalog_query:
                 break
         if words[0] in ("create", "alter", "drop", "commit", "end"):
