@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 import math
 import re
+import socket
 import tomllib
 import warnings
 from collections.abc import Iterable, Mapping
@@ -98,6 +99,16 @@ class NodeEntry:
     def address(self) -> str:
         """Host and port."""
         return f"{self.host}:{self.port}"
+
+    def bind_error(self, listen: str | None = None, port: int | None = None) -> OSError | None:
+        """Return the error that keeps this host from listening at the address, or at another host or port."""
+        with socket.socket(socket.AF_INET6 if ":" in self.host else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((listen or self.host, self.port if port is None else port))
+            except OSError as error:
+                return error
+        return None
 
 
 @former_arguments(seats="entries")

@@ -12,19 +12,12 @@ from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
 from crescando.routing.catalog import Catalog
 from crescando.routing.control import (
-    AddColumn,
     CatalogMessage,
-    CreateTable,
     Denied,
-    DropColumn,
-    DropTable,
     Expel,
     Follow,
     LoadMessage,
     Pin,
-    Redefine,
-    RenameColumn,
-    SetCounter,
     Suspect,
     Sync,
     Trust,
@@ -65,15 +58,7 @@ def check_control(
         case Expel(processes):
             if sender.role != "super" or sender in processes:
                 raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")
-        case (
-            CreateTable()
-            | DropTable()
-            | AddColumn()
-            | DropColumn()
-            | RenameColumn()
-            | Redefine()
-            | SetCounter()
-        ):
+        case _ if isinstance(body, CatalogMessage):
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body, sender)

@@ -12,7 +12,6 @@ import os
 import re
 import resource
 import shutil
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -338,16 +337,7 @@ def _check_versions_and_clocks(health: Health) -> Iterator[CheckResult]:
 
 def _is_local(entry: NodeEntry) -> bool:
     """Return whether a node's address belongs to this host."""
-    with socket.socket(_family(entry), socket.SOCK_STREAM) as probe:
-        try:
-            probe.bind((entry.host, 0))
-        except OSError:
-            return False
-    return True
-
-
-def _family(entry: NodeEntry) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in entry.host else socket.AF_INET
+    return entry.bind_error(port=0) is None
 
 
 def _check_ports(file: ClusterFile) -> Iterator[CheckResult]:
@@ -357,19 +347,15 @@ def _check_ports(file: ClusterFile) -> Iterator[CheckResult]:
     n_free = 0
     local = [entry for entry in file.remaining if file.listen or _is_local(entry)]
     for entry in local:
-        with socket.socket(_family(entry), socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((file.listen or entry.host, entry.port))
-            except OSError as error:
-                yield CheckResult(
-                    "ports",
-                    "fault",
-                    f"{entry.node} cannot listen at {entry.address}: {error.strerror}",
-                    f"stop the process using that port, or choose another address in {file.path}",
-                )
-            else:
-                n_free += 1
+        if error := entry.bind_error(file.listen):
+            yield CheckResult(
+                "ports",
+                "fault",
+                f"{entry.node} cannot listen at {entry.address}: {error.strerror}",
+                f"stop the process using that port, or choose another address in {file.path}",
+            )
+        else:
+            n_free += 1
     if n_free:
         yield CheckResult(
             "ports", "good", f"no node is running; {n_free} of {len(local)} ports are free on this host"

@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import selectors
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -358,13 +357,8 @@ def _check_ports(file: ClusterFile) -> None:
     if not Components.of(file.spec).uses_tcp:
         return
     for entry in file.remaining:
-        family = socket.AF_INET6 if ":" in entry.host else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((file.listen or entry.host, entry.port))
-            except OSError as error:
-                raise SpecError(
-                    f"{entry.node} cannot listen at {entry.address}: {error.strerror}; stop the process "
-                    f"using that port, or choose another address in {file.path}"
-                ) from error
+        if error := entry.bind_error(file.listen):
+            raise SpecError(
+                f"{entry.node} cannot listen at {entry.address}: {error.strerror}; stop the process "
+                f"using that port, or choose another address in {file.path}"
+            ) from error

@@ -27,14 +27,12 @@ from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog, loads_after
 from crescando.routing.control import (
-    AddColumn,
+    CatalogMessage,
     Command,
     CommitLoad,
     CreateTable,
     Denied,
     DropChange,
-    DropColumn,
-    DropTable,
     Expel,
     Follow,
     Join,
@@ -43,10 +41,7 @@ from crescando.routing.control import (
     Pin,
     PublishLoad,
     Ready,
-    Redefine,
-    RenameColumn,
     SealLoad,
-    SetCounter,
     Suspect,
     Sync,
     Trust,
@@ -514,15 +509,7 @@ class Rubberband:
                 membership = membership.expelled(processes)
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
-            case (
-                CreateTable()
-                | DropTable()
-                | AddColumn()
-                | DropColumn()
-                | RenameColumn()
-                | Redefine()
-                | SetCounter()
-            ):
+            case _ if isinstance(body, CatalogMessage):
                 after = self._with_catalog(self.catalog.after(body, message.sender))
                 return (self if after is self else self._share_cover(after)), frozenset()
             case ReportHeadroom():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from crescando import ColumnDef, Session, TableSchema
+from crescando.constraints import quoted
 from crescando.sql.parser.copy import Copy
 from crescando_postgres.errors import PgError
 
@@ -29,4 +30,4 @@ async def find_table(session: Session, copy: Copy) -> tuple[TableSchema, list[Co
 
 def quoted_names(names: Iterable[str]) -> str:
     """Return names as a list for the store's SQL."""
-    return ", ".join('"' + name.replace('"', '""') + '"' for name in names)
+    return ", ".join(map(quoted, names))
