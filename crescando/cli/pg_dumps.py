@@ -10,8 +10,7 @@ from crescando.constraints import Identity
 from crescando.errors import NotSupportedError
 from crescando.schema import dependent_views
 from crescando.sql.dialects import CRESCANDO
-from crescando.sql.lexer import QUOTED, STRING
-from crescando.sql.lexicon import OPAQUE
+from crescando.sql.lexicon import OPAQUE, QUOTED, STRING
 from crescando.sql.parser import Parser, quote_name
 from crescando.sql.tokens import unquoted
 

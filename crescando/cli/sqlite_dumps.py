@@ -10,8 +10,7 @@ from crescando.cli.scripts import keyword
 from crescando.constraints import ForeignKey
 from crescando.errors import CrescandoError, StatementError
 from crescando.sql.dialects import CRESCANDO
-from crescando.sql.lexer import STRING
-from crescando.sql.lexicon import OPAQUE
+from crescando.sql.lexicon import OPAQUE, STRING
 from crescando.sql.parser import Parser, quote_name
 
 _FOREIGN_KEYS = re.compile(r"(?i)pragma\s+foreign_keys\s*=\s*(?:(off|false|no|0)|on|true|yes|1)")

@@ -17,7 +17,8 @@ from crescando.query.dialects import NATIVE, checked_dialect
 from crescando.query.executor import UnbatchableError
 from crescando.schema import DataType
 from crescando.session.store import Session, checked_atomic
-from crescando.sql.lexer import Scanner
+from crescando.sql.dialects import CRESCANDO, POSTGRES
+from crescando.sql.lexer import scan
 from crescando.sql.parser.control import Control, parse_control
 from crescando.transactions.mode import DEFAULT_MODE, Mode
 
@@ -258,7 +259,7 @@ class Connection:
         from crescando.query.postgres.executor import command_of
 
         command = command_of(sql)
-        return (numbered(sql), None) if command is None else (sql, parse_control(command))
+        return (sql, command) if isinstance(command, Control) else (numbered(sql), None)
 
     def _execute(self, sql: str, parameters: Params, target: Any = None) -> Any:
         executor = (target or self._target())._executors.of(self.dialect)
@@ -291,12 +292,8 @@ class Connection:
 
 
 def _is_write(sql: str, dialect: str) -> bool:
-    if dialect == NATIVE:
-        words = [each.text.lower() if each.kind == "word" else "" for each in Scanner(sql).tokens]
-    else:
-        from crescando.sql.postgres import tokens
-
-        words = [each.value if each.kind == "word" else "" for each in tokens(sql)]
+    tokens = scan(sql, CRESCANDO if dialect == NATIVE else POSTGRES)
+    words = [each.text.lower() if each.kind == "word" else "" for each in tokens]
     heads = words if words[:1] == ["with"] else words[:1]
     return not {"insert", "update", "delete"}.isdisjoint(heads)
 

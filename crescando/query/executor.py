@@ -214,11 +214,15 @@ class Executor:
         """Execute a statement; see `Session.sql`. `is_atomic` overrides the session's setting."""
         params = _copied(params)
         if (control := parse_control(text)) is not None:
-            run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
-            run.may_change = True
-            return self.blocking(run, self._control(control, params, run.timeout_s))
+            return self.run_control(control, params, timeout_s)
         run = self.new_run(timeout_s, is_atomic)
         return self.blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
+
+    def run_control(self, control: Control, params: Params, timeout_s: float | None) -> Any:
+        """Execute a statement that controls a transaction."""
+        run = StatementRun(self._dispatcher, checked_timeout(timeout_s, self._dispatcher.timeout_s))
+        run.may_change = True
+        return self.blocking(run, self._control(control, params, run.timeout_s))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
@@ -328,7 +332,8 @@ class Executor:
             return commit if verb == "commit" else current.rollback
         return current.savepoint(verb, control.name)
 
-    def _submit_control(self, control: Control, params: Params) -> StatementHandle:
+    def submit_control(self, control: Control, params: Params) -> StatementHandle:
+        """Start a statement that controls a transaction."""
         ending = self._transaction
         action = self._control(control, params, self._dispatcher.timeout_s)
         if ending is not None and control.verb == "commit":
@@ -400,7 +405,7 @@ class Executor:
         is_exact = planned_for is not None
         is_cached = isinstance(text, Source) and _key(text, is_exact) in dispatcher.statements
         if not (is_cached or isinstance(text, Bound)) and (control := parse_control(text)) is not None:
-            return self._submit_control(control, params)
+            return self.submit_control(control, params)
         if not self._queued and not (isinstance(text, Source) and len(text) > CACHED_LENGTH_MAX):
             catalog = verified(dispatcher.catalog(), planned_for)
             found = self._lookup(text, catalog, is_exact)

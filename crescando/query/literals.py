@@ -12,7 +12,8 @@ import re
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.errors import StatementError
-from crescando.sql.lexer import NUMBER, STRING, number, typed_literal
+from crescando.sql.lexer import number, typed_literal
+from crescando.sql.lexicon import NUMBER, STRING
 
 _VERB = re.compile(r"\s*+(?:select|update|delete|insert)\b", re.IGNORECASE | re.ASCII)
 _LITERAL = re.compile(rf"-?{NUMBER}|(?:(?:date|timestamp)\s*+)?{STRING}", re.IGNORECASE)

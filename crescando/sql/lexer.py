@@ -17,10 +17,8 @@ from typing import Any
 from crescando.errors import PredicateError, SqlError, StatementError
 from crescando.sql.constant import AssumedUtc, Numeral, parse_date, parse_datetime
 from crescando.sql.dialects import CRESCANDO, Dialect
-from crescando.sql.lexicon import CELL, NUMBER, QUOTED, STRING, unescaped
+from crescando.sql.lexicon import CELL, STRING, unescaped
 from crescando.sql.tokens import Token, syntax_error
-
-__all__ = ["NUMBER", "QUOTED", "STRING"]
 
 TOKENS_MAX = CRESCANDO.tokens_max
 

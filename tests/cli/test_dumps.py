@@ -89,6 +89,15 @@ def test_pg_dump(store, tmp_path):
     assert store.sql("SELECT count(*) FROM b").rows() == [(2,)]
 
 
+def test_copy_resolves_names_and_escapes(store, tmp_path):
+    store.sql("CREATE TABLE Notes (Body TEXT)")
+    load(store, tmp_path, "COPY main.NOTES (body) FROM stdin WITH (FORMAT TEXT);\n\\u0041\\101\\v\n\\.\n")
+    assert store.sql("SELECT * FROM notes").rows() == [("u0041A\v",)]  # COPY has no Unicode escapes.
+    for header, problem in {'"notes" FROM stdin': "notes", "notes FROM stdin CSV": "with options"}.items():
+        with pytest.raises(errors.StatementError, match=problem):
+            load(store, tmp_path, f"COPY {header};\nx\n\\.\n")
+
+
 def test_sqlite_dump_and_the_schema_command(store, tmp_path, capsys):
     load(store, tmp_path, sqlite_dump(SQLITE))
     assert store.sql('SELECT * FROM "all children"').rows() == [

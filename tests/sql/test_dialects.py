@@ -185,14 +185,14 @@ def test_transactions(store):
     for statement in (
         "/* /* */ */ BEGIN",
         "DELETE FROM items WHERE id = 1",
-        "SAVEPOINT s",
+        "SAVEPOINT /* /* */ */ S;",
         "DELETE FROM items",
     ):
         store.sql_nowait(statement)
     store.sql("ROLLBACK TO s")
     with pytest.raises(ConstraintError):
         store.sql("UPDATE items SET name = 'no'")
-    store.sql("END")
+    store.sql("END AND NO CHAIN")
     assert store.sql("SELECT count(*) FROM items").rows() == [(2,)]
 
 

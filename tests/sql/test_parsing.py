@@ -6,9 +6,10 @@ import pytest
 
 import crescando
 from crescando.errors import SqlError
-from crescando.sql.lexer import LENGTH_MAX, TOKENS_MAX
+from crescando.sql.dialects import CRESCANDO, POSTGRES
+from crescando.sql.lexer import LENGTH_MAX, TOKENS_MAX, scan
 from crescando.sql.parser import parse
-from crescando.sql.scripts import is_complete, split_statements
+from crescando.sql.scripts import is_complete, located_statements, split_statements
 
 
 @pytest.mark.parametrize(
@@ -81,6 +82,23 @@ def test_scripts():
     assert split_statements(script) == ["SELECT ';''', \";\" /* ; */ - 1", "SELECT 2"]
     assert is_complete(script)
     assert not any(map(is_complete, ["", "SELECT 1", "SELECT ';", "SELECT 1; /* ;", "SELECT 1 -- ;"]))
+
+
+@pytest.mark.parametrize("dialect", [CRESCANDO, POSTGRES], ids=lambda each: each.name)
+def test_rules_that_the_dialects_share(dialect):
+    rule = "CREATE RULE r AS ON DELETE TO t DO (SELECT ');'; SELECT $$)$$)"
+    script = f"/* SELECT 1 */ SELECT 1;\n{rule}; -- end"
+    assert located_statements(script, dialect) == [("SELECT 1", 15), (rule, 25)]
+    strings = r"'a''b' E'\ud83d\ude00\x41\101''\'' $x$'$x$"
+    assert [each.value for each in scan(strings, dialect)] == ["a'b", "\U0001f600AA''", "'"]
+
+
+def test_rules_that_differ_between_the_dialects():
+    def values(dialect):
+        return [each.value for each in scan("Ab /* /* */ x */ N'a '\n'b' E'\\v' <=-1", dialect)]
+
+    assert values(CRESCANDO) == ["Ab", "x", "*", "/", "a", "b", "\v", "<=", "-", "1"]
+    assert values(POSTGRES) == ["ab", "a b", "v", "<=", "-", "1"]
 
 
 def test_keywords_that_released_programs_can_use_as_names():

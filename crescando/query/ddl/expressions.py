@@ -16,7 +16,8 @@ from crescando.engine.expressions.python_values import python_values
 from crescando.errors import CrescandoError
 from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.lexer import STRING, Scanner
+from crescando.sql.lexer import Scanner
+from crescando.sql.lexicon import STRING
 from crescando.sql.parser.stored import string_literal
 from crescando.sql.tokens import Token, unquoted
 from crescando.sql.type_names import type_name

@@ -11,7 +11,7 @@ from crescando.constraints import Check, Constraint, ForeignKey, Identity, Uniqu
 from crescando.engine.expressions.python_values import python_value
 from crescando.query.ddl.sequences import NEXTVAL
 from crescando.schema import ColumnDef, CustomPartition, DataType, RangePartition, TableSchema
-from crescando.sql.lexer import STRING
+from crescando.sql.lexicon import STRING
 from crescando.sql.parser import quote_name
 from crescando.sql.parser.stored import string_literal
 from crescando.sql.type_names import type_name

@@ -34,9 +34,11 @@ from crescando.query.postgres.parameters import Parameters
 from crescando.query.postgres.results import presented
 from crescando.query.running import PlannedFor, StatementHandle, StatementRun, verified
 from crescando.sql.bound import Source
+from crescando.sql.dialects import POSTGRES
+from crescando.sql.lexer import scan
+from crescando.sql.parser.control import Control, parse_control
 from crescando.sql.postgres import Translated, Translator
 from crescando.sql.postgres.fields import data_type_of, oid_of
-from crescando.sql.postgres.lexer import scan
 from crescando.transactions.dispatcher import TransactionDispatcher
 
 T = TypeVar("T")
@@ -46,15 +48,15 @@ _COMMANDS = frozenset(
 )
 
 
-def command_of(text: str) -> str | None:
-    """Return a transaction command or a setting without leading comments; None for any other statement.
-
-    These need no translation. The store cannot tell them apart itself, because its lexical rules differ.
-    """
+def command_of(text: str) -> Control | str | None:
+    """Return parsed transaction control, or a setting for the store; None for a statement to translate."""
     if not isinstance(text, str):
         raise StatementError(f"a statement must be a str, not {type(text).__name__}")
-    first = next(scan(text), None)
-    return text[first.start :] if first and first.kind == "word" and first.value in _COMMANDS else None
+    first = next(scan(text, POSTGRES), None)
+    if first is None or first.kind != "word" or first.value not in _COMMANDS:
+        return None
+    # Leading comments are dropped, because the store's do not nest.
+    return parse_control(text, POSTGRES) or text[first.start :]
 
 
 class _Bound(NamedTuple):
@@ -100,7 +102,9 @@ class PostgresExecutor:
 
     def run(self, text: str, params: Params, timeout_s: float | None, is_atomic: bool | None = None) -> Any:
         """Execute a statement; see `Session.sql`."""
-        if (command := command_of(text)) is not None:
+        if isinstance(command := command_of(text), Control):
+            return self._executor.run_control(command, params, timeout_s)
+        if command is not None:
             return self._executor.run(command, params, timeout_s)
         run = self._executor.new_run(timeout_s, is_atomic=True)
         perform = partial(self._perform, run, text, Parameters.of(params))
@@ -117,7 +121,9 @@ class PostgresExecutor:
     def submit(self, text: str, params: Params, planned_for: PlannedFor | None = None) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
         executor = self._executor
-        if (command := command_of(text)) is not None:
+        if isinstance(command := command_of(text), Control):
+            return executor.submit_control(command, params)
+        if command is not None:
             return executor.submit(command, params)
         dispatcher, parameters = executor.dispatcher, Parameters.of(params)
 
@@ -154,7 +160,9 @@ class PostgresExecutor:
         self._executor.dispatcher.check_usable()
         if command_of(text) is not None:
             return Description((), ())
-        n_given = max((int(each.value[:9]) for each in scan(text) if each.kind == "parameter"), default=0)
+        n_given = max(
+            (int(each.value[:9]) for each in scan(text, POSTGRES) if each.kind == "parameter"), default=0
+        )
         known = given_types(range(n_given), given)
         n_known = max(map(int, known), default=-1) + 1
         declared = [oid_of(known[n]) if n in known else 0 for n in range(n_known)]

@@ -84,6 +84,13 @@ def test_the_position_counts_from_the_start_of_the_string(ours):  # noqa: F811
     assert int(caught.value.diag.statement_position) == script.index("ORDER") + 1
 
 
+def test_a_comment_that_repeats_a_statement_does_not_move_its_position(ours):  # noqa: F811
+    script = "/* SELECT * FROM missing */ SELECT * FROM missing; -- SELECT * FROM missing"
+    with pytest.raises(psycopg.errors.UndefinedTable) as caught:
+        ours.execute(script)
+    assert int(caught.value.diag.statement_position) == script.index("missing;") + 1
+
+
 def test_an_unsupported_statement_keeps_the_ddl_before_it_from_running(ours):  # noqa: F811
     ours.execute("CREATE TABLE precious (a int)")
     with pytest.raises(psycopg.errors.FeatureNotSupported):
