@@ -537,8 +537,7 @@ RENAMED: dict[str, str] = {
     "engine.pinned_reads": "strip_of=subrange_of NOBODY=NO_SENDER",
     "engine.plan": "Access=ColumnPath Composite=CompositePath Computed=ComputedPath Plan=ShapePlan",
     "engine.scalar.operators": (
-        "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type "
-        "in_calendar=in_bounds"
+        "Rule=Operator number=exact_number order=compare rule_of=operator_for widen=to_common_type"
     ),
     "engine.scalar.terms": "SEES_NULL=ACCEPTS_NULL fit=cast_for_column",
     "engine.scan.bulk.pinned": "LOOK_ROWS=SCAN_ROWS",

@@ -16,6 +16,7 @@ from crescando.sql.dialects import CRESCANDO
 from crescando.sql.lexicon import QUOTED, unescaped
 from crescando.sql.parser.copy import Copy, read_copy
 from crescando.sql.parser.cursor import Cursor
+from crescando.sql.postgres.types import type_of
 
 HEADER = re.compile(
     rf"(?im)^[ \t]*+(copy\s++(?:{QUOTED}|[\w.])++\s*+(?:\((?:{QUOTED}|[\w\s,])++\)\s*+)?"
@@ -85,9 +86,9 @@ def _row(line: str, number: int, readers: list[tuple[str, Callable[[str], object
 def _reader(column: ColumnDef, is_postgres: bool) -> Callable[[str], object]:
     if not is_postgres:
         return _plain_reader(column.type)
-    from crescando.sql.postgres import fields, inputs
+    from crescando.sql.postgres import inputs
 
-    parse, plain = inputs.parser(fields.field_of(column).oid), _plain_reader(column.type)
+    parse, plain = inputs.parser(type_of(column).oid), _plain_reader(column.type)
 
     def read(field: str) -> object:
         try:

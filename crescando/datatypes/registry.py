@@ -86,6 +86,10 @@ class Descriptor:
         """Whether a Python value of the class `stored` is stored as it is."""
         return self.to_python is None and self.parse is None and self.dtype != "float32"
 
+    def admits(self, stored: Any) -> bool:
+        """Return whether a stored value is within `bounds`."""
+        return self.bounds is None or self.bounds[0] <= stored <= self.bounds[1]
+
 
 class DataType(Enum):
     """A column type. Its value is the name used in SQL and on the wire.

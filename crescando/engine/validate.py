@@ -176,7 +176,8 @@ def _validate_scalar(parameter: Parameter, value: Any) -> None:
 
 def fits(kind: DataType, value: Any) -> bool:
     """Return whether `value` is a non-NULL physical value of the type."""
-    if type(value) is not kind.descriptor.stored:
+    stored: Any = kind.descriptor.stored
+    if type(value) is not stored:
         return False
     if type(value) is not int:
         # An inexact float32 would be compared as a float64 but rounded by a cast.

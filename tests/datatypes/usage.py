@@ -29,7 +29,9 @@ def fill(store):
     )
 
 
-@pytest.mark.parametrize(("dialect", "engine"), [("crescando", "kv"), ("crescando", "scan")])
+@pytest.mark.parametrize(
+    ("dialect", "engine"), [("crescando", "kv"), ("crescando", "scan"), ("postgres", "scan")]
+)
 def test_statements(dialect, engine):
     with crescando.open(spec=ClusterSpec(storages=2, engine=engine), dialect=dialect) as store:
         fill(store)
@@ -59,11 +61,6 @@ def test_statements(dialect, engine):
                 [(None, A), (time(8), B)],
             ),
             ("SELECT CAST('01:02' AS time)", (), [(time(1, 2),)]),
-            (
-                "SELECT data_type FROM information_schema.columns ORDER BY ordinal_position",
-                (),
-                [("time without time zone",), ("macaddr",)],
-            ),
         ]:
             assert store.sql(query, params).rows() == expected, query
         for statement in (
@@ -84,6 +81,8 @@ def test_reopening(tmp_path):
     for _ in range(2):  # From the log, and then from a checkpoint.
         with crescando.open(tmp_path / "db") as store:
             assert store.table("t").select(order_by="at").rows() == ROWS
+            types = store.sql("SELECT data_type FROM information_schema.columns ORDER BY ordinal_position")
+            assert types.rows() == [("time without time zone",), ("macaddr",)]
 
 
 def test_server():

@@ -17,17 +17,14 @@ from crescando.client.data.columns import check_nullable, column_from_array, col
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.functions import TEMPORAL
 from crescando.engine.statement.shape import Column
-from crescando.errors import TypeMismatchError
+from crescando.errors import StatementError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.constant import AssumedUtc, Numeral, as_written, parse_datetime, scale_of
+from crescando.sql.postgres.inputs import BOOLEANS
+from crescando.sql.postgres.inputs.strings import parse_bytea
 
-_BOOLEANS = {
-    **dict.fromkeys(("t", "true", "y", "yes", "on", "1"), True),
-    **dict.fromkeys(("f", "false", "n", "no", "off", "0"), False),
-}
 _NUMBER = re.compile(r"[+-]?(\d{1,400}(\.\d{0,400})?|\.\d{1,400})(e[+-]?\d{1,3})?", re.ASCII)
 _NOT_FINITE = re.compile(r"nan|[+-]?inf(inity)?")
-_ESCAPE = re.compile(rb"\\(\\|[0-3][0-7]{2})?")
 _ROUNDING = decimal.Context(prec=2 * DIGITS_MAX + 1, rounding=decimal.ROUND_HALF_UP)
 
 
@@ -41,7 +38,7 @@ def coerced(value: Any, kind: DataType) -> Any:
             return value
         try:
             return _parsed(value, kind) if type(value) is str else value
-        except (ValueError, TypeMismatchError):
+        except (ValueError, StatementError):
             return value
     if type(value) is int:
         if kind is DataType.BOOL and value in (0, 1):
@@ -87,12 +84,10 @@ def _fraction(value: float | Decimal, kind: DataType) -> Any:
 
 def _parsed(string: str, kind: DataType) -> Any:
     if kind is DataType.BYTES:
-        if string.startswith("\\x"):
-            return bytes.fromhex(string[2:])
-        return _ESCAPE.sub(_unescaped, string.encode())
+        return parse_bytea(string)
     word = string.strip().lower()
     if kind is DataType.BOOL:
-        return _BOOLEANS.get(word, string)
+        return BOOLEANS.get(word, string)
     if kind.is_number:
         if kind.is_float and _NOT_FINITE.fullmatch(word):
             return float(word)
@@ -106,9 +101,3 @@ def _parsed(string: str, kind: DataType) -> Any:
     if moment.utcoffset():
         return string.strip()
     return moment.replace(tzinfo=dt.UTC if kind is DataType.TIMESTAMP else None)
-
-
-def _unescaped(escape: re.Match[bytes]) -> bytes:
-    if escape[1] is None:
-        raise ValueError("a backslash must be doubled or precede three octal digits")
-    return b"\\" if escape[1] == b"\\" else bytes([int(escape[1], 8)])

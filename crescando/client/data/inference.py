@@ -16,18 +16,12 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSc
 from crescando.sql.constant import normalise, scale_of, type_of
 
 _NUMPY: dict[str, DataType] = {
-    "bool": DataType.BOOL,
-    "int8": DataType.INT8,
-    "int16": DataType.INT16,
-    "int32": DataType.INT32,
-    "int64": DataType.INT64,
+    **{kind.value: kind for kind in DataType if kind.is_number or kind is DataType.BOOL},
     "uint8": DataType.INT16,
     "uint16": DataType.INT32,
     "uint32": DataType.INT64,
     "uint64": DataType.INT64,
     "float16": DataType.FLOAT32,
-    "float32": DataType.FLOAT32,
-    "float64": DataType.FLOAT64,
 }
 
 _DECIMAL = DataType.decimal(DIGITS_MAX)

@@ -278,7 +278,7 @@ def parse_string(string: str, target: DataType) -> Any:
         value = own.parse(string)
     except ValueError:
         return Cause.INVALID_CONVERSION
-    return value if own.bounds is None or own.bounds[0] <= value <= own.bounds[1] else Cause.OUT_OF_RANGE
+    return value if own.admits(value) else Cause.OUT_OF_RANGE
 
 
 def _parse_float(string: str, target: DataType) -> float | Cause:

@@ -12,7 +12,7 @@ from crescando.engine.expressions import datetimes
 from crescando.engine.expressions.arithmetic import subtract
 from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.functions.registry import Function, Signature, register, takes
-from crescando.engine.functions.stored import checked, day_of, in_bounds
+from crescando.engine.functions.stored import checked, day_of, in_calendar
 from crescando.engine.statement.functions import TEMPORAL, TIMESTAMPS, TRUNC_UNITS, Cause, Types
 from crescando.schema import DIGITS_MAX, DataType
 
@@ -53,7 +53,7 @@ def _stored(day: date, kind: DataType, time_us: int = 0) -> int:
 
 
 def _in_range(value: int, kind: DataType) -> Any:
-    return value if in_bounds(value, kind) else Cause.OUT_OF_RANGE
+    return value if in_calendar(value, kind) else Cause.OUT_OF_RANGE
 
 
 def _add_months(types: Types, value: int, months: int) -> Any:

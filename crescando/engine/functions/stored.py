@@ -41,10 +41,9 @@ def half_away(value: Fraction) -> int:
     return -magnitude if value < 0 else magnitude
 
 
-def in_bounds(value: Any, kind: DataType) -> bool:
-    """Return whether a stored value is within `Descriptor.bounds`, such as the years 1 to 9999."""
-    bounds = kind.descriptor.bounds
-    return bounds is None or bounds[0] <= value <= bounds[1]
+def in_calendar(value: int, kind: DataType) -> bool:
+    """Return whether a date or timestamp is in the years 1 to 9999."""
+    return kind.descriptor.admits(value)
 
 
 def day_of(value: int, kind: DataType) -> int:

@@ -92,7 +92,9 @@ def fit_length(string: str, length: int) -> str | Cause:
 
 
 def _fit_columns(string: Value, length: Value) -> Computed | None:
-    fits = (strings.lengths(string.dictionary, string.data) <= length.data).all() and len(length.data) == 1
+    fits = (strings.lengths(string.get_dictionary(), string.data) <= length.data).all() and len(
+        length.data
+    ) == 1
     return (string.data, None, string.dictionary) if fits else None
 
 

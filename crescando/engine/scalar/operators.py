@@ -21,7 +21,7 @@ from crescando.engine.expressions.row_hash import hash_row
 from crescando.engine.expressions.strings import format_value, parse_string
 from crescando.engine.functions import FUNCTIONS
 from crescando.engine.functions.stored import BITS as BITS
-from crescando.engine.functions.stored import checked, day_of, fits, half_away, in_bounds
+from crescando.engine.functions.stored import checked, day_of, fits, half_away, in_calendar
 from crescando.engine.functions.stored import exact_number as exact_number
 from crescando.engine.functions.stored import is_nan as is_nan
 from crescando.engine.statement.functions import Cause
@@ -264,7 +264,7 @@ def _cast(source: DataType, target: DataType) -> Operator:
     if target is DataType.STRING:
         return lambda value: format_value(value, source)
     if target.is_timestamp:
-        return lambda day: day * DAY_US if in_bounds(day, DataType.DATE) else Cause.OUT_OF_RANGE
+        return lambda day: day * DAY_US if in_calendar(day, DataType.DATE) else Cause.OUT_OF_RANGE
     if target is DataType.DATE:
         return lambda value: day_of(value, DataType.TIMESTAMP)
     return lambda value: to_number(exact_number(value, source), target)

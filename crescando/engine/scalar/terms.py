@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from crescando.engine.functions.stored import in_bounds
 from crescando.engine.scalar.operators import (
     Operator,
     canonical,
@@ -80,7 +79,7 @@ def cast_for_column(column: ColumnDef, value: Any, kind: DataType) -> Any:
         return None if column.nullable else Cause.NULL_VALUE
     if column.type.is_number:
         return to_number(exact_number(value, kind), column.type)
-    return value if in_bounds(value, column.type) else Cause.OUT_OF_RANGE
+    return value if column.type.descriptor.admits(value) else Cause.OUT_OF_RANGE
 
 
 def _strict(term: Apply, arguments: list[Compiled]) -> Compiled:

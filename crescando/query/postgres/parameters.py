@@ -11,9 +11,11 @@ import numpy as np
 
 from crescando.client.binder.template import Params
 from crescando.client.expressions.parameters import by_key
+from crescando.datatypes import BY_CLASS
 from crescando.errors import PostgresError
 from crescando.sql.constant import AssumedUtc, UuidString, normalise
 from crescando.sql.postgres import inputs, oids
+from crescando.sql.postgres.fields import oid_of
 
 _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
 _NUMBERS = (*_INTEGERS, oids.NUMERIC)
@@ -74,6 +76,8 @@ def _scalar(value: Any) -> tuple[int, Any]:
         return 0, value.replace(tzinfo=None).isoformat()
     if isinstance(value, dt.datetime):
         return oids.TIMESTAMP if value.tzinfo is None else oids.TIMESTAMPTZ, value
+    if kind := BY_CLASS.get(type(value)):
+        return oid_of(kind), value
     if value is not None and "\0" in value:
         raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
     return (oids.UUID, str(value)) if isinstance(value, UuidString) else (0, value)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from crescando.datatypes import POSTGRES, STORED_AS
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.sql.postgres import oids
 
 _DATA_TYPES = {
@@ -45,16 +45,3 @@ def oid_of(kind: DataType | None) -> int:
 def data_type_of(oid: int) -> DataType | None:
     """Return the store type of a PostgreSQL type, or None if the value decides, as for ``numeric``."""
     return _DATA_TYPES.get(oid)
-
-
-def field_of(column: ColumnDef) -> Field:
-    """Return the field for a column, with the string type that it was declared with."""
-    kind, name = column.type, column.name
-    if column.declared == "numeric":
-        return Field.of(name, oids.NUMERIC)
-    if kind.is_decimal:
-        return Field.of(name, oids.NUMERIC, oids.numeric_typmod(kind.precision, kind.scale))
-    if kind is DataType.STRING:
-        declared, length = column.string_type
-        return Field.of(name, POSTGRES[declared].oid, length + oids.HEADER if length else -1)
-    return Field.of(name, oid_of(kind))

@@ -243,7 +243,7 @@ def _grouping(name: str, arguments: Sequence[Value], call: Call) -> Value | None
 
 
 def _extreme(name: str, arguments: Sequence[Value], call: Call) -> Value | None:
-    if len(arguments) != 1 or (x := scalar(arguments[0])).type.category not in ("number", "string", "time"):
+    if len(arguments) != 1 or not (x := scalar(arguments[0])).type.has_extremes:
         return None
     kind = TEXT if x.type.name == "varchar" else _unsized(x.type)
     return Value(call(name, [x]), kind, is_wide=x.is_wide)

@@ -6,24 +6,23 @@ import math
 import re
 from collections.abc import Callable
 from datetime import UTC
-from decimal import ROUND_HALF_UP, Context, Decimal
+from decimal import Decimal
 from typing import Any, NoReturn
 
 from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX, DataType
 from crescando.sql.constant import Numeral
+from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import parser
-from crescando.sql.postgres.lexer import NUMBER, STRING
-from crescando.sql.postgres.types import INTERVAL, NUMERIC, Type
+from crescando.sql.postgres.inputs.invalid import bad_syntax, out_of_range
+from crescando.sql.postgres.inputs.numbers import fit_numeric, parse_numeric, with_scale
+from crescando.sql.postgres.lexer import STRING
+from crescando.sql.postgres.types import NUMERIC, Type
 from crescando.sql.tree import Node, literal
 
 DAY_US = 86_400_000_000
 
-_BITS = {"int2": 15, "int4": 31, "int8": 63}
 _INTEGER = re.compile(r"\s*[-+]?[0-9]{1,400}\s*", re.ASCII)
-_NUMBER = re.compile(rf"\s*[-+]?{NUMBER}\s*", re.ASCII)
-_SPECIAL = re.compile(r"\s*(?:nan|[-+]?inf(?:inity)?)\s*", re.ASCII | re.IGNORECASE)
-_ELEMENT = re.compile(r'\s*(?:"((?:[^"\\]|\\.)*+)"\s*|([^",{}\\]++))(?:,(?!\s*\Z)|\Z)', re.DOTALL)
 _PART = re.compile(r"\s*(?:([-+]?)(\d{1,9}):(\d\d?)(?::(\d\d?\.?\d*))?|([-+]?\d{1,18}\.?\d*)\s*([a-z]*))\s*")
 _MONTHS = {"year y yr": 12, "month mon": 1, "decade": 120}
 _MICROS = {
@@ -40,7 +39,6 @@ _UNITS = {
     **{name: (0, n) for names, n in _MICROS.items() for name in names.split(" ")},
 }
 _WRITTEN_MAX = 1_100
-_WIDE = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
 def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
@@ -48,8 +46,8 @@ def unsupported(what: str, hint: str = "", position: int = 0) -> PostgresError:
     return PostgresError("0A000", f"{what} is not supported", hint=hint, position=position)
 
 
-def _invalid(kind: Type, text: str, sqlstate: str = "22P02") -> NoReturn:
-    raise PostgresError(sqlstate, f'invalid input syntax for type {kind}: "{text:.200}"')
+def _invalid_interval(text: str) -> NoReturn:
+    raise bad_syntax(oids.INTERVAL, text, "22007")
 
 
 def number_type(text: str) -> str:
@@ -64,44 +62,24 @@ def cast_node(node: Node, kind: DataType) -> Node:
     return Node("cast", this=node, to=Node("type", -1, kind))
 
 
-def _integer(kind: Type, text: str) -> Node:
-    if not _INTEGER.fullmatch(text):
-        _invalid(kind, text)
-    if not -(1 << _BITS[kind.name]) <= int(text) < 1 << _BITS[kind.name]:
-        raise PostgresError("22003", f'value "{text:.200}" is out of range for type {kind}')
-    return literal(int(text))
-
-
 def _decimal(text: str) -> Decimal:
-    if _SPECIAL.fullmatch(text):
+    if not (value := parse_numeric(text)).is_finite():
         raise unsupported(f"the numeric value {text.strip()}")
-    if not _NUMBER.fullmatch(text):
-        _invalid(NUMERIC, text)
-    if len(text.lower().partition("e")[2].strip().lstrip("+-0")) > 3:
-        raise PostgresError("22003", "value overflows numeric format")
-    return Decimal(text)
+    return value
 
 
 def rounded(kind: Type, text: str) -> Node:
     """Convert a number literal to an integer type."""
-    value = _decimal(text).to_integral_value(ROUND_HALF_UP)
-    if not -(1 << _BITS[kind.name]) <= value < 1 << _BITS[kind.name]:
-        raise PostgresError("22003", f"{kind} out of range")
+    value, (low, high) = with_scale(_decimal(text), 0), oids.INTEGER_RANGES[kind.oid]
+    if not low <= value <= high:
+        raise out_of_range(kind.oid)
     return literal(int(value))
 
 
 def digits(kind: Type, text: str) -> str:
     """Return a number without an exponent, rounded to the scale of a numeric type."""
-    value = _decimal(text)
-    if kind.length:
-        limit = 10 ** (min(kind.length, DIGITS_MAX) - kind.scale)
-        if value.copy_abs() < limit:
-            value = _WIDE.quantize(value, Decimal(1).scaleb(-kind.scale))
-        if value.copy_abs() >= limit:
-            raise PostgresError(
-                "22003", "numeric field overflow", detail=f"The value must be less than {limit}."
-            )
-    return f"{value:f}"
+    value, typmod = _decimal(text), oids.numeric_typmod(min(kind.length, DIGITS_MAX), kind.scale)
+    return f"{fit_numeric(value, typmod) if kind.length else value:f}"
 
 
 def _numeric(kind: Type, text: str) -> Node:
@@ -124,24 +102,15 @@ def exact(text: str) -> Node:
 
 
 def _float(kind: Type, text: str) -> Node:
-    if _SPECIAL.fullmatch(text):
-        name = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}[repr(float(text))]
-        return cast_node(literal(name), DataType.FLOAT64)
-    if not _NUMBER.fullmatch(text):
-        _invalid(kind, text)
-    if math.isinf(value := float(text)) or (not value and _decimal(text)):
-        raise PostgresError("22003", f'"{text:.200}" is out of range for type {kind}')
+    _decoded(kind, text)  # The cast to real does the rounding.
+    if not math.isfinite(value := float(text)):
+        return cast_node(literal(str(Decimal(value))), DataType.FLOAT64)
     return literal(value if "e" in repr(value) else Numeral(Decimal(repr(value))))
 
 
 def _decoded(kind: Type, text: str) -> Any:
     """Read a literal as a parameter of its type is read."""
     return parser(kind.oid)(text)
-
-
-def _moment(kind: Type, text: str) -> Node:
-    value = _decoded(kind, text)
-    return literal(str(value.astimezone(UTC) if kind.name == "timestamptz" else value))
 
 
 def fitted(kind: Type, text: str) -> str:
@@ -154,24 +123,24 @@ def fitted(kind: Type, text: str) -> str:
 
 
 def checked(kind: Type, text: str) -> str:
-    """Validate a uuid or a JSON document, and return it as it is stored."""
+    """Validate a value, such as a date or a uuid, and return its canonical spelling."""
     return str(_decoded(kind, text))
 
 
 _READERS: dict[str, Callable[[Type, str], Node]] = {
-    **dict.fromkeys(_BITS, _integer),
+    **dict.fromkeys(
+        ("int2", "int4", "int8", "bool", "bytea"), lambda kind, text: literal(_decoded(kind, text))
+    ),
     **dict.fromkeys(("float4", "float8"), _float),
-    **dict.fromkeys(("date", "timestamp", "timestamptz"), _moment),
     **dict.fromkeys(("text", "varchar", "bpchar", "name"), lambda kind, text: literal(fitted(kind, text))),
-    **dict.fromkeys(("uuid", "json", "jsonb"), lambda kind, text: literal(checked(kind, text))),
+    "timestamptz": lambda kind, text: literal(str(_decoded(kind, text).astimezone(UTC))),
     "numeric": _numeric,
-    **dict.fromkeys(("bool", "bytea"), lambda kind, text: literal(_decoded(kind, text))),
 }
 
 
 def reader(kind: Type) -> Callable[[Type, str], Node]:
     """Return the function that turns the input of a scalar type into a literal of the store."""
-    return _READERS[kind.name]
+    return _READERS.get(kind.name, lambda kind, text: literal(checked(kind, text)))
 
 
 def plain_pattern(kind: Type) -> str:
@@ -198,7 +167,7 @@ def interval(text: str, unit: str = "") -> tuple[int, int]:
     months = micros = Decimal(0)
     at = 0
     while at < len(rest) or not at:
-        found = _PART.match(rest, at) or _invalid(INTERVAL, text, "22007")
+        found = _PART.match(rest, at) or _invalid_interval(text)
         at, name = found.end(), found[6] or unit
         if (unit and not _INTEGER.fullmatch(rest)) or (found[5] and not name and at < len(rest)):
             raise unsupported(f'the interval "{text:.200}"', "Write it as '1 day 2 hours'.")
@@ -206,21 +175,8 @@ def interval(text: str, unit: str = "") -> tuple[int, int]:
             seconds = int(found[2]) * 3600 + int(found[3]) * 60 + Decimal(found[4] or 0)
             micros += seconds * (-1_000_000 if found[1] == "-" else 1_000_000)
         else:
-            sizes = _UNITS.get(name) or _UNITS.get(name[:-1]) or _invalid(INTERVAL, text, "22007")
+            sizes = _UNITS.get(name) or _UNITS.get(name[:-1]) or _invalid_interval(text)
             months, micros = months + Decimal(found[5]) * sizes[0], micros + Decimal(found[5]) * sizes[1]
     if months != int(months):
         raise unsupported("an interval with a fraction of a month")
     return sign * int(months), sign * round(micros)
-
-
-def elements(text: str) -> list[str | None]:
-    """Return the elements of a one-dimensional array literal."""
-    inner, at = text.strip()[1:-1].strip(), 0
-    found: list[str | None] = []
-    while at < len(inner) and (element := _ELEMENT.match(inner, at)):
-        at, plain = element.end(), (element[2] or "").strip()
-        value = plain or re.sub(r"(?s)\\(.)", r"\1", element[1] or "")
-        found.append(None if plain.lower() == "null" else value)
-    if at < len(inner) or not re.fullmatch(r"(?s)\s*\{.*\}\s*", text):
-        raise PostgresError("22P02", f'malformed array literal: "{text:.200}"')
-    return found

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from crescando.datatypes import POSTGRES, STORED_AS, TYPES
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 from crescando.sql.postgres.fields import Field
+from crescando.sql.postgres.inputs import DESCRIBED
 
 
 class _Facts(NamedTuple):
@@ -77,6 +78,11 @@ class Type(NamedTuple):
         return self in (FLOAT4, FLOAT8)
 
     @property
+    def has_extremes(self) -> bool:
+        """Whether ``min`` and ``max`` apply."""
+        return self.category in ("number", "string") or self.oid in DESCRIBED
+
+    @property
     def stored(self) -> str:
         """The name of the store's type for these values."""
         if self.name == "numeric" and self.length:
@@ -122,3 +128,8 @@ def type_of(column: ColumnDef) -> Type:
     if column.type.is_decimal:
         return Type("numeric", column.type.precision, column.type.scale)
     return Type(*column.string_type) if column.type is DataType.STRING else OF_STORED[column.type]
+
+
+def field_of(column: ColumnDef) -> Field:
+    """Return the field for a stored column."""
+    return type_of(column).field(column.name, (0, 0))

@@ -12,6 +12,8 @@ from crescando.errors import PostgresError
 from crescando.schema import DIGITS_MAX
 from crescando.sql.constant import Numeral
 from crescando.sql.postgres import literals
+from crescando.sql.postgres.inputs import DESCRIBED
+from crescando.sql.postgres.inputs.arrays import split_array
 from crescando.sql.postgres.literals import unsupported
 from crescando.sql.postgres.types import (
     APPROXIMATE,
@@ -242,8 +244,7 @@ def _typed(value: Value, kind: Type) -> Value:
         return interval(*map(constant, literals.interval(literal.pinned())))
     if kind.is_array:
         items = [
-            NULL if x is None else string(Literal(literal.inputs, x))
-            for x in literals.elements(literal.pinned())
+            NULL if x is None else string(Literal(literal.inputs, x)) for x in split_array(literal.pinned())
         ]
         return converted(Value.of(UNKNOWN._replace(is_array=True), items=items), kind)
     if kind.category == "record":
@@ -252,7 +253,7 @@ def _typed(value: Value, kind: Type) -> Value:
     bare = literal.slot(partial(read, kind))
     if kind.name == "numeric" and not kind.length:
         return Value(literal.slot(literals.exact), NUMERIC, bare=bare)
-    if kind.category in ("number", "time") and not kind.is_integer:
+    if kind.oid in DESCRIBED or (kind.category == "number" and not kind.is_integer):
         return replace(cast(bare, kind), bare=None if kind == FLOAT4 else bare)
     return Value(bare, kind)
 
@@ -296,7 +297,11 @@ def converted(value: Value, kind: Type) -> Value:
         return parameter(inputs, inputs.derive(partial(_document, kind, value.parameter[1])), kind)
     if (source, kind) == (INT4, BOOL):
         return Value(binary(value.node, "<>", constant(0)), BOOL)
-    if source.category == "string" and kind.category in ("number", "time") and kind != NUMERIC:
+    if (
+        source.category == "string"
+        and (kind.category == "number" or kind.oid in DESCRIBED)
+        and kind != NUMERIC
+    ):
         return cast(function("trim", value.node), kind)
     if pair == ("time", "time") or (source, kind) == (BOOL, INT4):
         return cast(value.node, kind)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from crescando.datatypes import DataType
+from crescando.schema import DataType
 from crescando_postgres.catalog.builtin import format_type, quote_ident
 
 _TYPES = {kind.value: kind.descriptor.postgres[0].title for kind in DataType if kind is not DataType.INT8}

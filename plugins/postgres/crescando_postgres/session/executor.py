@@ -31,7 +31,7 @@ from crescando_postgres.session.statements import (
     statement_registry,
 )
 from crescando_postgres.session.transactions import Transaction
-from crescando_postgres.types import Field, oids, type_name
+from crescando_postgres.types import Field, oids
 
 ATTEMPTS_MAX = 64
 """Consecutive schema changes that one statement survives."""
@@ -358,7 +358,7 @@ class Executor:
         parameters: Sequence[Any] = ()
         if command.arguments:
             pairs = zip(command.arguments, plan.parameter_oids, strict=True)
-            casts = ", ".join(f"CAST(({argument}) AS {type_name(oid)})" for argument, oid in pairs)
+            casts = ", ".join(f"CAST(({argument}) AS {oids.type_name(oid)})" for argument, oid in pairs)
             [parameters] = (await self.query(f"SELECT {casts}", is_last)).rows
         return await self.run(plan, tuple(parameters), is_last)
 

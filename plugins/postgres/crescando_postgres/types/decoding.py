@@ -7,9 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.datatypes import DataType
-from crescando.engine.expressions.python_values import python_value
-from crescando.engine.functions.stored import in_bounds
+from crescando.schema import DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs import DESCRIBED, PLAIN, TEMPORAL, VECTORS, parser, refuse_type, strings
 from crescando.sql.postgres.inputs.invalid import bad_binary, utf8
@@ -58,10 +56,10 @@ def _unpack_array(oid: int, element: int, data: bytes) -> list[Any]:
 
 
 def _unpack_described(oid: int, kind: DataType, data: bytes) -> Any:
-    stored = _fixed_unpacker(oid, numbers.struct_format(kind))(data)
-    if not in_bounds(stored, kind):
+    own, stored = kind.descriptor, _fixed_unpacker(oid, numbers.struct_format(kind))(data)
+    if not own.admits(stored):
         raise bad_binary(oid)
-    return python_value(kind, stored)
+    return own.to_python(stored) if own.to_python else stored
 
 
 _unpack_uuid = _fixed_unpacker(oids.UUID, "16s")

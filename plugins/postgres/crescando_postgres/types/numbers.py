@@ -9,7 +9,7 @@ from decimal import Decimal
 
 import numpy as np
 
-from crescando.datatypes import DataType
+from crescando.schema import DataType
 from crescando.sql.postgres import oids
 from crescando.sql.postgres.inputs.invalid import bad_binary
 from crescando.sql.postgres.inputs.numbers import (
