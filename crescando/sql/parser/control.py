@@ -66,7 +66,7 @@ def parse_control(text: str, dialect: Dialect = CRESCANDO) -> Control | None:
     try:
         control = read_control(cursor)
     except SqlError as error:
-        if verb in ("savepoint", "release") or (verb == "rollback" and "to" in cursor.keys):
+        if verb in ("savepoint", "release") or "to" in cursor.keys[: cursor.at]:
             what = "ROLLBACK TO" if verb == "rollback" else verb.upper()
             raise cursor.error(f"{what} takes the name of one savepoint") from None
         position = error.position
