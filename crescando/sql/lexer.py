@@ -21,6 +21,7 @@ from crescando.sql.lexicon import CELL, STRING, unescaped
 from crescando.sql.tokens import Token, syntax_error
 
 TOKENS_MAX = CRESCANDO.tokens_max
+"""Tokens of one statement in the store's dialect; more raise `SqlError`."""
 
 LENGTH_MAX = 16 << 20
 """Characters of one statement in the store's dialect; more raise `SqlError`."""
@@ -163,7 +164,7 @@ class Scanner:
         self._read(start)
 
     def _read(self, at: int) -> None:
-        text, dialect, tokens = self.text, self.dialect, self.tokens
+        text, dialect, tokens, tokens_max = self.text, self.dialect, self.tokens, self.dialect.tokens_max
         scanned, has_lists, depth = scan(text, dialect, at, self._end), True, 0
         while token := next(scanned, None):
             if token.kind in {"typed", "parameter", "other"}:
@@ -171,7 +172,7 @@ class Scanner:
                     self.values[token.start] = self._value(token.text, token.start)
                 elif not self._keeps(token):
                     raise syntax_error(text, token)
-            if len(tokens) >= dialect.tokens_max:
+            if len(tokens) >= tokens_max:
                 raise self._too_many_tokens(token)
             tokens.append(token)
             if has_lists and (len(tokens) > 1 or (has_lists := self._may_have_lists(token))):
